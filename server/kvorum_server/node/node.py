@@ -64,8 +64,9 @@ if TYPE_CHECKING:
     from kvorum_server.http.metrics import Metrics
     from kvorum_server.http.server import HttpServer
 
-DIRECTORY_SECONDS = 1.0
-"""Between two looks at whether the data directory is still there."""
+DIRECTORY_SECONDS = 0.9
+"""Between two looks at whether the data directory is still there, at least: a node that rests ticks
+once a second."""
 
 HEALTH_SECONDS = 0.15
 """Between two looks at whether the node can serve, at least: it is the next tick that looks."""
@@ -95,7 +96,7 @@ class Node:
         self._started = time.monotonic()
         self._stopped: asyncio.Future[int]
         self._alarm: asyncio.TimerHandle | None = None
-        self._health_at = 0.0
+        self._health_at = self._directory_at = 0.0
 
     # --- Life ---
 
@@ -419,8 +420,11 @@ class Node:
 
     def _tick(self) -> None:
         self.core.tick(boot_time())
-        if self._loop.time() - self._health_at >= HEALTH_SECONDS:
+        now = self._loop.time()
+        if now - self._health_at >= HEALTH_SECONDS:
             self._look_at_health()
+        if now - self._directory_at >= DIRECTORY_SECONDS:
+            self._look_at_directory()
 
     def _look_at_health(self) -> None:
         now = self._health_at = self._loop.time()
@@ -428,11 +432,11 @@ class Node:
         self._activity.look(now)
 
     def _look_at_directory(self) -> None:
+        now = self._directory_at = self._loop.time()
         self._anchors.check()
-        self.absences.look(self.core.host.peers, self._loop.time())
+        self.absences.look(self.core.host.peers, now)
         if step := self.clock_steps.look(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
-        self._loop.call_later(DIRECTORY_SECONDS, self._guard, self._look_at_directory)
 
     def sync(self, done: Callable[[], None]) -> None:
         """See ``Driver``."""
