@@ -12,6 +12,7 @@ from kvorum_server.config import Config
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, View
 from kvorum_server.host.membership import REPORT_TICKS
+from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
@@ -161,12 +162,18 @@ async def test_a_node_may_listen_elsewhere_than_where_others_reach_it(tmp_path: 
 
             assert (await address()).startswith("localhost:")
 
-            async def moves() -> bool:
-                """What a node says of itself when it has just begun may arrive behind the move."""
-                await client.move_member("n2", second.address)
-                return await address() == second.address
+            async def has_described_itself() -> bool:
+                return all(one.supported_level == FEATURE_LEVEL for one in await client.members())
 
-            await eventually(moves, "n2 has another address")
+            # Until a node sees its first words in the catalog it repeats them, address and all.
+            await eventually(has_described_itself, "the catalog knows what the nodes support")
+            index = await cluster.applied(await cluster.leader(CATALOG_GROUP), CATALOG_GROUP)
+
+            async def has_seen_it() -> bool:
+                return await cluster.applied(second, CATALOG_GROUP) >= index
+
+            await eventually(has_seen_it, "n2 knows that")
+            await client.move_member("n2", second.address)
             # It stays so although the node keeps telling the cluster what it was started as.
             await asyncio.sleep(3 * REPORT_TICKS * Config().tick_ms / 1000)
             assert await address() == second.address

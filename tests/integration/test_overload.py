@@ -20,8 +20,12 @@ from tests.unit.host_setup import encoded, put
 
 pytestmark = pytest.mark.timeout(120)
 
-PATIENT = ["--election-ticks-min", "60", "--election-ticks-max", "120"]
-"""Machines that run tests are shared: a node may well get no processor for half a second."""
+PATIENT = [
+    *("--election-ticks-min", "60", "--election-ticks-max", "120"),
+    *("--preferred-leader-wait-ms", "10min"),
+]
+"""Machines that run tests are shared: a node may well get no processor for half a second. And the
+catalog is not handed to the leader of the partition, which would begin a term."""
 
 FLOODS = 3
 IN_FLIGHT = 300
