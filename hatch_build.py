@@ -1,12 +1,10 @@
 """Compiles the inner modules of the server whenever a wheel is built.
 
-The turns of a node are typed Python without I/O, which mypyc turns into C. The sources stay in the
-wheel, beside what was made of them. Where compiling fails, the wheel has the sources alone, and the
-same modules run as they are. ``KVORUM_COMPILE=0`` leaves compiling out, ``KVORUM_COMPILE=required``
-makes a failure one of the build. Editable installations run the sources.
-
-``MODULES`` are those in which a put spends its time; each that is added has to pay for the time
-that it takes to compile.
+The turns of a node are typed Python without I/O, which ``build_core.py`` has mypyc turn into C. The
+sources stay in the wheel, beside what was made of them. Where compiling fails, the wheel has the
+sources alone, and the same modules run as they are. ``KVORUM_COMPILE=0`` leaves compiling out,
+``KVORUM_COMPILE=required`` makes a failure one of the build. Editable installations run the
+sources.
 """
 
 import os
@@ -27,20 +25,6 @@ TOOLS = ("mypy", "setuptools", "types-protobuf")
 """What compiling needs, in the versions of requirements/dev.txt: those that the tests have seen."""
 MACHINES = ("x86_64", "aarch64", "arm64")
 """Those for which mypy's own dependencies have wheels; elsewhere pip would fail to build them."""
-MODULES = (
-    *("host/checkpoints", "host/host", "host/watching", "host/writes"),
-    *("replica/batching", "replica/outbox", "replica/reads", "replica/replica"),
-    *("replica/requests", "replica/snapshots", "replica/state_check", "replica/timing"),
-    *("consensus/consensus_core", "consensus/candidate", "consensus/follower", "consensus/leader"),
-    *("consensus/health", "consensus/log", "consensus/paxos", "consensus/progress"),
-    *("consensus/quorum", "consensus/reads"),
-    *("kv/admission", "kv/cache", "kv/changes", "kv/history", "kv/lease", "kv/machine"),
-    *("kv/mvcc", "kv/operations", "kv/session"),
-    *("storage/gaps", "storage/overlay"),
-)
-
-# mypyc makes one C file, so more processors do not help; -O3 takes much longer and gains little.
-COMPILER_OPTIONS = {"MYPYC_OPT_LEVEL": "2", "MYPYC_DEBUG_LEVEL": "0"}
 
 
 class CannotCompile(Exception):
@@ -86,11 +70,9 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
     def _compile(self) -> None:
         for source in SOURCES:
             shutil.copytree(Path(self.root, source), self._place / Path(source).name)
-        modules = [f"kvorum_server/{module}.py" for module in MODULES]
         done = subprocess.run(
-            [sys.executable, "-m", "mypyc", "--ignore-missing-imports", *modules],
+            [sys.executable, str(Path(self.root, "build_core.py"))],
             cwd=self._place,
-            env=os.environ | COMPILER_OPTIONS,
             capture_output=True,
             text=True,
             check=False,

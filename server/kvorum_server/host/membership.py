@@ -390,7 +390,7 @@ class Membership:
         if config.tls_plain != "refused":
             return "nodes still take connections without TLS: start them without --tls-plain"
         for member in catalog.members() if catalog is not None else ():
-            if member.identity not in (self._identity, *self._peers):
+            if member.identity != self._identity and member.identity not in self._peers:
                 return (
                     f"{member.name} cannot be reached, and would go on letting everybody in: start "
                     "it, or remove it"
