@@ -29,7 +29,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import request
 from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
-from kvorum._io.pump import OUTBOX_BYTES_MAX, Outbox
+from kvorum._io.pump import HEAD_START_CALLS, OUTBOX_BYTES_MAX, Outbox
 from kvorum._operations import Get, Put, RecipeKey
 from kvorum._sync import Client
 from kvorum._types import PutResult
@@ -118,6 +118,16 @@ def requests_in(frame: ClientFrame) -> int:
     """How many requests a node received with a frame."""
     commands = sum(len(proposal.ids) for proposal in frame.proposals)
     return commands + sum(len(inquiry.ids) for inquiry in frame.inquiries)
+
+
+async def test_of_very_many_calls_the_first_go_ahead_and_the_rest_together() -> None:
+    keys = [f"k{number}" for number in range(4 * HEAD_START_CALLS)]
+    async with node_and_client(sessions=False) as (node, kv):
+        await kv.put("first", "1")
+        node.frames.clear()
+        await asyncio.gather(*(kv.put(key, "v") for key in keys))
+        await kv.get_many(keys)
+        assert list(map(requests_in, node.frames)) == [HEAD_START_CALLS, 3 * HEAD_START_CALLS] * 2
 
 
 async def test_a_hundred_calls_are_one_frame() -> None:

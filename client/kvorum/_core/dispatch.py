@@ -235,12 +235,13 @@ class Dispatcher:
             self.directory.learn(frame.hello)
         in_flight = link.in_flight
         live = self.pending.calls
-        for replies in frame.replies:
-            if len(replies.ids) != len(replies.results):
+        for replies in frame.replies[:]:
+            numbers, results = replies.ids[:], replies.results[:]
+            if len(numbers) != len(results):
                 raise ProtocolViolation("answered with more or fewer results than ids")
             again: list[Request] = []
             served: dict[Route, None] = {}
-            for number, result in zip(replies.ids, replies.results, strict=True):
+            for number, result in zip(numbers, results, strict=True):
                 call = in_flight.pop(number, None)
                 if call is None:
                     raise ProtocolViolation(f"answered request {number}, which was never sent")
@@ -259,7 +260,8 @@ class Dispatcher:
                 call.drop_carrier(link)
                 if self._refused(call, link, result.error, now):
                     again.append(call)
-            requeue(again)
+            if again:
+                requeue(again)
             for route in served:
                 route.confirm(link, now)
                 route.tell_time(link, replies.log_time, now)
@@ -309,7 +311,7 @@ class Dispatcher:
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
         """The frames to write now. Everything of one loop pass for one node goes in one frame."""
         packer = Packer()
-        for route in self._routes.values():
+        for route in filter(Route.has_work, self._routes.values()):
             for link in self._takers(route, now):
                 frame = next_frame(route, link, now, self._prepare)
                 if frame is None:
@@ -322,7 +324,7 @@ class Dispatcher:
 
     def _takers(self, route: Route, now: float) -> Iterator[Link]:
         """The links that take what waits in a route, frame by frame."""
-        if route.is_spread and route.has_work():
+        if route.is_spread:
             for link in self._balancer.to_dial(route, now):
                 self._dial(link, now)
             yield from self._balancer.divide(route, now)

@@ -14,7 +14,7 @@ from kvorum._core.call import CommandCall, Request
 from kvorum._core.link import Link
 from kvorum._core.route import Route
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.kv_pb2 import ClientFrame, Inquiry
+from kvorum_proto.kv_pb2 import ClientFrame
 
 FRAME_BYTES_MAX = 1 << 20
 FRAME_REQUESTS_MAX = 1024
@@ -33,7 +33,7 @@ def next_frame(
         allowance = 0 if route.probe_sent_at else 1
     frame = ClientFrame()
     size = 0
-    for waiting in (route.urgent, route.commands):
+    for waiting in filter(None, (route.urgent, route.commands)):
         ids, commands = _take_commands(waiting, link, now, allowance, prepare)
         if ids:
             allowance -= len(ids)
@@ -42,11 +42,11 @@ def next_frame(
             if waiting is route.urgent:
                 proposal.urgent = True
     query_ids, queries = _take_queries(route, link, now, allowance, FRAME_BYTES_MAX - size)
-    if not frame.proposals and not query_ids:
+    if not (query_ids or frame.proposals):
         return None
     route.probe_sent_at = now
     if query_ids:
-        frame.inquiries.append(Inquiry(group=route.group, ids=query_ids, queries=queries))
+        frame.inquiries.add(group=route.group, ids=query_ids, queries=queries)
     return frame.SerializeToString()
 
 

@@ -19,6 +19,7 @@ from kvorum._core.watch_registry import FEEDS_PER_STREAM
 from kvorum._errors import KvorumError
 from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
+from kvorum._io.pump import HEAD_START_CALLS
 from kvorum._operations import as_timeout
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.endpoints import Endpoint
@@ -117,7 +118,7 @@ class Caller:
     def start_command(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a command; it leaves at the end of this loop pass."""
+        """Queues a command; it leaves by the end of this loop pass."""
         return self._start(route, batch, decoder, timeout, idempotent=False)
 
     def start_idempotent(
@@ -150,17 +151,21 @@ class Caller:
             call.encode_alone(repeatable=True)
         pump.flush_soon()
         self.dispatcher.submit(call)
+        if len(route.commands) == HEAD_START_CALLS:
+            pump.give_head_start()
         return call, future
 
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a query; it leaves at the end of this loop pass."""
+        """Queues a query; it leaves by the end of this loop pass."""
         pump, timeout = self.connections.pump(), self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
         call = QueryCall(route, query, decoder, future, pump.loop.time() + timeout, timeout)
         pump.flush_soon()
         self.dispatcher.submit(call)
+        if len(route.queries) == HEAD_START_CALLS:
+            pump.give_head_start()
         return call, future
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:

@@ -38,6 +38,9 @@ OPENING_SECONDS = 2.0
 OUTBOX_BYTES_MAX = 4 << 20
 """A link with more unwritten gets nothing until its node reads: what is to be sent waits in the
 core, where deadlines find it."""
+HEAD_START_CALLS = 128
+"""So many calls for one group do not wait for the end of the loop pass: its leader works on them
+while the program makes more. Else the two would take turns, and each be idle half of the time."""
 STALL_SECONDS = 0.25
 """A loop that comes back so late has stood still: it had other things to do, or too many."""
 
@@ -154,7 +157,7 @@ class Pump(Generic[Frame]):
         self._lookups = lookups
         self._outboxes: dict[Link, Outbox] = {}
         self._tasks: dict[asyncio.Task[None], Link] = {}
-        self._flush_due = False
+        self._flush_due = self._has_head_start = False
         self._flush_due_at = 0.0
         self._ran_at = 0.0
         self._is_stopped = False
@@ -172,6 +175,14 @@ class Pump(Generic[Frame]):
         if not self._flush_due:
             self._flush_due, self._flush_due_at = True, self.loop.time()
             self.loop.call_soon(self._flush)
+
+    def give_head_start(self) -> None:
+        """Sends at once what has gathered, unless that was done in this loop pass: the rest makes
+        large frames.
+        """
+        if not (self._has_head_start or self._is_stopped):
+            self._has_head_start = True
+            self._send()
 
     def check_loop(self) -> None:
         """Raises WrongLoop when another event loop runs than that of the pump.
@@ -200,13 +211,12 @@ class Pump(Generic[Frame]):
 
     def _flush(self) -> None:
         """Sends everything that may leave, opens and ends streams, sets the timer."""
-        self._flush_due = False
+        self._flush_due = self._has_head_start = False
         if self._is_stopped:
             return
         core = self._core
         self._look_at_clock(self._flush_due_at)
-        for link, frame in core.flush(self.loop.time()):
-            self._outboxes[link].put(frame)
+        self._send()
         for task, link in self._tasks.items():
             if link.unwanted:
                 task.cancel()
@@ -218,6 +228,10 @@ class Pump(Generic[Frame]):
         if self._lookups is not None:
             self._lookups.begin()
         self._set_timer()
+
+    def _send(self) -> None:
+        for link, frame in self._core.flush(self.loop.time()):
+            self._outboxes[link].put(frame)
 
     def _set_timer(self) -> None:
         wake = self._core.wake_at()
