@@ -203,6 +203,18 @@ def test_a_heartbeat_never_promises_a_commit_that_the_follower_does_not_hold() -
     assert drain(raft).messages == [(2, HeartbeatRequest(1, 1)), (3, HeartbeatRequest(1, 0))]
 
 
+def test_a_commit_is_told_without_a_question_to_who_has_said_how_it_is() -> None:
+    raft, _ = a_leader()
+    for replica in (2, 3):
+        raft.step(replica, AppendResponse(1, True, matched_index=1))
+    raft.step(2, HeartbeatResponse(1))
+    drain(raft)
+    raft.tick()
+    assert drain(raft).messages == [(2, Committed(1, 1)), (3, HeartbeatRequest(1, 1))]
+    raft.tick()
+    assert (2, HeartbeatRequest(1, 1)) in drain(raft).messages, "it may have been lost"
+
+
 def test_who_is_watched_is_told_at_once_what_is_committed_unless_entries_are_under_way() -> None:
     raft, _ = a_leader()
     for replica in (2, 3):

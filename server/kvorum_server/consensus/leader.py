@@ -86,9 +86,14 @@ class Leader:
         has_news = False
         unasked, self._unasked = self._unasked, set()
         for replica, progress in self.followers.items():
-            if replica in unasked or progress.told_commit < min(core.commit, progress.matched):
-                self._send_heartbeat(replica, progress)
+            commit = min(core.commit, progress.matched)
+            if replica in unasked or progress.told_commit < commit:
                 has_news = True
+                # Only a heartbeat is answered, and a new leader wants to know who has a state.
+                if replica in unasked or progress.rebuilding is None:
+                    self._send_heartbeat(replica, progress)
+                else:
+                    self._tell_commit(replica, commit)
         return has_news
 
     def may_rest(self, ticks: int) -> bool:
@@ -155,10 +160,10 @@ class Leader:
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
         """Messages of the own term; replicas that are no members are not heard."""
-        is_from_leader = isinstance(message, AppendRequest | HeartbeatRequest | Committed)
+        is_from_leader = isinstance(message, (AppendRequest, HeartbeatRequest, Committed))
         assert not is_from_leader, "two leaders in one term"
         progress = self.followers.get(source)
-        if progress is None or not isinstance(message, AppendResponse | HeartbeatResponse):
+        if progress is None or not isinstance(message, (AppendResponse, HeartbeatResponse)):
             return  # the latter are votes that came after the election was won
         progress.heard_at = self.core.ticks
         progress.has_answered = True
@@ -287,8 +292,7 @@ class Leader:
             self._ask_quickest()
             self._confirm_round()
         for replica, commit in self._uninformed():
-            self.followers[replica].told_commit = commit
-            core.send(replica, Committed(core.term, commit))
+            self._tell_commit(replica, commit)
 
     def matched(self) -> dict[ReplicaId, int]:
         """What is durable where: for ourselves as far as our own writes have been confirmed."""
@@ -401,6 +405,11 @@ class Leader:
             for replica, progress in self.followers.items():
                 if progress.watched and progress.told_commit < min(commit, progress.matched):
                     yield replica, min(commit, progress.matched)
+
+    def _tell_commit(self, replica: ReplicaId, commit: int) -> None:
+        """Nobody answers; if it is lost, the next heartbeat says the same."""
+        self.followers[replica].told_commit = commit
+        self.core.send(replica, Committed(self.core.term, commit))
 
     def _send_probe(self, replica: ReplicaId, previous: int) -> None:
         """An append without entries: does the follower hold everything up to ``previous``?"""
