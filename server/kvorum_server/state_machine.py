@@ -165,4 +165,4 @@ class StateMachine(Protocol):
 
 def parse_batch(payload: bytes) -> list[Submission]:
     """The submissions of an entry's payload; raises ``DecodeError`` on garbage."""
-    return list(CommandBatch.FromString(payload).submissions)
+    return CommandBatch.FromString(payload).submissions[:]

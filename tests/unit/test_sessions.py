@@ -8,6 +8,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
+    EncodedServerFrame,
 )
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -16,7 +17,10 @@ from kvorum_server.events import (
     Disconnected,
     Event,
     Proposed,
+    Reply,
 )
+from kvorum_server.rpc.caller import Caller
+from kvorum_server.rpc.client_streams import FRAME_BYTES_MAX
 from tests.unit.client_calls_setup import (
     Aborted,
     Context,
@@ -27,6 +31,32 @@ from tests.unit.client_calls_setup import (
     run_session,
 )
 from tests.unit.host_setup import get, put
+
+
+@pytest.mark.parametrize(
+    ("tenths", "expected"),
+    [
+        ([[1, 1], [1]], [[0, 1, 2]]),
+        ([[4, 4], [4]], [[0, 1], [2]]),
+        ([[4], [4, 4, 4, 4]], [[0, 1], [2, 3], [4]]),
+        ([[30, 1], [1, 30]], [[0], [1, 2], [3]]),
+    ],
+)
+def test_answers_fill_one_frame_after_the_other(
+    tenths: list[list[int]], expected: list[list[int]]
+) -> None:
+    stream = Node().sessions.open(Caller("127.0.0.1:1"))
+    stream.frames()  # the hello
+    sent: list[tuple[int, bytes]] = []
+    for group, sizes in enumerate(tenths):
+        results = [bytes(size * FRAME_BYTES_MAX // 10) for size in sizes]
+        ids = list(range(len(sent), len(sent) + len(sizes)))
+        sent += [(group, result) for result in results]
+        stream.answer(Reply(stream.number, group, ids, results, 1, 1, 1))
+    frames = [EncodedServerFrame.FromString(data).replies for data in stream.frames()]
+    assert [[number for reply in one for number in reply.ids] for one in frames] == expected
+    replies = [reply for one in frames for reply in one]
+    assert [(reply.group, result) for reply in replies for result in reply.results] == sent
 
 
 async def test_an_overloaded_node_answers_busy_before_the_work_begins() -> None:

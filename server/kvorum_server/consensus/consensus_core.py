@@ -187,7 +187,7 @@ class ConsensusCore:
         if isinstance(message, VoteRequest) and self.voter.disregards(message):
             return
         if message.term > self.term and not _is_granted_pre_vote(message):
-            from_leader = isinstance(message, AppendRequest | HeartbeatRequest)
+            from_leader = isinstance(message, (AppendRequest, HeartbeatRequest))
             self.become_follower(
                 message.term, source if from_leader else None, f"later term from {source}"
             )

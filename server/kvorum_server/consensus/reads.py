@@ -66,7 +66,7 @@ class ReadRounds:
         self._asking, self._waiting = self._waiting, []
         self.index = commit
         self._acknowledged = {leader}
-        assert self.round != NO_ROUND, "a round is never mistaken for no round"
+        assert self.counter != NO_ROUND.counter, "a round is never mistaken for no round"
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
@@ -76,7 +76,7 @@ class ReadRounds:
         answer to an earlier round, term or process can confirm it (etcd issue 20418 and its
         relatives).
         """
-        if round == self.round and round != NO_ROUND:
+        if self.round is not NO_ROUND and round == self.round:
             self._acknowledged.add(replica)
 
     def confirmed(self, configuration: Configuration) -> list[ReadReady]:

@@ -423,7 +423,7 @@ class Host:
         return self._activate(replica)
 
     def _receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
-        if isinstance(envelope.message, GroupCall | GroupAnswer):
+        if isinstance(envelope.message, (GroupCall, GroupAnswer)):
             request = self._calls.receive(peer, envelope, outbox)
             if request is not None:
                 self._take(request, outbox)

@@ -139,7 +139,7 @@ def admit(
         batch = CommandBatch.FromString(commands)
     except DecodeError:
         return _all_malformed(ids, "the commands are no encoded CommandBatch")
-    submissions = list(batch.submissions)
+    submissions = batch.submissions[:]
     if len(submissions) != len(ids):
         return _all_malformed(ids, f"{len(submissions)} commands came with {len(ids)} ids")
     if level >= USERS_LEVEL and _sign(submissions, judge):

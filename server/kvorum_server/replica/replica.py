@@ -186,6 +186,8 @@ class Replica:
             self.send(source, ReplicaRemoved(source), outbox)
             return
         match message:
+            case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
+                self.consensus.step(source, message)  # nearly all there are
             case SnapshotChunk():
                 self.transfers.receive(self, peer, source, message, outbox)
             case SnapshotResponse():
@@ -209,7 +211,7 @@ class Replica:
         """Takes in a message that calls for nothing; False if ``step`` has to look at it."""
         message, source = envelope.message, envelope.source_replica
         return (
-            isinstance(message, AppendResponse | HeartbeatResponse)
+            isinstance(message, (AppendResponse, HeartbeatResponse))
             and self.consensus.configuration.identity_of(source) == peer
             and self.consensus.absorbs(source, message)
         )

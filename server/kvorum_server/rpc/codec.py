@@ -8,12 +8,12 @@ side. Decoding is the edge of trust: whatever bytes arrive, the outcome is a val
 Heartbeats are the exception: there are so many of them that they travel in columns, all of a frame
 together and before everything else in it.
 
-Encoders return the fields of a message as a dict, and the frame is made of them in one go. Protobuf
-copies a message that is put into another one by encoding and decoding it, once for each level.
+Encoders fill in a message where it stands in its frame: protobuf copies one that is put into
+another by encoding and decoding it. Decoders take repeated fields as slices: a loop over the field
+itself asks for one item after the other, and ends with an exception.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import fields
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -52,7 +52,7 @@ from kvorum_server.types import (
 
 SNAPSHOT_FORMAT = 1
 
-Fields = dict[str, Any]
+_ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 class MalformedFrame(ValueError):
@@ -68,7 +68,7 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
     """
     requests: list[tuple[Envelope, HeartbeatRequest]] = []
     responses: list[tuple[Envelope, HeartbeatResponse]] = []
-    others: list[Envelope] = []
+    frame = peer_pb2.PeerFrame()
     for envelope in envelopes:
         message = envelope.message
         if isinstance(message, HeartbeatRequest):
@@ -76,13 +76,11 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
         elif isinstance(message, HeartbeatResponse):
             responses.append((envelope, message))
         else:
-            others.append(envelope)
-    fields: Any = map(_encode_envelope, others)
-    frame = peer_pb2.PeerFrame(
-        envelopes=fields,
-        heartbeat_requests=_encode_requests(requests) if requests else None,
-        heartbeat_responses=_encode_responses(responses) if responses else None,
-    )
+            _encode_envelope(envelope, frame.envelopes.add())
+    if requests:
+        _encode_requests(requests, frame.heartbeat_requests)
+    if responses:
+        _encode_responses(responses, frame.heartbeat_responses)
     return frame.SerializeToString()
 
 
@@ -101,21 +99,21 @@ def decode_frame(data: bytes) -> tuple[Envelope, ...]:
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:
     """The envelopes of a frame that is parsed already; raises MalformedFrame."""
-    return (
-        *_decode_requests(frame.heartbeat_requests),
-        *_decode_responses(frame.heartbeat_responses),
-        *map(envelope_from_proto, frame.envelopes),
-    )
+    envelopes: list[Envelope] = []
+    if frame.HasField("heartbeat_requests"):
+        envelopes += _decode_requests(frame.heartbeat_requests)
+    if frame.HasField("heartbeat_responses"):
+        envelopes += _decode_responses(frame.heartbeat_responses)
+    envelopes += [envelope_from_proto(proto) for proto in frame.envelopes[:]]
+    return tuple(envelopes)
 
 
-def _encode_envelope(envelope: Envelope) -> Fields:
+def _encode_envelope(envelope: Envelope, proto: peer_pb2.Envelope) -> None:
+    proto.group = envelope.group
+    proto.source_replica = envelope.source_replica
+    proto.target_replica = envelope.target_replica
     arm, encode = _ENCODERS[type(envelope.message)]
-    return {
-        "group": envelope.group,
-        "source_replica": envelope.source_replica,
-        "target_replica": envelope.target_replica,
-        arm: encode(envelope.message),
-    }
+    encode(envelope.message, getattr(proto, arm))
 
 
 def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
@@ -131,46 +129,38 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
 def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
     """Encoder and decoder of a message that carries a part of a log."""
 
-    def encode(message: Any) -> Fields:
-        return {
-            "term": message.term,
-            "previous_index": message.previous_index,
-            "previous_term": message.previous_term,
-            "entries": map(_encode_entry, message.entries),
-            "commit": message.commit,
-        }
+    def encode(message: AppendRequest | LogResponse, proto: Any) -> None:
+        proto.term = message.term
+        proto.previous_index = message.previous_index
+        proto.previous_term = message.previous_term
+        proto.commit = message.commit
+        for entry in message.entries:
+            _encode_entry(entry, proto.entries.add())
 
     def decode(proto: Any) -> Any:
-        index = proto.previous_index
-        entries = []
-        for entry in proto.entries:
-            index += 1
-            if entry.index != index:
+        previous: int = proto.previous_index
+        entries = [_decode_entry(entry) for entry in proto.entries[:]]
+        for place, entry in enumerate(entries):
+            if entry.index != (index := previous + 1 + place):
                 raise MalformedFrame(f"entry {entry.index} where {index} belongs")
-            entries.append(_decode_entry(entry))
-        return value_type(
-            proto.term, proto.previous_index, proto.previous_term, tuple(entries), proto.commit
-        )
+        return value_type(proto.term, previous, proto.previous_term, tuple(entries), proto.commit)
 
     return encode, decode
 
 
-def _encode_entry(entry: Entry) -> Fields:
-    return {
-        "index": entry.index,
-        "term": entry.term,
-        "kind": entry.kind,
-        "stamp": entry.stamp,
-        "level": entry.level,
-        "payload": entry.payload,
-    }
+def _encode_entry(entry: Entry, proto: Any) -> None:
+    proto.index = entry.index
+    proto.term = entry.term
+    proto.kind = entry.kind
+    proto.stamp = entry.stamp
+    proto.level = entry.level
+    proto.payload = entry.payload
 
 
 def _decode_entry(proto: peer_pb2.Entry) -> Entry:
-    try:
-        kind = EntryKind(proto.kind)
-    except ValueError:
-        raise MalformedFrame(f"entry {proto.index} is of unknown kind {proto.kind}") from None
+    kind = _ENTRY_KINDS.get(proto.kind)
+    if kind is None:
+        raise MalformedFrame(f"entry {proto.index} is of unknown kind {proto.kind}")
     if kind is EntryKind.CONFIGURATION:
         try:
             Configuration.decode(proto.payload)
@@ -179,91 +169,83 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 
 
-def _rows(columns: Sequence[Sequence[int]], newer: Sequence[Sequence[int]] = ()) -> Iterator[Any]:
-    """What stands side by side in the columns; ``newer`` ones are absent from older nodes."""
+def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
+    """What stands side by side in repeated fields; the ``newer`` one is absent from older nodes."""
+    columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
-    columns = (*columns, *(column or [0] * count for column in newer))
-    if len(set(map(len, columns))) > 1:
+    columns.append(newer[:] or [0] * count)
+    if any(len(column) != count for column in columns):
         raise MalformedFrame("heartbeats in columns of different lengths")
     return zip(*columns, strict=True)
 
 
 def _encode_requests(
-    sent: Sequence[tuple[Envelope, HeartbeatRequest]],
-) -> peer_pb2.HeartbeatRequests:
-    return peer_pb2.HeartbeatRequests(
-        group=[envelope.group for envelope, _ in sent],
-        source_replica=[envelope.source_replica for envelope, _ in sent],
-        target_replica=[envelope.target_replica for envelope, _ in sent],
-        term=[message.term for _, message in sent],
-        commit=[message.commit for _, message in sent],
-        round_boot=[message.round.boot for _, message in sent],
-        round_counter=[message.round.counter for _, message in sent],
-        echo=[message.echo for _, message in sent],
-        disk_full=[message.disk_full for _, message in sent],
-        log_time=[message.log_time for _, message in sent],
-    )
+    sent: list[tuple[Envelope, HeartbeatRequest]], proto: peer_pb2.HeartbeatRequests
+) -> None:
+    proto.group.extend([envelope.group for envelope, _ in sent])
+    proto.source_replica.extend([envelope.source_replica for envelope, _ in sent])
+    proto.target_replica.extend([envelope.target_replica for envelope, _ in sent])
+    proto.term.extend([message.term for _, message in sent])
+    proto.commit.extend([message.commit for _, message in sent])
+    proto.round_boot.extend([message.round.boot for _, message in sent])
+    proto.round_counter.extend([message.round.counter for _, message in sent])
+    proto.echo.extend([message.echo for _, message in sent])
+    proto.disk_full.extend([message.disk_full for _, message in sent])
+    proto.log_time.extend([message.log_time for _, message in sent])
 
 
-def _decode_requests(proto: peer_pb2.HeartbeatRequests) -> Iterator[Envelope]:
-    columns = (
-        *(proto.group, proto.source_replica, proto.target_replica, proto.term, proto.commit),
-        *(proto.round_boot, proto.round_counter, proto.echo, proto.disk_full),
-    )
-    rows = _rows(columns, (proto.log_time,))
+def _decode_requests(proto: peer_pb2.HeartbeatRequests) -> list[Envelope]:
+    columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
+    columns += [proto.commit, proto.round_boot, proto.round_counter, proto.echo, proto.disk_full]
+    rows, envelopes = _rows(columns, proto.log_time), []
     for group, source, target, term, commit, boot, counter, echo, full, log_time in rows:
         message = HeartbeatRequest(term, commit, ReadRound(boot, counter), echo, full, log_time)
-        yield Envelope(group, source, target, message)
+        envelopes.append(Envelope(group, source, target, message))
+    return envelopes
 
 
 def _encode_responses(
-    sent: Sequence[tuple[Envelope, HeartbeatResponse]],
-) -> peer_pb2.HeartbeatResponses:
-    rebuilding = [message.rebuilding for _, message in sent]
-    return peer_pb2.HeartbeatResponses(
-        group=[envelope.group for envelope, _ in sent],
-        source_replica=[envelope.source_replica for envelope, _ in sent],
-        target_replica=[envelope.target_replica for envelope, _ in sent],
-        term=[message.term for _, message in sent],
-        round_boot=[message.round.boot for _, message in sent],
-        round_counter=[message.round.counter for _, message in sent],
-        sent_at=[message.sent_at for _, message in sent],
-        disk_full=[message.disk_full for _, message in sent],
-        watched=[message.watched for _, message in sent],
-        rebuilding=rebuilding if any(rebuilding) else (),
-    )
+    sent: list[tuple[Envelope, HeartbeatResponse]], proto: peer_pb2.HeartbeatResponses
+) -> None:
+    proto.group.extend([envelope.group for envelope, _ in sent])
+    proto.source_replica.extend([envelope.source_replica for envelope, _ in sent])
+    proto.target_replica.extend([envelope.target_replica for envelope, _ in sent])
+    proto.term.extend([message.term for _, message in sent])
+    proto.round_boot.extend([message.round.boot for _, message in sent])
+    proto.round_counter.extend([message.round.counter for _, message in sent])
+    proto.sent_at.extend([message.sent_at for _, message in sent])
+    proto.disk_full.extend([message.disk_full for _, message in sent])
+    proto.watched.extend([message.watched for _, message in sent])
+    if any(message.rebuilding for _, message in sent):
+        proto.rebuilding.extend([message.rebuilding for _, message in sent])
 
 
-def _decode_responses(proto: peer_pb2.HeartbeatResponses) -> Iterator[Envelope]:
-    columns = (
-        *(proto.group, proto.source_replica, proto.target_replica, proto.term, proto.round_boot),
-        *(proto.round_counter, proto.sent_at, proto.disk_full, proto.watched),
-    )
-    rows = _rows(columns, (proto.rebuilding,))
+def _decode_responses(proto: peer_pb2.HeartbeatResponses) -> list[Envelope]:
+    columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
+    columns += [proto.round_boot, proto.round_counter, proto.sent_at, proto.disk_full]
+    rows, envelopes = _rows([*columns, proto.watched], proto.rebuilding), []
     for group, source, target, term, boot, counter, at, full, watched, rebuilding in rows:
         message = HeartbeatResponse(
             term, ReadRound(boot, counter), at, full, bool(watched), bool(rebuilding)
         )
-        yield Envelope(group, source, target, message)
+        envelopes.append(Envelope(group, source, target, message))
+    return envelopes
 
 
-def _encode_snapshot_chunk(message: SnapshotChunk) -> Fields:
-    meta = message.meta
-    return {
-        "term": message.term,
-        "transfer": message.transfer,
-        "number": message.number,
-        "meta": {
-            "index": meta.index,
-            "term": meta.term,
-            "stamp": meta.stamp,
-            "configuration": meta.configuration.to_proto(),
-            "format": SNAPSHOT_FORMAT,
-        },
-        "rows": [{"key": key, "value": value} for key, value in message.rows],
-        "checksum": message.checksum,
-        "last": message.last,
-    }
+def _encode_snapshot_chunk(message: SnapshotChunk, proto: peer_pb2.SnapshotChunk) -> None:
+    proto.term = message.term
+    proto.transfer = message.transfer
+    proto.number = message.number
+    proto.meta.index = message.meta.index
+    proto.meta.term = message.meta.term
+    proto.meta.stamp = message.meta.stamp
+    proto.meta.configuration.CopyFrom(message.meta.configuration.to_proto())
+    proto.meta.format = SNAPSHOT_FORMAT
+    rows = proto.rows
+    for key, value in message.rows:
+        rows.add(key=key, value=value)
+    proto.checksum = message.checksum
+    proto.last = message.last
 
 
 def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
@@ -287,18 +269,19 @@ def _plain(value_type: type[Any]) -> tuple[Any, Any]:
     """Encoder and decoder of a message whose fields have the same names and plain types on both
     sides.
     """
-    names = tuple(field.name for field in fields(value_type))
+    names: tuple[str, ...] = value_type.__match_args__
 
-    def encode(message: Any) -> Fields:
-        return {name: getattr(message, name) for name in names}
+    def encode(message: Any, proto: Any) -> None:
+        for name in names:
+            setattr(proto, name, getattr(message, name))
 
     def decode(proto: Any) -> Any:
-        return value_type(*(getattr(proto, name) for name in names))
+        return value_type(*[getattr(proto, name) for name in names])
 
     return encode, decode
 
 
-_CODECS: dict[type[Any], tuple[str, Callable[[Any], Any], Callable[[Any], Any]]] = {
+_CODECS: dict[type[Any], tuple[str, Callable[[Any, Any], None], Callable[[Any], Any]]] = {
     PreVoteRequest: ("pre_vote_request", *_plain(PreVoteRequest)),
     PreVoteResponse: ("pre_vote_response", *_plain(PreVoteResponse)),
     VoteRequest: ("vote_request", *_plain(VoteRequest)),
@@ -320,7 +303,7 @@ _CODECS: dict[type[Any], tuple[str, Callable[[Any], Any], Callable[[Any], Any]]]
     SnapshotWanted: ("snapshot_wanted", *_plain(SnapshotWanted)),
 }
 
-_ENCODERS: dict[type[Any], tuple[str, Callable[[Any], Any]]] = {
+_ENCODERS: dict[type[Any], tuple[str, Callable[[Any, Any], None]]] = {
     value_type: (arm, encode) for value_type, (arm, encode, _) in _CODECS.items()
 }
 _DECODERS: dict[str, Callable[[Any], Message]] = {

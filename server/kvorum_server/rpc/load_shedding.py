@@ -124,7 +124,7 @@ class FairShareLimiter:
         self._total.requests -= requests
         self._total.size_bytes -= size_bytes
         if not self._holdings:
-            assert self._total == Holding(), "nobody holds anything"
+            assert self._total.requests == self._total.size_bytes == 0, "nobody holds anything"
             self._sent_away = Holding()
 
     def send_away(self, requests: int, size_bytes: int) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.kv_pb2 import ClientFrame, EncodedReplies, EncodedServerFrame, ServerFrame
+from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, Inquiry, Proposal, ServerFrame
 from kvorum_server.events import Asked, Proposed, Reply
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.rpc.caller import Caller
@@ -54,10 +54,10 @@ class SessionStream(ClientStream[Reply]):
             raise BadFrame("not a client frame") from None
         if not self.is_greeted:
             self.greet(frame)
-        count = sum(len(proposal.ids) for proposal in frame.proposals)
-        count += sum(len(inquiry.ids) for inquiry in frame.inquiries)
+        proposals, inquiries = frame.proposals[:], frame.inquiries[:]
+        count = sum([len(part.ids) for part in proposals + inquiries])
         self.requests += count
-        self._sessions.submit(self, frame, len(data) // max(1, count))
+        self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
 
     def receive_end(self) -> None:
         """The client sends nothing more; it still gets the answers that it is owed."""
@@ -85,35 +85,29 @@ class SessionStream(ClientStream[Reply]):
         The hello comes first, and again when nodes or leaders have changed: otherwise a client that
         lives long would know no node any more when all have been replaced.
         """
+        fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
         hello = self.news()
         frames = [] if hello is None else [ServerFrame(hello=hello).SerializeToString()]
-        part: list[EncodedReplies] = []
-        size = 0
-        for reply in replies:
-            for encoded in _in_parts(reply):
-                added = encoded.ByteSize()
-                if part and size + added > FRAME_BYTES_MAX:
-                    frames.append(self._frame(part))
-                    part, size = [], 0
-                part.append(encoded)
-                size += added
-        if part:
-            frames.append(self._frame(part))
+        if replies:
+            frames += map(self.frame, [replies] if fits else _in_frames(replies))
         return frames
 
     def frame(self, replies: list[Reply]) -> bytes:
         """All these replies in one frame, however large."""
-        return self._frame(list(map(_encoded, replies)))
-
-    def _frame(self, replies: list[EncodedReplies]) -> bytes:
         hello = self._streams.hello()
         frame = EncodedServerFrame(
-            replies=replies,
-            table_version=hello.table.version,
-            cluster_id=hello.cluster_id,
-            member=hello.member,
+            table_version=hello.table.version, cluster_id=hello.cluster_id, member=hello.member
         )
+        for reply in replies:
+            frame.replies.add(
+                group=reply.group,
+                ids=reply.ids,
+                results=reply.results,
+                term=reply.term,
+                log_time=reply.log_time,
+                revision=reply.revision,
+            )
         return frame.SerializeToString()
 
     def end(self) -> None:
@@ -194,11 +188,17 @@ class Sessions:
 
     # --- Admission ---
 
-    def submit(self, stream: SessionStream, frame: ClientFrame, each_bytes: int) -> None:
+    def submit(
+        self,
+        stream: SessionStream,
+        proposals: list[Proposal],
+        inquiries: list[Inquiry],
+        each_bytes: int,
+    ) -> None:
         """Hands the requests of a frame to the Host, or sends them away. Raises BadFrame."""
         number, identity = stream.number, stream.identity
-        for proposal in frame.proposals:
-            ids = tuple(proposal.ids)
+        for proposal in proposals:
+            ids = tuple(proposal.ids[:])
             if not ids:
                 raise BadFrame("commands without ids")
             urgent = proposal.urgent
@@ -212,12 +212,12 @@ class Sessions:
                 )
             else:
                 self._send_away(stream, proposal.group, ids, each_bytes)
-        for inquiry in frame.inquiries:
-            ids = tuple(inquiry.ids)
-            if len(ids) != len(inquiry.queries):
-                raise BadFrame(f"{len(inquiry.queries)} queries came with {len(ids)} ids")
+        for inquiry in inquiries:
+            ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
+            if len(ids) != len(queries):
+                raise BadFrame(f"{len(queries)} queries came with {len(ids)} ids")
             if self._may_enter(number, len(ids), each_bytes):
-                self._post(Asked(number, inquiry.group, ids, tuple(inquiry.queries), identity))
+                self._post(Asked(number, inquiry.group, ids, queries, identity))
             elif ids:
                 self._send_away(stream, inquiry.group, ids, each_bytes)
 
@@ -234,32 +234,21 @@ class Sessions:
         stream.answer(Reply(stream.number, group, list(ids), results, 0, 0, 0))
 
 
-def _in_parts(reply: Reply) -> Iterator[EncodedReplies]:
-    """A reply on the wire; one whose results would burst a frame in several parts."""
-    whole = _encoded(reply)
-    if whole.ByteSize() <= FRAME_BYTES_MAX:
-        yield whole
-        return
-    begin = 0
+def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:
+    """What goes into each frame; a reply whose results would burst one is cut."""
+    frame: list[Reply] = []
     size = 0
-    for end, result in enumerate(reply.results):
-        if end > begin and size + len(result) > FRAME_BYTES_MAX:
-            yield _encoded(_part(reply, begin, end))
-            begin, size = end, 0
-        size += len(result)
-    yield _encoded(_part(reply, begin, len(reply.results)))
+    for reply in replies:
+        begin = 0
+        for end, result in enumerate(reply.results):
+            added = len(result) + RESULT_OVERHEAD_BYTES
+            if size and size + added > FRAME_BYTES_MAX:
+                yield [*frame, _part(reply, begin, end)] if end > begin else frame
+                frame, size, begin = [], 0, end
+            size += added
+        frame.append(_part(reply, begin, len(reply.results)))
+    yield frame
 
 
 def _part(reply: Reply, begin: int, end: int) -> Reply:
     return dataclasses.replace(reply, ids=reply.ids[begin:end], results=reply.results[begin:end])
-
-
-def _encoded(reply: Reply) -> EncodedReplies:
-    return EncodedReplies(
-        group=reply.group,
-        ids=reply.ids,
-        results=reply.results,
-        term=reply.term,
-        log_time=reply.log_time,
-        revision=reply.revision,
-    )

@@ -444,6 +444,8 @@ class WriteAheadLog:
         """Groups that keep a log which is much larger than the segments with their entries; these
         segments.
         """
+        if len(self._segments) == 1:
+            return frozenset(), []
         live, state = self._live, self._state
         groups = live.needed_by(self._segments[0].number, state)
         holding = [held for held in self._segments if groups & live.needed_by(held.number, state)]
