@@ -41,6 +41,7 @@ class Case:
     per_second: list[float] = field(default_factory=list)
     p50_ms: list[float] = field(default_factory=list)
     p99_ms: list[float] = field(default_factory=list)
+    slowest_ms: list[float] = field(default_factory=list)
     servers_cpu_us: list[float] = field(default_factory=list)
     client_cpu_us: list[float] = field(default_factory=list)
 
@@ -113,6 +114,7 @@ async def _round(
     case.per_second.append(count / elapsed)
     case.p50_ms.append(median(latencies) * 1000)
     case.p99_ms.append(quantiles(latencies, n=100)[98] * 1000)
+    case.slowest_ms.append(max(latencies) * 1000)
     case.servers_cpu_us.append((sum(map(cpu_seconds, system.processes)) - before) / count * 1e6)
     case.client_cpu_us.append((cpu_seconds(os.getpid()) - own) / count * 1e6)
     return count
@@ -139,8 +141,9 @@ def describe(case: Case) -> str:
 
 def table(cases: Sequence[Case]) -> Iterator[str]:
     """The table of docs/develop/benchmarks.md, line by line."""
-    yield "| partitions | protocol | keys each | a second | to puts | p50 ms | p99 ms | µs of CPU |"
-    yield "|---|---|---|---|---|---|---|---|"
+    times = "p50 ms | p99 ms | slowest ms | µs of CPU"
+    yield f"| partitions | protocol | keys each | a second | to puts | {times} |"
+    yield "|---|---|---|---|---|---|---|---|---|"
     puts = median(cases[0].per_second)
     for case in cases:
         least, most = min(case.per_second), max(case.per_second)
@@ -152,6 +155,7 @@ def table(cases: Sequence[Case]) -> Iterator[str]:
             f"{median(case.per_second) / puts:.2f}",
             f"{median(case.p50_ms):.1f}",
             f"{median(case.p99_ms):.1f}",
+            f"{max(case.slowest_ms):,.0f}",
             f"{median(case.servers_cpu_us):,.0f} + {median(case.client_cpu_us):,.0f}",
         )
         yield f"| {' | '.join(fields)} |"
