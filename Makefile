@@ -126,6 +126,14 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 test: $(INSTALLED) ## Run the tests: unit, scripts, contract, simulator seeds, real processes (ARGS="-m slow" ...)
 	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(ARGS)
 
+# mypyc gives some Python another meaning. Client and command line are never compiled.
+.PHONY: compiled
+compiled: $(INSTALLED) $(BUILT) ## Run unit tests, scripts, contracts and seeds on the compiled core
+	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
+	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow and not interpreted" \
+	  --override-ini pythonpath="$(COMPILED) ." --ignore-glob '*/test_cli*' \
+	  tests/unit tests/scripts tests/contract tests/simulator/test_simulator.py $(ARGS)
+
 .PHONY: oldest
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
 	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/test_cli.py \

@@ -40,7 +40,7 @@ class NativeValue:
 
 
 def _values(value: Any) -> tuple[object, ...]:
-    return tuple(getattr(value, name) for name in value.__match_args__)
+    return tuple([getattr(value, name) for name in value.__match_args__])
 
 
 def _arguments(value: Any) -> str:

@@ -107,6 +107,9 @@ class Configuration:
         identities = {member.replica: member.identity for member in self.members}
         object.__setattr__(self, "_identities", identities)
 
+    def __deepcopy__(self, _: object) -> "Configuration":
+        return self  # nothing in it changes; compiled, it could not be copied field by field
+
     @classmethod
     def initial(
         cls,

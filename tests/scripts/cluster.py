@@ -320,7 +320,7 @@ def birth(configuration: Configuration) -> SnapshotMeta:
 def describe(message: ConsensusMessage) -> str:
     """A message in one line; places of the log are written index@term."""
     words = [type(message).__name__]
-    for name in message.__slots__:
+    for name in message.__match_args__:
         value = getattr(message, name)
         match name:
             case "last_index":

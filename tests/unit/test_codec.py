@@ -1,7 +1,9 @@
 """Every message survives the wire, and whatever else arrives is refused as what it is."""
 
 import dataclasses
+import runpy
 import typing
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -30,6 +32,9 @@ from kvorum_server.types import (
     SnapshotMeta,
     TimeoutNow,
 )
+
+DECLARED = runpy.run_path(str(Path(__file__).parents[2] / "server/kvorum_server/types.py"))
+"""The messages as their source has them: compiled classes have no annotations."""
 
 U32 = st.integers(0, 2**32 - 1)
 U64 = st.integers(0, 2**64 - 1)
@@ -87,7 +92,7 @@ def messages_of(kind: type[typing.Any]) -> st.SearchStrategy[typing.Any]:
     if kind is SnapshotChunk:
         return snapshot_chunks
     rounds = st.builds(ReadRound, boot=U64, counter=U64)
-    types = typing.get_type_hints(kind)
+    types = typing.get_type_hints(DECLARED[kind.__name__])
     return st.builds(
         kind,
         **{f.name: PLAIN.get(types[f.name], rounds) for f in dataclasses.fields(kind)},

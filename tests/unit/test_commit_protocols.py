@@ -24,6 +24,7 @@ def test_all_groups_agree(three_phases: bool) -> None:
     MUTANTS,
     ids=[f"{mistake.__name__}-{'3pc' if three else '2pc'}" for mistake, three, _ in MUTANTS],
 )
+@pytest.mark.interpreted
 def test_a_mistake_is_noticed(
     mistake: Mistake, three_phases: bool, first_seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

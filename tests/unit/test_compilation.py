@@ -71,7 +71,7 @@ def test_a_broken_mypyc_leaves_the_wheel_pure(tmp_path: Path) -> None:
     broken = tmp_path / "broken/mypyc"
     broken.mkdir(parents=True)
     (broken / "__init__.py").write_text("")
-    (broken / "__main__.py").write_text("raise SystemExit('out of order')")
+    (broken / "build.py").write_text("raise SystemExit('out of order')")
     done = build(tmp_path, CC="true", PYTHONPATH=str(broken.parent))
     assert is_pure(tmp_path)
     assert "mypyc failed with: out of order" in done.stderr

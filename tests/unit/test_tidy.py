@@ -28,9 +28,10 @@ ENTRY_POINTS = {
     "kvorum",
     "kvorum_cli.main",
     "kvorum_server.__main__",
+    "kvorum_server.native_value",
     "kvorum_server.storage.memory",
 }
-"""Modules that others import or start: users, pip's scripts, the simulator."""
+"""Modules that others import or start: users, pip's scripts, compiled code, the simulator."""
 
 RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
 """Modules whose tests start them instead of importing them."""

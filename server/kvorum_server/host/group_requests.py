@@ -8,6 +8,7 @@ applied. To itself a node sends as to others, one turn later.
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvorum_proto.command_pb2 import (
@@ -146,7 +147,7 @@ class Calls:
                 deferred.group,
                 deferred.question,
                 outbox,
-                lambda result, deferred=deferred: conclude(deferred, result),  # type: ignore[misc]
+                partial(conclude, deferred),
                 deferred.name,
             )
 

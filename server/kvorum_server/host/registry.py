@@ -7,6 +7,7 @@ between them.
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.tokens import TokenRange
@@ -185,7 +186,7 @@ class Replicas:
         outbox.records.append(ReplicaRetired(replica.group, replica.replica))
         replica.close(outbox)
         for space in (replica.space, *replica.transfers.take_abandoned()):
-            outbox.when_durable.append(lambda space=space: self._overlay.engine.drop(space))  # type: ignore[misc]
+            outbox.when_durable.append(partial(self._overlay.engine.drop, space))
 
     def install(self, replica: Replica, receiver: SnapshotReceiver, outbox: Outbox) -> None:
         """The rows of a snapshot are durable in their space: switch over, if still worth it.

@@ -57,13 +57,13 @@ class Watcher:
         own beginning: the mark is not for it, nor for those after it.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
-        positions = (
+        positions = [
             one.position if one.watch_group is None else one.watch_group.position for one in watches
-        )
+        ]
         position = min([end, *positions])
         if position == end:
             return position, self.newest
-        not_yet = (one.number - 1 for one in watches if one.began_at > position)
+        not_yet = [one.number - 1 for one in watches if one.began_at > position]
         return position, min([self.newest, *not_yet])
 
 

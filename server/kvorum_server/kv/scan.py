@@ -29,8 +29,12 @@ def range_rows(view: View, history: History, query: Range) -> Rows:
     start, end = table_range(history.space, Table.CURRENT, query.key, query.range_end)
     if start >= end:
         return iter(())
-    rows = view.scan(start, end, reverse=query.reverse)
-    return ((key[PREFIX_BYTES:], version) for key, version in rows)
+    return _without_prefix(view.scan(start, end, reverse=query.reverse))
+
+
+def _without_prefix(rows: Iterator[tuple[bytes, bytes]]) -> Rows:
+    for key, version in rows:
+        yield key[PREFIX_BYTES:], version
 
 
 class Budget:

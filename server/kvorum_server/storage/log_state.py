@@ -234,7 +234,7 @@ class LogState:
                 result.replicas[group] = ReplicaState.decode(replica, body)
                 continue
             record = decode(kind, group, replica, body)
-            begins = NodeIdentity | BootstrapRecord | ReplicaRetired | EntrySkipped | StateLost
+            begins = (NodeIdentity, BootstrapRecord, ReplicaRetired, EntrySkipped, StateLost)
             orphan = isinstance(record, EntrySkipped | StateLost) and group not in result.replicas
             if not isinstance(record, begins) or orphan:
                 raise CorruptRecord(f"a segment cannot begin with {type(record).__name__}")
