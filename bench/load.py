@@ -399,7 +399,9 @@ async def _watch(connection: Coordination, job: Job, watches: int, clients: int)
 
 
 async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
-    """Does nothing but keep leases, for as long as it takes to renew each of them once."""
+    """Does nothing but keep leases, for as long as it takes to renew each of them twice: all
+    may be renewed by one message, which a single period can miss.
+    """
     messages = Samples()
     lost: list[None] = []
 
@@ -408,7 +410,7 @@ async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
 
     async def work() -> Samples:
         messages.began_ns = array("q")
-        await asyncio.sleep(LEASE_TTL_SECONDS / RENEWALS_PER_TTL)
+        await asyncio.sleep(2 * LEASE_TTL_SECONDS / RENEWALS_PER_TTL)
         messages.ended_ns = messages.began_ns[:]
         return messages
 
