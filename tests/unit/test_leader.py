@@ -203,6 +203,21 @@ def test_a_heartbeat_never_promises_a_commit_that_the_follower_does_not_hold() -
     assert drain(raft).messages == [(2, HeartbeatRequest(1, 1)), (3, HeartbeatRequest(1, 0))]
 
 
+def test_followers_are_vouched_for_again_when_their_clocks_have_begun_anew() -> None:
+    raft, _ = a_leader()
+    for replica in (2, 3):
+        raft.step(replica, AppendResponse(1, True, matched_index=1))
+    for clock in (900_000, 5):  # before and after their machines were started again
+        echoes = {}
+        for _ in range(4 * raft.config.heartbeat_ticks):
+            raft.tick()
+            for replica, message in drain(raft).messages:
+                if isinstance(message, HeartbeatRequest):
+                    echoes[replica] = message.echo
+                    raft.step(replica, HeartbeatResponse(1, message.round, sent_at=clock))
+        assert echoes == {2: clock, 3: clock}
+
+
 def test_a_commit_is_told_without_a_question_to_who_has_said_how_it_is() -> None:
     raft, _ = a_leader()
     for replica in (2, 3):

@@ -487,10 +487,12 @@ class Leader:
     # --- Read rounds ---
 
     def _ask_for_freshness(self) -> None:
-        """A round for nobody's read, when there are answers of followers to vouch for."""
+        """A round for nobody's read, when there are answers of followers to vouch for. A newer one
+        may have an earlier time: a clock begins anew with its machine.
+        """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
-            if any(progress.sent_at > progress.vouched_at for progress in followers):
+            if any(progress.sent_at != progress.vouched_at for progress in followers):
                 self._start_round()
 
     def _start_round(self) -> None:
