@@ -292,6 +292,16 @@ def test_who_may_write_everything_ends_the_lease_of_somebody_else(node: Guarded)
     assert not node.do(revoke, ANN).code
 
 
+def test_a_request_id_is_known_after_rights_have_ceased_to_count(node: Guarded) -> None:
+    command = put(b"a/x")
+    command.request.id, command.request.digest = b"once", b"d" * 16
+    first = node.answer(command, BOB).put.revision
+    assert not node.change(set_auth=wire.SetAuth(enabled=False)).code
+    assert node.answer(command, None).put.revision == first
+    command.request.digest = b"e" * 16
+    assert node.answer(command, None).put.revision == first + 1, "of somebody else"
+
+
 def test_a_request_id_is_known_to_its_user(node: Guarded) -> None:
     command = put(b"a/x")
     command.request.id, command.request.digest = b"once", b"d" * 16

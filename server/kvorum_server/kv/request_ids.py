@@ -59,9 +59,12 @@ def _name(request: RequestId, user: int) -> bytes:
     """Under which a request is remembered. That of a user is longer than any id, so that no id
     leads to what somebody else was answered.
     """
-    if not user:
-        return request.id
-    return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)]) + encoded_owner(user)
+    return _stem(request) + encoded_owner(user) if user else request.id
+
+
+def _stem(request: RequestId) -> bytes:
+    """What the names of all users for one id begin with; its last byte is the length of the id."""
+    return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
 class RequestIds:
@@ -118,7 +121,20 @@ class RequestIds:
                 row = self._overlay.get(self._row_key(period, name)) if period >= 0 else None
                 if row is not None:
                     return row[DIGEST_BYTES:] if row.startswith(request.digest) else REUSED
+        if not user and (answer := self._answer_to_any_user(request)) is not None:
+            return answer
         return FULL if self._bytes >= self._bytes_max else None
+
+    def _answer_to_any_user(self, request: RequestId) -> bytes | None:
+        """Who repeats a request after rights have ceased to count is nobody in particular."""
+        stem = _stem(request)
+        after = stem[:-1] + bytes([stem[-1] + 1])
+        for period in range(max(0, self._period - 1), self._period + 1):
+            start, end = self._row_key(period, stem), self._row_key(period, after)
+            for _, row in self._overlay.scan(start, end):
+                if row.startswith(request.digest):
+                    return row[DIGEST_BYTES:]
+        return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
         """Remembers the answer, unless it only says that the command has to come again."""

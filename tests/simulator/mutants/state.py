@@ -170,8 +170,8 @@ def apply_late_copies(patch: pytest.MonkeyPatch) -> None:
 
 def take_what_comes_again_for_new(patch: pytest.MonkeyPatch) -> None:
     """A request that comes again under its id is applied again."""
-    patch.setattr(RequestIds, "find", lambda self, request: None)
-    patch.setattr(RequestIds, "keep", lambda self, request, result: None)
+    patch.setattr(RequestIds, "find", lambda self, request, user: None)
+    patch.setattr(RequestIds, "keep", lambda self, request, result, user: None)
 
 
 # --- Snapshots ---
