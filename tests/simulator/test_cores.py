@@ -9,7 +9,7 @@ from tests.simulator.cores.run import failures, run_cores
 
 BATCHES = [range(first, first + 50) for first in range(1, 151, 50)]
 
-FOUND = [("raft", 900848)]
+FOUND = [("raft", 900848), ("raft", 7250195)]
 """Histories that have failed: each has a cause of its own."""
 
 pytestmark = pytest.mark.timeout(600)

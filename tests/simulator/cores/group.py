@@ -112,6 +112,8 @@ class Group:
     def drain(self, machine: Machine) -> None:
         """Takes everything out of a core: sends what may leave, queues what must be written."""
         core = machine.core
+        if core is not None:
+            self._check_commit(core)  # it brings no Ready before it is durable on the leader
         while core is not None and core is machine.core and core.has_ready():
             ready = core.ready()
             for change in ready.transitions:
