@@ -15,7 +15,7 @@ reader's machine chooses, and the paper comes with them, so that both are legibl
 import math
 import sys
 from collections.abc import Iterator, Sequence
-from itertools import islice, pairwise
+from itertools import islice, pairwise, product
 from pathlib import Path
 
 from bench import report
@@ -58,17 +58,18 @@ def save(directory: Path, cells: Sequence[Cell], facts: str) -> None:
 
 
 def draw_bars(cells: Sequence[Cell], facts: str) -> str:
-    """A panel for each operation, at the usual number in flight or the largest there is."""
+    """Panels for each operation: one call in flight, and the usual number or the largest."""
     counts = {cell.in_flight for cell in cells}
-    in_flight = USUAL_IN_FLIGHT if USUAL_IN_FLIGHT in counts else max(counts)
+    many = USUAL_IN_FLIGHT if USUAL_IN_FLIGHT in counts else max(counts)
+    operations = dict.fromkeys(cell.operation for cell in cells)
     parts: list[str] = []
-    tops, column = [float(HEAD_HEIGHT)] * 2, 0
-    for operation in dict.fromkeys(cell.operation for cell in cells):
+    tops = [float(HEAD_HEIGHT)] * 2
+    for in_flight, operation in product(sorted(counts & {1, many}), operations):
         shown = [one for one in cells if (one.operation, one.in_flight) == (operation, in_flight)]
         column = tops.index(min(tops))
-        parts += _bars(operation, shown, _left(column), tops[column])
+        parts += _bars(f"{operation}, {in_flight} in flight", shown, _left(column), tops[column])
         tops[column] += TITLE_HEIGHT + len(shown) * BAR_STEP + PANEL_GAP
-    return _picture(f"Operations a second, {in_flight} in flight", facts, max(tops), parts)
+    return _picture("Operations a second", facts, max(tops), parts)
 
 
 def draw_curves(cells: Sequence[Cell], facts: str) -> str:
@@ -126,8 +127,8 @@ def _class(system: str) -> str:
 # --- Bars ---
 
 
-def _bars(operation: str, cells: Sequence[Cell], left: float, top: float) -> Iterator[str]:
-    yield text(left, top, operation, size=13, weight=600)
+def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterator[str]:
+    yield text(left, top, title, size=13, weight=600)
     rates = [cell.spread("per_second") for cell in cells]
     room = PANEL_WIDTH - NAMES_WIDTH - FIGURE_WIDTH
     scale = room / max((rate.most for rate in rates), default=1)

@@ -49,10 +49,10 @@ def words(svg: str) -> list[str]:
 
 def test_bars_name_every_system_and_its_median() -> None:
     found = words(picture.draw_bars(CELLS, "a machine"))
-    assert {"Operations a second, 256 in flight", "a machine", "put", "get", "cas"} <= set(found)
+    assert {"a machine", "put, 1 in flight", "get, 1 in flight", "cas, 256 in flight"} <= set(found)
     for number, system in enumerate(picture.SYSTEMS, 1):
-        assert found.count(system) == 3
-        assert found.count(f"{1000 * number:,}") == 3
+        assert found.count(system) == 6
+        assert found.count(f"{1000 * number:,}") == 6
 
 
 def test_curves_stand_for_the_first_operations() -> None:
