@@ -15,12 +15,14 @@ POLL_SECONDS = 0.05
 
 
 async def connected(kv: AsyncClient, address: str) -> str:
-    """The members that a node is connected with."""
+    """The members that a node is connected with, as one word; before its cluster has begun it
+    knows none.
+    """
     try:
         status = await kv.status(address, timeout=ANSWER_SECONDS)
     except KvorumError:
         return "?"
-    return "+".join(sorted(one.name for one in status.members if one.connected))
+    return "+".join(sorted(one.name for one in status.members if one.connected)) or "-"
 
 
 async def hand_over(kv: AsyncClient, name: str) -> None:
