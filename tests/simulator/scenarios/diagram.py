@@ -11,6 +11,7 @@ nothing new are left out.
     again
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
@@ -173,6 +174,11 @@ class Recorder:
         """How many messages with this word have arrived."""
         return sum(word in arrow.text for arrow in self.arrows)
 
+    def has_seen_one_entry(self) -> bool:
+        """Whether two appends have arrived, their acknowledgements, and nothing else."""
+        said = Counter(arrow.text for arrow in self.arrows)
+        return list(said.values()) == [2, 2] and self.count("append") == 2
+
     def has_caught_up(self, node: Node) -> bool:
         """Whether a node has acknowledged everything to the leader."""
         assert self.story.leader.host is not None
@@ -189,8 +195,8 @@ def a_put(protocol: str) -> list[str]:
     recorder = Recorder(protocol)
     story = recorder.story
     story.run_until(lambda: recorder.count("accepted") >= 10, "a few commands")
-    recorder.has_seen_a_put = False
-    while not recorder.has_seen_a_put:
+    # An answer about the entry before may still be on its way.
+    while not (recorder.has_seen_a_put and recorder.has_seen_one_entry()):
         story.run_until(lambda: recorder.has_caught_up(story.leader), "nothing under way")
         recorder.arrows.clear()
         story.run_until(lambda: recorder.count("accepted") >= 2, "second acknowledgement")
