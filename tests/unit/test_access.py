@@ -112,6 +112,12 @@ def test_members_and_users_are_changed_by_who_may(node: Guarded) -> None:
     assert not node.change(ANN, **removal).code
 
 
+def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> None:
+    refusal = node.machine.host.access.refuse(BOB, "status")
+    assert refusal is not None
+    assert refusal.message.endswith("the capability status (members and backup include it)")
+
+
 def test_nobody_but_a_node_says_what_signs_tokens(node: Guarded) -> None:
     assert node.change(set_token_key=wire.SetTokenKey(key=b"k" * 32)).code
 

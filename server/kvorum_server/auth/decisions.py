@@ -41,7 +41,7 @@ def judge_command(rights: Rights, submission: Submission, lease_keys: LeaseKeys)
         case "compact":
             return _write(rights, *EVERYTHING)
         case "hash_state":
-            return _capability(rights, "members")
+            return judge_capability(rights, "members")
         case (
             "confirm" | "drop" | "finish" | "forget" | "lease_expire" | "settle" | "skip_revisions"
         ):
@@ -63,7 +63,7 @@ def judge_catalog_command(rights: Rights, submission: Submission) -> str:
             | "replace_member"
             | "set_member"
         ):
-            return _capability(rights, "members")
+            return judge_capability(rights, "members")
         case (
             "add_role"
             | "add_user"
@@ -73,7 +73,7 @@ def judge_catalog_command(rights: Rights, submission: Submission) -> str:
             | "set_auth"
             | "set_password"
         ):
-            return _capability(rights, "users")
+            return judge_capability(rights, "users")
         case "join_member" | "place_group" | "recover_cluster" | "report_group" | "set_token_key":
             return _OF_NODES
         case arm:
@@ -94,11 +94,11 @@ def judge_query(rights: Rights, query: Query, lease_keys: LeaseKeys) -> str:
                 return "none of your roles may read all keys of this lease"
             return ""
         case "leases" | "members":
-            return _capability(rights, "status")
+            return judge_capability(rights, "status")
         case "transactions":
-            return _capability(rights, "members")  # their numbers let one end them
+            return judge_capability(rights, "members")  # their numbers let one end them
         case "users":
-            return _capability(rights, "users")
+            return judge_capability(rights, "users")
         case arm:
             return _undecided(arm)
 
@@ -180,7 +180,7 @@ def _judge_txn(rights: Rights, txn: Txn, lease_keys: LeaseKeys) -> str:
 
 def _judge_part(rights: Rights, part: TransactionPart) -> str:
     """What a transaction has read in a partition, and what it will write there."""
-    if part.everything and (missing := _capability(rights, "backup")):
+    if part.everything and (missing := judge_capability(rights, "backup")):
         return missing
     for read in part.reads:
         if missing := _read(rights, read.key):
@@ -217,8 +217,13 @@ def _write(rights: Rights, key: bytes, range_end: bytes = b"") -> str:
     return "" if rights.may_write(key, range_end) else _missing("write", key, range_end)
 
 
-def _capability(rights: Rights, capability: Capability) -> str:
-    return "" if rights.may(capability) else f"none of your roles has the capability {capability}"
+def judge_capability(rights: Rights, capability: Capability) -> str:
+    """Why somebody may not do what takes a capability; empty if it may."""
+    if rights.may(capability):
+        return ""
+    # Who changes members or takes a backup asks for the status first, and is refused there.
+    others = " (members and backup include it)" if capability == "status" else ""
+    return f"none of your roles has the capability {capability}{others}"
 
 
 def _missing(right: str, key: bytes, range_end: bytes) -> str:

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.accounts import CAPABILITIES, Accounts
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.auth.decisions import judge_watch
+from kvorum_server.auth.decisions import judge_capability, judge_watch
 from kvorum_server.auth.judge import Judge
 from kvorum_server.auth.rights import Capability, Rights
 from kvorum_server.auth.tokens import RESCUE_NUMBER, Identity, TokenRefused, make_token, read_token
@@ -233,7 +233,6 @@ class Access:
         rights = self.rights(identity, as_known=capability in (None, "status"))
         if isinstance(rights, Error):
             return rights
-        if capability and not rights.may(capability):
-            reason = f"none of your roles has the capability {capability}"
+        if capability and (reason := judge_capability(rights, capability)):
             return Error(code=PERMISSION_DENIED, message=reason)
         return None
