@@ -16,7 +16,7 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from statistics import median, quantiles
+from statistics import fmean, median, quantiles
 from typing import get_args
 
 from bench.load import cpu_seconds
@@ -39,9 +39,10 @@ class Case:
     protocol: Protocol
     keys: int
     per_second: list[float] = field(default_factory=list)
-    p50_ms: list[float] = field(default_factory=list)
-    p99_ms: list[float] = field(default_factory=list)
-    slowest_ms: list[float] = field(default_factory=list)
+    latencies_ms: list[float] = field(default_factory=list)
+    """Of all rounds together: one has too few for a percentile."""
+    attempts: list[int] = field(default_factory=list)
+    """The same."""
     servers_cpu_us: list[float] = field(default_factory=list)
     client_cpu_us: list[float] = field(default_factory=list)
 
@@ -85,11 +86,13 @@ async def _round(
     """Everybody works for some seconds; how many transactions there were."""
     table = await clients[0]._caller.table("bench", None)
     tags = _tags(table.group_of, table.groups)
-    latencies: list[float] = []
+    count_before = len(case.latencies_ms)
     end = time.monotonic() + seconds
 
     async def work(kv: AsyncClient, chance: random.Random) -> None:
         async def count_on(t: Transaction) -> None:
+            nonlocal attempts
+            attempts += 1
             for key in keys:
                 item = await t.get(key)
                 t.put(key, str(1 if item is None else int(item.value) + 1))
@@ -98,23 +101,21 @@ async def _round(
         while time.monotonic() < end:
             groups = chance.sample(table.groups, max(1, case.participants))
             keys[:] = [f"{{{tags[group]}}}{case.keys}/{pick(case.keys)}" for group in groups]
-            began = time.perf_counter()
+            began, attempts = time.perf_counter(), 0
             if case.participants:
                 await kv.run_transaction(count_on, protocol=case.protocol)
             else:
                 await kv.put(f"{keys[0]}/put", "0")
-            latencies.append(time.perf_counter() - began)
+            case.latencies_ms.append((time.perf_counter() - began) * 1000)
+            case.attempts.append(max(1, attempts))
 
     before, own = sum(map(cpu_seconds, system.processes)), cpu_seconds(os.getpid())
     started = time.monotonic()
     chances = [random.Random(random.random()) for _ in clients]
     await asyncio.gather(*map(work, clients, chances))
     elapsed = time.monotonic() - started
-    count = len(latencies)
+    count = len(case.latencies_ms) - count_before
     case.per_second.append(count / elapsed)
-    case.p50_ms.append(median(latencies) * 1000)
-    case.p99_ms.append(quantiles(latencies, n=100)[98] * 1000)
-    case.slowest_ms.append(max(latencies) * 1000)
     case.servers_cpu_us.append((sum(map(cpu_seconds, system.processes)) - before) / count * 1e6)
     case.client_cpu_us.append((cpu_seconds(os.getpid()) - own) / count * 1e6)
     return count
@@ -133,17 +134,18 @@ def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, 
 def describe(case: Case) -> str:
     """The newest round of a case, in one line."""
     what = f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
-    return (
-        f"{what}, {case.keys:,} keys: "
-        f"{case.per_second[-1]:,.0f} a second, p50 {case.p50_ms[-1]:.1f} ms"
-    )
+    return f"{what}, {case.keys:,} keys: {case.per_second[-1]:,.0f} a second"
+
+
+def _p99(values: Sequence[float]) -> float:
+    return quantiles(values, n=100)[98]
 
 
 def table(cases: Sequence[Case]) -> Iterator[str]:
     """The table of docs/develop/benchmarks.md, line by line."""
-    times = "p50 ms | p99 ms | slowest ms | µs of CPU"
+    times = "p50 ms | p99 ms | slowest ms | attempts, mean / p99 | µs of CPU"
     yield f"| partitions | protocol | keys each | a second | to puts | {times} |"
-    yield "|---|---|---|---|---|---|---|---|---|"
+    yield "|---" * 10 + "|"
     puts = median(cases[0].per_second)
     for case in cases:
         least, most = min(case.per_second), max(case.per_second)
@@ -153,9 +155,10 @@ def table(cases: Sequence[Case]) -> Iterator[str]:
             f"{case.keys:,}",
             f"{median(case.per_second):,.0f} ({least:,.0f}..{most:,.0f})",
             f"{median(case.per_second) / puts:.2f}",
-            f"{median(case.p50_ms):.1f}",
-            f"{median(case.p99_ms):.1f}",
-            f"{max(case.slowest_ms):,.0f}",
+            f"{median(case.latencies_ms):.1f}",
+            f"{_p99(case.latencies_ms):,.1f}",
+            f"{max(case.latencies_ms):,.0f}",
+            f"{fmean(case.attempts):.1f} / {_p99(case.attempts):.0f}",
             f"{median(case.servers_cpu_us):,.0f} + {median(case.client_cpu_us):,.0f}",
         )
         yield f"| {' | '.join(fields)} |"
