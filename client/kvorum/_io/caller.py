@@ -28,10 +28,12 @@ from kvorum_proto.kv_pb2 import WatchCreate
 STEP_CALLS_MAX = 16_384
 """Of a method that makes many calls: how many it has under way. A node takes no more at once."""
 
-K = TypeVar("K")
-BACK_OFF_SECONDS = 0.008
-BACK_OFF_DOUBLINGS_MAX = 6
+BACK_OFF_SECONDS = 0.002
+BACK_OFF_DOUBLINGS_MAX = 8
+"""The first pauses are shorter than an attempt: who has lost a few times by chance should not sleep
+while the winners go on. The last ones, half a second, thin out a crowd at one key."""
 
+K = TypeVar("K")
 T = TypeVar("T")
 Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
 """A call on its way, and where its answer will be."""
