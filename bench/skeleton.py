@@ -222,6 +222,7 @@ class Leader:
 
     async def _replicate(self, address: str, stream: Replication) -> None:
         transport = await dial(address, EXCHANGE, frame_bytes_max=PEER_MESSAGE_BYTES_MAX)
+        stream.put(HeartbeatRequest(TERM, 0), 0)  # a listener drops who says nothing for seconds
         await drive(stream, transport, lambda error: None)
 
     def _matched(self, index: int) -> None:
