@@ -1,6 +1,7 @@
 """The life of a Host, turn by turn: what it says, when it may say it, and what it refuses."""
 
 import itertools
+from dataclasses import replace
 
 import pytest
 
@@ -437,6 +438,23 @@ def test_a_log_that_is_too_long_is_cut_however_little_its_commands_weigh() -> No
         machine.settle()
         machine.tick()
         assert machine.answers[written].HasField("put")
+
+
+def test_a_log_that_is_too_long_is_cut_though_the_state_has_all_of_it() -> None:
+    """So it is after a start or a rebuilt state; until the cut the follower takes no entry."""
+    cluster = trio()
+    leader, follower, _ = cluster.machines
+    for _ in range(20):
+        leader.propose(put(b"k", b"v" * 500))
+        cluster.tick(2)
+    cluster.tick(10)
+    follower.config = replace(CONFIG, log_bytes_max=2000)
+    follower.start()
+    assert follower.replica.checkpoint_index == leader.replica.applied[0]
+    assert follower.replica.consensus.log_is_overlong
+    leader.propose(put(b"k", b"later"))
+    cluster.tick(40)
+    assert follower.value(b"k") == b"later"
 
 
 def test_state_that_is_older_than_the_checkpoint_is_refused() -> None:

@@ -46,7 +46,8 @@ class Checkpoints:
         entry that an operator has skipped: a newcomer gets the log without that decision.
 
         What was appended since the last checkpoint does not tell: a log also holds what was not
-        applied by then, and one that is much too long takes nothing more in until it is cut.
+        applied by then, or what a state had at its start, and one that is much too long takes
+        nothing more in until it is cut.
         """
         self._is_disk_full = disk_full
         self._is_overdue = any(
@@ -54,7 +55,7 @@ class Checkpoints:
                 replica.consensus.log_bytes > self._config.log_bytes_max
                 or replica.holds_skipped_entry
             )
-            and replica.applied[0] > replica.checkpoint_index
+            and replica.applied[0] > replica.log_start
             and not replica.consensus.rebuilding
             for replica in self._replicas.values()
         )
