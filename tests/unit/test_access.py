@@ -8,9 +8,11 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.config import Config
 from kvorum_server.events import Asked, PeerDisconnected, Proposed, WatchesAsked
 from kvorum_server.host.access import BLIND_MS
 from kvorum_server.kv.rows import encoded_owner
+from kvorum_server.placement.catalog import STAMP_MS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.unit.host_setup import CLIENT, CONFIG, GROUP, Trio, alone, encoded, get, put
 from tests.unit.kv_harness import Harness
@@ -25,8 +27,8 @@ class Guarded:
     cat, who may do nothing.
     """
 
-    def __init__(self) -> None:
-        self.machine = alone(GUARDED)
+    def __init__(self, config: Config = GUARDED) -> None:
+        self.machine = alone(config)
         self.machine.tick(10)  # it says by itself which level it supports
         self.change(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
         self.change(add_role=wire.AddRole(name="admin"))
@@ -116,6 +118,29 @@ def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> 
     refusal = node.machine.host.access.refuse(BOB, "status")
     assert refusal is not None
     assert refusal.message.endswith("the capability status (members and backup include it)")
+
+
+def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None:
+    """A start of all nodes goes on from there, and so does a token that is made from a disk."""
+    machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
+    catalog, access = machine.host.replicas[CATALOG_GROUP], machine.host.access
+    machine.tick(5)
+    token, entries = access.issue(BOB, 800), catalog.applied[0]
+    machine.tick(1000)
+    assert catalog.log_time - catalog.machine.status().log_time <= STAMP_MS
+    assert catalog.applied[0] - entries < 10
+    machine.start()
+    machine.tick(machine.config.election_ticks_max + 1)
+    refusal = machine.host.access.identify("", token)
+    assert isinstance(refusal, wire.Error)
+    assert "expired" in refusal.message
+
+
+def test_a_catalog_without_users_stays_quiet() -> None:
+    machine = alone(dataclasses.replace(GUARDED, tick_ms=1000))
+    machine.tick(20)
+    catalog = machine.host.replicas[CATALOG_GROUP]
+    assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) is None
 
 
 def test_nobody_but_a_node_says_what_signs_tokens(node: Guarded) -> None:

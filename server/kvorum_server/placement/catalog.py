@@ -52,6 +52,9 @@ _GROUP = struct.Struct(">I")
 _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
+STAMP_MS = 300_000
+"""Where rights count, the longest time between two entries."""
+
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
 """Commands that describe a node and therefore need its name and address."""
 
@@ -349,7 +352,13 @@ class CatalogMachine:
     # --- Upkeep ---
 
     def maintenance(self, log_time: int) -> Submission | None:
-        """Nothing is ever due: the nodes themselves say what changes."""
+        """Where rights count, now and then a command that changes nothing.
+
+        Tokens end at a log time, and a disk has only that of the last entry: from there a cluster
+        goes on that was stopped, and from there counts ``kvorum-server token``.
+        """
+        if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
+            return Submission(raise_level=RaiseLevel(level=self._level))
         return None
 
     def deferred_requests(
