@@ -91,14 +91,16 @@ class Simulation:
         self.end()
 
     def _raise_level(self, level: int) -> None:
-        """Before anything goes wrong all nodes know the feature level that the clients need."""
-        command = Submission(raise_level=RaiseLevel(level=level))
-        while any(
-            node.host is None or node.host.directory.level < level for node in self.cluster.members
-        ):
-            require(self.scheduler.now < self.options.liveness, "the feature level is not raised")
-            self.nemesis.operator.tell(command)
-            self.scheduler.run(until=self.scheduler.now + LIVENESS_STEP)
+        """Before anything goes wrong, in the network either, all nodes know the feature level that
+        the clients need.
+        """
+        command, scheduler = Submission(raise_level=RaiseLevel(level=level)), self.scheduler
+        nodes = self.cluster.members
+        with self.cluster.network.good_for_now():
+            while any(node.host is None or node.host.directory.level < level for node in nodes):
+                require(scheduler.now < self.options.liveness, "the feature level is not raised")
+                self.nemesis.operator.tell(command)
+                scheduler.run(until=scheduler.now + LIVENESS_STEP)
 
     def end(self) -> None:
         """The liveness phase, the judgement, and the goodbye of all processes."""

@@ -15,7 +15,8 @@ for those to say who know what a frame is. Where nobody says it they are lost.
 """
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -213,6 +214,14 @@ class Network(Generic[Frame]):
         """Short delays and no random faults any more; links stay as they are."""
         self.delay_mean = min(self.delay_mean, CALM_DELAY_MEAN)
         self.loss = self.duplication = self.reordering = self.corruption = 0.0
+
+    @contextmanager
+    def good_for_now(self) -> Iterator[None]:
+        """As ``be_good``, and afterwards as before."""
+        before = self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption
+        self.be_good()
+        yield
+        self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption = before
 
     def connected(self, one: Endpoint, other: Endpoint) -> bool:
         """Whether a stream between the two would stand: frames pass both ways."""
