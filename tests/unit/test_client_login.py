@@ -1,5 +1,6 @@
 """What a client shows to nodes: one token for all connections, and another when nodes refuse it."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from kvorum._io.channel import UNAUTHENTICATED
 from kvorum._io.login import LoggedIn, Login, login_of
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.stream import StreamBroken
+from kvorum_proto.tls import WANTS_TLS
 
 
 class Node:
@@ -100,6 +102,60 @@ async def test_a_token_of_somebody_else_is_shown_as_it_is() -> None:
     with pytest.raises(StreamBroken) as broken:
         await connect(node, login)
     assert broken.value.status == UNAUTHENTICATED
+
+
+# --- Several nodes ---
+
+
+class Nodes(Node):
+    """That node at many addresses, but for those whose names say what is wrong with them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dialled: list[str] = []
+
+    async def dial(self, address: str, method: str, token: str = "") -> Served:
+        self.dialled.append(address)
+        if address == "dead":
+            raise StreamBroken("refused the connection")
+        if address == "strict":
+            raise StreamBroken(WANTS_TLS, UNAUTHENTICATED)
+        if address == "hanging":
+            await asyncio.Event().wait()
+        return Served(self, method, token)
+
+    async def tokens(self, login: Login, *addresses: str) -> list[str]:
+        """What connections get that are made together: a token, or the reason why not."""
+        asking = (login.token(address, self.dial) for address in addresses)
+        return [str(one) for one in await asyncio.gather(*asking, return_exceptions=True)]
+
+
+async def test_connections_that_are_made_together_cost_one_check() -> None:
+    nodes = Nodes()
+    assert await nodes.tokens(Login("ann", "correct horse"), "n1", "n2", "n1") == ["t1"] * 3
+    assert nodes.dialled == ["n1"]
+
+
+async def test_a_wrong_password_is_shown_to_one_node() -> None:
+    nodes = Nodes()
+    reasons = await nodes.tokens(Login("ann", "wrong"), "n1", "n2", "n3")
+    assert reasons == ["no user of this name has this password"] * 3
+    assert nodes.dialled == ["n1"]
+
+
+@pytest.mark.parametrize(
+    ("first", "reason"), [("dead", "refused the connection"), ("strict", WANTS_TLS)]
+)
+async def test_a_node_that_fails_costs_only_connections_to_itself(first: str, reason: str) -> None:
+    nodes, login = Nodes(), Login("ann", "correct horse")
+    assert await nodes.tokens(login, first, "n2", "n3") == [reason, "t1", "t1"]
+    assert nodes.logins == 1
+
+
+async def test_nobody_waits_for_the_end_of_a_login_that_hangs() -> None:
+    nodes, login = Nodes(), Login("ann", "correct horse")
+    assert await nodes.tokens(login, "hanging", "n2") == ["t1", "t1"]
+    assert nodes.dialled == ["hanging", "n2"]
 
 
 # --- What it was told ---

@@ -1,7 +1,8 @@
 """What a client shows on each of its connections: the token that its password was changed for.
 
 One login serves all connections to all nodes, also those that a failed node makes necessary; the
-next one comes when half of the token's time is over.
+next one comes when half of the token's time is over. A connection waits only a moment for a login
+at another node, and then asks its own: a node that is dead or hangs holds up nobody else.
 """
 
 import asyncio
@@ -25,6 +26,8 @@ TOKEN_VARIABLE = "KVORUM_TOKEN"
 NOT_NEEDED = ("FAILED_PRECONDITION", "UNIMPLEMENTED")
 """With these it ends a login: rights do not count there, or it is of a release without them."""
 LOGIN_SECONDS_MAX = 5.0
+ELSEWHERE_SECONDS_MAX = 0.5
+"""How long a connection waits for logins at other nodes: a few times what a check takes."""
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
@@ -39,22 +42,50 @@ class Login:
         self._renew_at = self._ends_at = float("inf") if token else 0.0
         self._is_proved = False
         """Whether a node has taken the token."""
-        self._logging_in: asyncio.Task[None] | None = None
+        self._logins: dict[str, asyncio.Task[None]] = {}
+        """By address; the first that brings a token ends the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
         """What to show to any node; empty where nobody is asked. Raises StreamBroken."""
+        patient_until = asyncio.get_running_loop().time() + ELSEWHERE_SECONDS_MAX
         while boot_time() >= self._renew_at:
-            task = self._logging_in
-            if task is None or task.done() or task.get_loop() is not asyncio.get_running_loop():
-                task = self._logging_in = asyncio.ensure_future(self._log_in(address, dial))
-                task.add_done_callback(_retrieve)  # who waits may have given up
             try:
-                await asyncio.shield(task)
+                await self._await_login(address, dial, patient_until)
             except StreamBroken:
                 if boot_time() >= self._ends_at:
                     raise
                 break  # the present one is good for a while, and the next connection tries again
         return self._token
+
+    async def _await_login(self, address: str, dial: DialPlain, patient_until: float) -> None:
+        """Until some login ends, or the patience with those at other nodes. Raises StreamBroken
+        when that at the address has failed, or any node has refused the password.
+        """
+        logins = self._under_way()
+        patience = patient_until - asyncio.get_running_loop().time()
+        if address not in logins and (not logins or patience <= 0):
+            logins[address] = asyncio.ensure_future(self._log_in(address, dial))
+            logins[address].add_done_callback(_retrieve)  # who waits may have given up
+        own = logins.get(address)
+        ended, _ = await asyncio.wait(
+            set(logins.values()),
+            timeout=patience if own is None else None,
+            return_when=asyncio.FIRST_COMPLETED,
+        )
+        for task in ended:
+            error = None if task.cancelled() else task.exception()
+            if error is not None and (task is own or _is_about_password(error)):
+                raise error
+
+    def _under_way(self) -> dict[str, "asyncio.Task[None]"]:
+        """Forgets the logins that have ended, or whose event loop has."""
+        loop = asyncio.get_running_loop()
+        self._logins = {
+            address: task
+            for address, task in self._logins.items()
+            if not task.done() and task.get_loop() is loop
+        }
+        return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> None:
         request = LoginRequest(user=self._user, password=self._password)
@@ -70,6 +101,9 @@ class Login:
         self._token, self._is_proved = answer.token, False
         self._ends_at = boot_time() + answer.seconds
         self._renew_at = self._ends_at - answer.seconds / 2
+        for task in self._under_way().values():
+            if task is not asyncio.current_task():
+                task.cancel()
 
     def taken(self) -> None:
         """A node has let us in."""
@@ -83,6 +117,12 @@ class Login:
         if self._user:
             self._renew_at = self._ends_at = 0.0
         return bool(self._user) and was_proved
+
+
+def _is_about_password(error: BaseException) -> bool:
+    """Whether every node would say the same; what one says about TLS has the same status."""
+    is_refusal = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
+    return is_refusal and "password" in str(error)
 
 
 def _retrieve(task: "asyncio.Task[None]") -> None:
