@@ -1,6 +1,8 @@
 """Which partition has a key, as the client library tells it."""
 
-from kvorum import AsyncClient, Partition
+import pytest
+
+from kvorum import AsyncClient, InvalidRequest, Partition
 from kvorum._cluster.partitions import partition_of
 from tests.unit.client_watch_node import node_and_client
 
@@ -17,6 +19,20 @@ async def test_every_key_has_its_partition() -> None:
         assert await kv.partition_of("plain") == lower
         assert await kv.partition_of("greeting") == upper
         assert await kv.partition_of("any/{greeting}") == upper
+
+
+@pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
+async def test_only_partitions_are_compacted(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+            await kv.compact(1, group=group)
+
+
+@pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
+async def test_only_partitions_are_asked_for_an_outcome(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=r"no partition|not the id of a transaction"):
+            await kv.transaction_outcome(f"{'00' * 16}-{group}-1700")
 
 
 def test_the_method_of_the_client_is_that_of_the_module() -> None:

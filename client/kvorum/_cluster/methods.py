@@ -16,7 +16,8 @@ async def compact(
     """Makes the history before a revision unreadable; answers the revision of the group.
 
     Revisions are counted by each group: with several partitions say which one. Raises
-    Compacted or FutureRevision when the revision is gone already or not there yet.
+    Compacted or FutureRevision when the revision is gone already or not there yet, and
+    InvalidRequest for a group that is no partition.
     """
     table = await self._caller.table("compact", timeout)
     if group is None:
@@ -25,7 +26,8 @@ async def compact(
         group = table.groups[0]
     batch = CommandBatch()
     batch.submissions.add().compact.revision = as_whole(revision, "revision")
-    return await self._caller.command(self._caller.dispatcher.route(group), batch, COMPACT, timeout)
+    route = self._caller.dispatcher.route(table.known(group))
+    return await self._caller.command(route, batch, COMPACT, timeout)
 
 
 async def status(self: KeyValue, endpoint: str, *, timeout: float | None = None) -> NodeStatus:

@@ -96,6 +96,16 @@ class RoutingTable:
         """Every group that serves keys, in token order."""
         return tuple(self._groups)
 
+    def known(self, group: int) -> int:
+        """The group of a number that a user has given. Raises InvalidRequest when it serves no
+        keys: no node would answer for it, and not every number fits into a frame.
+        """
+        if group not in self._groups:
+            raise InvalidRequest(
+                f"no partition of this cluster is group {group!r}; 'kvorum ring' shows them"
+            )
+        return self._groups[self._groups.index(group)]  # an int, whatever was equal to it
+
     def tokens_of(self, group: int) -> TokenRange:
         """The tokens that a group serves."""
         place = self._groups.index(group)

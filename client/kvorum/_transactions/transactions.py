@@ -455,8 +455,8 @@ async def transaction_outcome(
     identity = identity_of(transaction)
     batch = CommandBatch()
     batch.submissions.add().recover.transaction.CopyFrom(identity)
-    await self._caller.table("transaction", timeout)
-    route = self._caller.dispatcher.route(identity.primary)
+    table = await self._caller.table("transaction", timeout)
+    route = self._caller.dispatcher.route(table.known(identity.primary))
     call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
     return _OUTCOMES[await self._caller.finish(call)]
 
