@@ -145,13 +145,21 @@ def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: Lo
     files = f"{local.data}/certificates"
     local.shell(f"kvorum cert client boss --directory '{files}'")
     boss = f"kvorum --tls-certificate '{files}/boss.pem' --tls-key '{files}/boss.key'"
+    grow = f"grow 3 --data '{local.data}'"
+    assert "nobody joined" not in local.shell(f"kvorum {grow}")
+    assert "nobody joined" in in_shell(f"{boss} {grow}")
+    variables = (
+        f"export KVORUM_TLS_CERTIFICATE='{files}/boss.pem' KVORUM_TLS_KEY='{files}/boss.key'"
+    )
+    assert "nobody joined" in local.shell(f"{variables}; kvorum {grow}")
     assert "rights count no more" in local.shell(f"{boss} auth disable")
     assert local.shell("kvorum status").count("healthy") == 3
 
 
 def test_the_cluster_grows_and_changes_its_mind(local: LocalTls) -> None:
     """The last test here: it ends without TLS."""
-    assert "4 nodes" in in_shell(f"kvorum grow 4 --data '{local.data}'")
+    another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
+    assert "4 nodes" in in_shell(f"{another}; kvorum grow 4 --data '{local.data}'")
     refused = up(local.data, "--no-tls")
     assert "all its nodes change together: 'kvorum down --data" in refused
     in_shell(f"kvorum down --data '{local.data}'")

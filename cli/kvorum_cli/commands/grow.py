@@ -11,20 +11,22 @@ started, who is a member is left alone. Who was removed since makes room.
 
 from __future__ import annotations
 
+import dataclasses
+import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import click
 
 from kvorum_cli.commands.member import await_change, missing_to_settle
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import DATA_DEFAULT, Number, UserPath, Verb, call, settings
+from kvorum_cli.settings import DATA_DEFAULT, Number, UserPath, Verb, call, settings, tls_paths
 from kvorum_cli.views.output import write_json
 
 if TYPE_CHECKING:
-    from kvorum import AsyncClient, Membership
+    from kvorum import TLS, AsyncClient, Membership
     from kvorum_cli.local.cluster import LocalCluster, LocalNode
 
 
@@ -69,10 +71,25 @@ def grow(nodes: int, data: Path) -> None:
     names = call(
         lambda client: _grow(client, cluster, nodes),
         endpoints=cluster.manifest.endpoints,
-        tls=cluster.tls,
+        tls=_tls_for(cluster),
     )
     if settings().json:
         write_json({"nodes": len(cluster.manifest.nodes), "joined": names})
+
+
+def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
+    """With the certificate that was given, else with that of whoever started the cluster.
+
+    Variables count only beside the CA of this cluster: a shell may be set up for another one.
+    """
+    own, chosen = cluster.tls, settings()
+    if not own:
+        return False
+    ca, certificate, key = tls_paths(chosen).values()
+    is_for_it = os.path.realpath(os.path.expanduser(ca)) == os.path.realpath(own.ca)
+    if chosen.tls_certificate or chosen.tls_key or (certificate and is_for_it):
+        return dataclasses.replace(own, certificate=certificate, key=key)
+    return own
 
 
 async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[str]:
