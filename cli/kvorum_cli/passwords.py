@@ -24,7 +24,10 @@ def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = 
         return _in_file(file, option)
     if not sys.stdin.isatty():
         raise click.UsageError(f"nobody is there to type a password: give {option}")
-    return str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
+    try:
+        return str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
+    except UnicodeError:
+        raise click.UsageError("the name or the password has bytes that are not UTF-8") from None
 
 
 def _in_file(file: str, option: str) -> str:

@@ -51,6 +51,17 @@ def as_bytes(value: Bytes, name: str) -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; convert it first")
 
 
+def as_text(value: str, name: str) -> str:
+    """The same, when it can be sent; InvalidRequest for what Python makes of bytes in arguments and
+    variables that are not UTF-8. The value is not repeated: it may be a secret.
+    """
+    try:
+        str(value).encode()
+    except UnicodeEncodeError:
+        raise InvalidRequest(f"{name} has bytes that are not UTF-8") from None
+    return value
+
+
 class RecipeKey(bytes):
     """A reserved key, or the beginning of some, that a recipe of this library uses.
 

@@ -74,6 +74,9 @@ def test_a_team_gets_a_piece_of_the_cluster_with_one_grant(kvorum: As) -> None:
         (("role", "grant", "team"), 2, "name keys, a capability or a user"),
         (("role", "revoke", "team", "a"), 5, "no grant of exactly this range"),
         (("role", "grant", "team", "--capability", "root"), 2, "'root' is not one of"),
+        (("user", "add", "ann", "--certificate", "--role", "\udcff"), 5, "not UTF-8"),
+        (("role", "grant", "team", "--to", "\udcff"), 5, "not UTF-8"),
+        (("role", "revoke", "team", "--from", "\udcff"), 5, "not UTF-8"),
         (("auth", "disable"), 5, "none of your roles has the capability users"),
     ],
 )

@@ -188,6 +188,19 @@ def test_what_contradicts_itself_is_refused(
         login_of(*told, {})
 
 
+@pytest.mark.parametrize(
+    ("variables", "reason"),
+    [
+        ({"KVORUM_USER": "\udcff", "KVORUM_PASSWORD": "secret"}, "the name of the user has bytes"),
+        ({"KVORUM_USER": "ann", "KVORUM_PASSWORD": "\udcff"}, "the password has bytes"),
+        ({"KVORUM_TOKEN": "\udcff"}, "the token has characters"),
+    ],
+)
+def test_what_is_no_text_is_refused(variables: dict[str, str], reason: str) -> None:
+    with pytest.raises(InvalidRequest, match=reason):
+        login_of(None, None, None, variables)
+
+
 def test_a_password_file_that_is_not_there_is_named() -> None:
     variables = {"KVORUM_USER": "ann", "KVORUM_PASSWORD_FILE": "/nowhere/password"}
     with pytest.raises(InvalidRequest, match="cannot read /nowhere/password: No such file"):

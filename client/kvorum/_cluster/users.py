@@ -12,7 +12,7 @@ from kvorum._core.results import ACCOUNTS
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import InvalidRequest
 from kvorum._kv.key_value import KeyValue
-from kvorum._operations import as_key, range_of
+from kvorum._operations import as_key, as_text, range_of
 from kvorum._types import Accounts, Bytes
 from kvorum_proto.command_pb2 import ChangeRole, Grant, PasswordHash, Query, Submission
 
@@ -39,8 +39,8 @@ async def add_user(
     Raises InvalidRequest when the name is taken or a role is not there.
     """
     submission = Submission()
-    submission.add_user.name = name
-    submission.add_user.roles.extend(sorted(set(roles)))
+    submission.add_user.name = as_text(name, "the name of the user")
+    submission.add_user.roles.extend(sorted(set(_texts(roles, "the name of a role"))))
     if password is not None:
         submission.add_user.password.CopyFrom(await _hashed(password))
     await _change(self._caller, submission, timeout)
@@ -51,7 +51,7 @@ async def set_password(
 ) -> None:
     """Another password for a user, or none. Whatever the old one has opened is closed."""
     submission = Submission()
-    submission.set_password.name = name
+    submission.set_password.name = as_text(name, "the name of the user")
     if password is not None:
         submission.set_password.password.CopyFrom(await _hashed(password))
     await _change(self._caller, submission, timeout)
@@ -71,7 +71,7 @@ async def remove_user(self: KeyValue, name: str, *, timeout: float | None = None
 async def add_role(self: KeyValue, name: str, *, timeout: float | None = None) -> None:
     """A role that may do nothing yet; one that is there stays as it is."""
     submission = Submission()
-    submission.add_role.name = name
+    submission.add_role.name = as_text(name, "the name of the role")
     await _change(self._caller, submission, timeout)
 
 
@@ -104,7 +104,11 @@ async def grant(
     ``prefix=""`` stands for all keys. Locks, queues and other recipes are judged by their names, as
     if these were keys; they take both rights.
     """
-    change = ChangeRole(name=role, capabilities_granted=capabilities, users_added=users)
+    change = ChangeRole(
+        name=as_text(role, "the name of the role"),
+        capabilities_granted=_texts(capabilities, "a capability"),
+        users_added=_texts(users, "the name of a user"),
+    )
     change.granted.extend(_grants(key, start, end, prefix, read, write))
     await _change(self._caller, Submission(change_role=change), timeout)
 
@@ -126,7 +130,11 @@ async def revoke(
     """Takes away what :meth:`grant` gave: the same ranges, not parts of them. Raises InvalidRequest
     when the role has nothing of this kind.
     """
-    change = ChangeRole(name=role, capabilities_revoked=capabilities, users_removed=users)
+    change = ChangeRole(
+        name=as_text(role, "the name of the role"),
+        capabilities_revoked=_texts(capabilities, "a capability"),
+        users_removed=_texts(users, "the name of a user"),
+    )
     change.revoked.extend(_grants(key, start, end, prefix, read, write))
     known = await accounts(self, timeout=timeout)
     _check_known("role", role, [one.name for one in known.roles])
@@ -158,6 +166,10 @@ def _set_auth(*, enabled: bool) -> Submission:
     submission = Submission()
     submission.set_auth.enabled = enabled
     return submission
+
+
+def _texts(values: Sequence[str], name: str) -> list[str]:
+    return [as_text(value, name) for value in values]
 
 
 def _grants(
@@ -197,6 +209,6 @@ async def _hashed(password: str) -> PasswordHash:
 
     if not password:
         raise InvalidRequest("the password is empty")
-    if len(password.encode("utf-8", "surrogateescape")) > PASSWORD_BYTES_MAX:
+    if len(as_text(password, "the password").encode()) > PASSWORD_BYTES_MAX:
         raise InvalidRequest(f"a password has at most {PASSWORD_BYTES_MAX} bytes")
     return await asyncio.to_thread(hash_password, password)

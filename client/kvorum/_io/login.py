@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import UNAUTHENTICATED, Dialled
+from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.clock import boot_time
 from kvorum_proto.stream import StreamBroken
@@ -36,8 +37,10 @@ class Login:
     """A user and its password, or a token that somebody else has got."""
 
     def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
-        self._user = user
-        self._password = password
+        if not token.isascii():
+            raise InvalidRequest("the token has characters that are not ASCII: no node has made it")
+        self._user = as_text(user, "the name of the user")
+        self._password = as_text(password, "the password")
         self._token = token
         self._renew_at = self._ends_at = float("inf") if token else 0.0
         self._is_proved = False
@@ -171,7 +174,7 @@ def login_of(
 ) -> Login | None:
     """What a client was told about who it is, by argument or else by environment; None: nothing.
 
-    Raises InvalidRequest when something is missing.
+    Raises InvalidRequest when something is missing, or is no text.
     """
     if user is None and password is None and token is None:
         token = environment.get(TOKEN_VARIABLE) or None
