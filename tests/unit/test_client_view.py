@@ -5,7 +5,13 @@ import asyncio
 import pytest
 
 from kvorum._client import AsyncClient
-from kvorum._errors import ClientClosed, DeadlineExceeded, InvalidRequest
+from kvorum._errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidRequest,
+    PermissionDenied,
+    Unauthenticated,
+)
 from kvorum._io.environment import Environment
 from kvorum._recipes.view import BlockingView, View
 from kvorum._sync import Client
@@ -131,6 +137,30 @@ async def test_the_end_of_the_client_is_told_to_who_waits() -> None:
             await following
         with pytest.raises(ClientClosed):
             await view.wait_for(12)
+        assert values(view) == {}, "it can still be looked at"
+
+
+@pytest.mark.parametrize(
+    ("code", "kind"),
+    [(wire.PERMISSION_DENIED, PermissionDenied), (wire.UNAUTHENTICATED, Unauthenticated)],
+)
+async def test_a_view_that_is_refused_shows_no_old_items(
+    code: wire.ErrorCode, kind: type[Exception]
+) -> None:
+    async with node_and_client() as (node, kv):
+        node.items = [item("a")]
+        async with kv.view() as view:
+            changes = view.changes()
+            await anext(changes)
+            await until(lambda: node.watches)
+            node.end(wire.Error(code=code, message="not you"))
+            with pytest.raises(kind):
+                await anext(changes)
+            for look in (len, list, values, lambda one: one.get("a")):
+                with pytest.raises(kind, match="not you"):
+                    look(view)
+            assert repr(view).startswith("<View of 1 items")
+        assert values(view) == {"a": "v"}
 
 
 async def test_a_client_that_ends_while_a_view_reads_again() -> None:
@@ -164,3 +194,8 @@ def test_a_blocking_view_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
         assert dict(view) == dict(view.items())
         assert list(view) == list(view.keys()) == [b"b"]
         assert [found.value for found in view.values()] == [b"v"]
+        refusal = wire.Error(code=wire.PERMISSION_DENIED, message="not you")
+        kv._thread.post(lambda: node.end(refusal))
+        for look in (lambda: list(view.changes()), view.keys, view.items, view.values):
+            with pytest.raises(PermissionDenied):
+                look()

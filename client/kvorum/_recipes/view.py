@@ -17,6 +17,8 @@ from kvorum._errors import (
     InvalidRequest,
     KvorumError,
     Locked,
+    PermissionDenied,
+    Unauthenticated,
     Unavailable,
 )
 from kvorum._kv.reentry_check import ReentryCheck
@@ -37,6 +39,10 @@ class View(Mapping[bytes, Item]):
     Made by :meth:`AsyncClient.view`. Entering it (``async with``) reads the items; leaving it ends
     the updates, and the items stay as they are. A change shows as soon as this client hears of it.
     The items of one txn may appear one after the other when they are very large.
+
+    When the user loses the right to read the range, or is not known any more, the updates end for
+    good: until the view is left, every look at its items raises PermissionDenied or
+    Unauthenticated.
     """
 
     __module__ = "kvorum"
@@ -134,17 +140,24 @@ class View(Mapping[bytes, Item]):
 
     # --- Looking ---
 
+    def _shown(self) -> dict[bytes, Item]:
+        """The items, unless the cluster refuses to tell what becomes of them."""
+        error = self._error
+        if isinstance(error, PermissionDenied | Unauthenticated) and not self._is_closed:
+            raise error.with_traceback(None)  # or it would grow with every look
+        return self._items
+
     def __getitem__(self, key: Bytes) -> Item:
-        return self._items[as_bytes(key, "key")]
+        return self._shown()[as_bytes(key, "key")]
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(tuple(self._items))
+        return iter(tuple(self._shown()))
 
     def __len__(self) -> int:
-        return len(self._items)
+        return len(self._shown())
 
     def __repr__(self) -> str:
-        return f"<View of {len(self)} items at revision {self.revision}>"
+        return f"<View of {len(self._items)} items at revision {self.revision}>"
 
     @property
     def revision(self) -> int:
@@ -276,11 +289,11 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
 
     def items(self) -> ItemsView[bytes, Item]:
         """Keys and items of one moment."""
-        return self._original._items.copy().items()
+        return self._original._shown().copy().items()
 
     def values(self) -> ValuesView[Item]:
         """The items of one moment."""
-        return self._original._items.copy().values()
+        return self._original._shown().copy().values()
 
 
 def _apply(items: dict[bytes, Item], event: Event) -> None:
