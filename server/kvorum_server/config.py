@@ -18,6 +18,10 @@ from kvorum_proto.agreement import PROTOCOL_DEFAULT
 
 KIB = 1024
 MIB = 1024 * KIB
+GIB = 1024 * MIB
+
+UINT32_MAX = (1 << 32) - 1
+UINT64_MAX = (1 << 64) - 1
 
 
 class ConfigError(ValueError):

@@ -72,6 +72,21 @@ async def test_limits_that_cannot_work_together_are_changed_and_told(tmp_path: P
         assert "append_bytes_max is 64MiB, 15296KiB is used" in node.log
 
 
+async def test_numbers_that_are_too_large_for_their_fields_are_changed(tmp_path: Path) -> None:
+    most = "9" * 18
+    options = (
+        *("--weight", most, "--session-window", most, "--session-idle-ms", f"{most}h"),
+        *("--block-cache-bytes", f"{most}GiB"),
+    )
+    async with (
+        running_cluster(tmp_path, 1, options=options) as cluster,
+        cluster.client() as client,
+    ):
+        await client.put("k", "v")
+        (node,) = cluster.nodes
+        assert node.log.count("limit changed") == 4
+
+
 def test_a_variable_of_an_image_is_worth_a_warning(tmp_path: Path) -> None:
     ended = run_program(SERVER, "--data", str(tmp_path / "data"), KVORUM_VERSION="1.2")
     warning, line = ended.stderr.splitlines()

@@ -140,3 +140,15 @@ def test_what_apply_obeys_is_the_same_on_every_node() -> None:
     told = Config(session_window=7, name="n2")
     effective = with_cluster_settings(told, founded(3))
     assert effective == dataclasses.replace(told, session_window=64)
+
+
+def test_a_cluster_with_a_window_that_no_client_can_be_told_has_the_largest() -> None:
+    bootstrap = Bootstrap(settings={"session_window": 2**32})
+    assert with_cluster_settings(Config(), bootstrap).session_window == 2**32 - 1
+    (line,) = ignored_settings(Config(), bootstrap)
+    assert "session_window of 4294967296, 4294967295 is used" in line
+
+
+def test_more_partitions_than_can_be_numbered_are_refused() -> None:
+    with pytest.raises(ConfigError, match="partitions is 4294967296"):
+        founded(3, partitions=2**32)

@@ -4,11 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvorum_proto.cluster_pb2 import StatusResponse
+from kvorum_proto.command_pb2 import SessionOpenResult, SetMember
 from kvorum_proto.kv_pb2 import ClientFrame, Proposal
+from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.stream import MESSAGE_BYTES_MAX
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
+from kvorum_server.kv.rows import LEASE_ROW
 from kvorum_server.node.limits import AT_LEAST, AT_MOST, that_work
+from kvorum_server.options import flag_of, load, unit_of
+from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
 from kvorum_server.replica.snapshot_stream import Row
 from kvorum_server.rpc.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, encode_packets
 from kvorum_server.storage.engine import SPACE_BYTES
@@ -95,3 +101,51 @@ def test_the_largest_request_fits_into_a_frame() -> None:
     config, _ = that_work(Config(request_bytes_max=HUGE))
     proposal = Proposal(group=2**32 - 1, ids=[LATE], commands=bytes(config.request_bytes_max))
     assert ClientFrame(proposals=[proposal]).ByteSize() + FRAME_BYTES_MAX <= MESSAGE_BYTES_MAX
+
+
+# --- Fields of a fixed size ---
+
+
+def told_the_most(*names: str) -> Config:
+    """What a node goes by that was given the largest values that can be written."""
+    suffixes = {"bytes": "GiB", "ms": "h"}
+    flags = [f"{flag_of(name)}={'9' * 18}{suffixes.get(unit_of(name), '')}" for name in names]
+    config, _ = that_work(load(flags, {}))
+    return config
+
+
+@pytest.mark.parametrize("name", CLUSTER_SETTINGS)
+def test_every_setting_fits_into_the_bootstrap_record(name: str) -> None:
+    value = getattr(told_the_most(name), name)
+    assert Bootstrap(settings={name: value}).settings[name] == value
+
+
+def test_window_and_weight_fit_into_their_messages() -> None:
+    config = told_the_most("session_window", "weight")
+    assert SessionOpenResult(window=config.session_window).window == 2**32 - 1
+    assert SetMember(weight=config.weight).weight == 2**32 - 1
+
+
+def test_the_end_of_the_longest_lease_fits_into_its_row() -> None:
+    ttl_ms = told_the_most("lease_ttl_ms_min", "lease_ttl_ms_max").lease_ttl_ms_max
+    assert LEASE_ROW.pack(ttl_ms, 2**50 + ttl_ms, False, False)
+
+
+@given(st.integers(1, 2**70), st.integers(1, 2**40), st.integers(1, 2**40))
+def test_the_election_timeout_fits_into_the_status(tick_ms: int, beat: int, more: int) -> None:
+    ticks = 2 * beat + more
+    config, _ = that_work(
+        Config(
+            tick_ms=tick_ms,
+            heartbeat_ticks=beat,
+            election_ticks_min=ticks,
+            election_ticks_max=ticks + 1,
+        )
+    )
+    assert StatusResponse(election_timeout_ms=config.election_timeout_ms).election_timeout_ms
+    assert that_work(config) == (config, [])
+
+
+@pytest.mark.parametrize("name", ["segment_bytes", "memtable_bytes", "block_cache_bytes"])
+def test_the_sizes_of_storage_have_64_bits(name: str) -> None:
+    assert getattr(told_the_most(name), name) < 2**64

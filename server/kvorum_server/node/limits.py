@@ -3,9 +3,10 @@
 Most limits do not mind each other: where two apply, the smaller one wins, and the refusal names it.
 But a message that no frame can hold never arrives, however often it is repeated; a log that is
 smaller than an entry stays full for ever; a client whose answer is larger than what may wait for it
-is cut off each time it asks. Such values are replaced by the nearest ones that work, and the node
-says so. It starts all the same: an operator who has raised one limit too far is better served by a
-warning than by a node that is down.
+is cut off each time it asks; a number that is too large for its field stops the node that writes
+it. Such values are replaced by the nearest ones that work, and the node says so. It starts all the
+same: an operator who has raised one limit too far is better served by a warning than by a node that
+is down.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kvorum_proto.stream import MESSAGE_BYTES_MAX
-from kvorum_server.config import KIB, Config
+from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.options import amount_of
 from kvorum_server.rpc.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
@@ -22,6 +23,12 @@ HEADS_BYTES = 64 * KIB
 
 ITEM_BYTES = 64
 """What a key costs in an answer, beside its own bytes and its value."""
+
+TTL_MS_MAX = 1 << 62
+"""The end of a lease has 63 bits; the other half of them is for log time."""
+
+LONG_TICKS_MIN = 20
+"""Ticks are not made shorter than it takes for so many to be an election timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +57,37 @@ def _largest_answer(config: Config) -> int:
 def _largest_entry(config: Config) -> int:
     return max(config.entry_bytes_max, config.request_bytes_max)
 
+
+def _fixed(option: str, most: int, reason: str) -> Bound:
+    return Bound(option, lambda _config, _largest: most, reason)
+
+
+_IN_RECORD = "the bootstrap record holds no larger number"
+_IN_LEASE = "the row of a lease holds no later end"
+_IN_STATUS = "the status holds no longer election timeout"
+
+FIELDS = (
+    _fixed("weight", UINT32_MAX, "a hello holds no larger number"),
+    _fixed("session_window", UINT32_MAX, "clients can be told no larger number"),
+    _fixed("session_idle_ms", UINT64_MAX, _IN_RECORD),
+    _fixed("request_id_retention_ms", UINT64_MAX, _IN_RECORD),
+    _fixed("request_ids_bytes_max", UINT64_MAX, _IN_RECORD),
+    _fixed("transaction_ms_max", UINT64_MAX, _IN_RECORD),
+    _fixed("transaction_outcome_retention_ms", UINT64_MAX, _IN_RECORD),
+    _fixed("lease_ttl_ms_min", TTL_MS_MAX, _IN_LEASE),
+    _fixed("lease_ttl_ms_max", TTL_MS_MAX, _IN_LEASE),
+    _fixed("segment_bytes", UINT64_MAX, "the head of a segment holds no larger number"),
+    _fixed("memtable_bytes", 64 * GIB, "RocksDB takes no larger write buffer"),
+    _fixed("block_cache_bytes", 1 << 63, "RocksDB takes no larger cache"),
+    Bound(
+        "tick_ms",
+        lambda config, _: UINT32_MAX // min(config.election_ticks_min, LONG_TICKS_MIN),
+        _IN_STATUS,
+    ),
+    Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
+    Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
+)
+"""Options that go into fields of a fixed size. In this order each step leaves a valid Config."""
 
 AT_MOST = (
     Bound(
@@ -115,7 +153,7 @@ def that_work(config: Config) -> tuple[Config, list[str]]:
     >>> config.append_bytes_max >> 20, notes
     (14, ['append_bytes_max is 64MiB, 15296KiB is used: a frame between nodes holds no more'])
     """
-    config, notes = kept(config, AT_MOST, min)
+    config, notes = kept(config, FIELDS + AT_MOST, min)
     config, more = kept(config, AT_LEAST, max)
     return config, notes + more
 

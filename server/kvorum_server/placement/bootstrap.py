@@ -14,7 +14,7 @@ from typing import Any
 from kvorum_proto.agreement import flaw_in_write_quorum
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import UINT32_MAX, Config, ConfigError
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 
@@ -62,8 +62,10 @@ def make_bootstrap(
     applying an entry does (``CLUSTER_SETTINGS``).
 
     Raises ConfigError when there are fewer nodes than replicas of a partition, or when the write
-    quorum cannot be.
+    quorum or the number of partitions cannot be.
     """
+    if partitions > UINT32_MAX:
+        raise ConfigError(f"partitions is {partitions}; no cluster can have so many, choose fewer")
     if replicas > len(members):
         raise ConfigError(
             f"replicas is {replicas}, but initial_cluster names {len(members)} nodes; "
@@ -99,7 +101,8 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
 
     Replicas that apply the same entry under different limits would end in different states, so what
     the founding node had is part of the bootstrap record and wins over what a node is told later. A
-    setting that the bootstrap record does not name has its default.
+    setting that the bootstrap record does not name has its default. A ``session_window`` that no
+    client can be told is the largest that one can: no session was ever opened under it.
 
     >>> told = Config(session_window=7, tick_ms=10)
     >>> effective = with_cluster_settings(told, Bootstrap(settings={"session_window": 64}))
@@ -110,11 +113,13 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
     settings: dict[str, Any] = {
         name: bootstrap.settings.get(name, defaults[name]) for name in CLUSTER_SETTINGS
     }
+    settings["session_window"] = min(settings["session_window"], UINT32_MAX)
     return dataclasses.replace(config, **settings)
 
 
 def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """A line for each option that a node was given and its cluster has otherwise, for its life.
+    """A line for each option that a node was given and its cluster has otherwise, for its life,
+    and for each of the cluster's own that cannot be obeyed.
 
     A default counts as not given: most nodes are told nothing of these options.
 
@@ -123,7 +128,13 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     """
     kept = with_cluster_settings(config, bootstrap)
     defaults = Config()
-    return [
+    changed = [
+        f"this cluster was founded with a {name} of {bootstrap.settings[name]}, "
+        f"{getattr(kept, name)} is used: no larger one works"
+        for name in CLUSTER_SETTINGS
+        if bootstrap.settings.get(name, 0) > getattr(kept, name)
+    ]
+    return changed + [
         f"{name} is {getattr(config, name)}, but this cluster was founded with "
         f"{getattr(kept, name)} and keeps it for its life"
         for name in CLUSTER_SETTINGS
