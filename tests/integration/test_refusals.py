@@ -116,6 +116,14 @@ def test_what_cannot_start_says_why(arguments: list[str], line: str, tmp_path: P
     assert re.search(line, refused(*given))
 
 
+def test_a_founding_that_fails_is_told_in_one_line(tmp_path: Path) -> None:
+    """The first tick is due by then, and the disk is closed before the event loop ends."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    place = ("--data", str(tmp_path), "--listen", address, "--initial-cluster", f"n1={address}")
+    ended = run_program(SERVER, *place, "--partitions", str(2**32))
+    assert "partitions is 4294967296" in the_line(ended.stderr)
+
+
 def test_help_lists_every_option() -> None:
     shown = run_program(SERVER, "--help").stdout
     assert [name for name in Config.__slots__ if flag_of(name) not in shown] == []

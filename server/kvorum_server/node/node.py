@@ -146,6 +146,7 @@ class Node:
                 log=self._log,
             )
             self._peers.streams = self.core.peers
+            resources.callback(self._end_steps)
             server = await self._serve(resources)
             if self.config.discovery_srv and not is_lost:
                 resources.callback(self._begin_search().cancel)
@@ -361,6 +362,13 @@ class Node:
             self._stopped.set_result(0)
         else:
             self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_when_led_elsewhere, deadline)
+
+    def _end_steps(self) -> None:
+        """No tick and no turn runs on what is closed, not after a start that has failed either."""
+        if self._alarm is not None:
+            self._alarm.cancel()
+        if not self._stopped.done():
+            self._stopped.set_result(1)
 
     def _fail(self, error: BaseException) -> None:
         """Stops the node: a broken machine in one line for its operator, a bug with its trace."""
