@@ -34,6 +34,7 @@ def audited(auditor: Auditor, submission: wire.Submission, group: int = 1) -> bo
         (wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"z")), True),
         (wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"b")), False),
         (wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"\x00")), True),
+        (wire.Submission(delete_range=wire.DeleteRange(key=b"zzz", range_end=b"\x00")), False),
         (wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000)), False),
     ],
 )

@@ -21,6 +21,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
+from kvorum_server.auth.subjects import TO_THE_END
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
@@ -96,17 +97,20 @@ class Auditor:
             self._note(Act(connection, user, what, about, outcome, error.message))
 
     def _is_watched(self, submission: Submission) -> bool:
-        return any(
-            key.startswith(self._prefixes)
-            or any(key < prefix < (end or b"") or end == b"\x00" for prefix in self._prefixes)
-            for key, end in written(submission)
-        )
+        return any(_reaches(key, end, self._prefixes) for key, end in written(submission))
 
     def _note(self, act: Act) -> None:
         if len(self._acts) < ACTS_MAX:
             self._acts.append(act)
         else:
             self._untold += 1
+
+
+def _reaches(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
+    """Whether a key, or a part of a range, lies below one of the prefixes."""
+    return key.startswith(prefixes) or any(
+        key < prefix and (prefix < end or end == TO_THE_END) for prefix in prefixes
+    )
 
 
 def written(command: Submission | Operation) -> Iterator[tuple[bytes, bytes]]:
