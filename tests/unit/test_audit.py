@@ -80,6 +80,39 @@ def test_refusals_are_noted_up_to_a_limit() -> None:
     assert acts[-1].about == {"acts": 5}
 
 
+def writing(*keys: bytes) -> list[wire.Operation]:
+    return [wire.Operation(put=wire.Put(key=key, value=b"secret")) for key in keys]
+
+
+def noted(submission: wire.Submission, result: wire.Result) -> list[dict[str, object]]:
+    """What the lines are about that a command leaves when money/ is audited."""
+    auditor = Auditor([b"money/"], is_on=True)
+    auditor.answered(7, 1, [submission], [result.SerializeToString()])
+    return [act.about for act in auditor.take()]
+
+
+def ran(*results: wire.Result, succeeded: bool) -> wire.Result:
+    return wire.Result(txn=wire.TxnResult(succeeded=succeeded, results=results))
+
+
+WROTE = wire.Result(put=wire.PutResult(revision=2))
+
+
+def test_a_cas_that_failed_is_not_noted() -> None:
+    cas = wire.Submission(txn=wire.Txn(success=writing(b"money/1")))
+    assert noted(cas, ran(succeeded=False)) == []
+    assert noted(cas, ran(WROTE, succeeded=True)) == [{"keys": ["money/1"]}]
+
+
+def test_only_the_branches_that_ran_are_named() -> None:
+    inner = wire.Txn(success=writing(b"money/1"), failure=writing(b"money/2"))
+    outer = wire.Txn(success=[wire.Operation(txn=inner)], failure=writing(b"money/3"))
+    txn = wire.Submission(txn=outer)
+    assert noted(txn, ran(ran(WROTE, succeeded=False), succeeded=True)) == [{"keys": ["money/2"]}]
+    unknown = wire.Result(error=wire.Error(code=wire.UNCERTAIN))
+    assert noted(txn, unknown) == [{"keys": ["money/1", "money/2", "money/3"]}]
+
+
 # --- The file ---
 
 

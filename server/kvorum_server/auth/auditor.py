@@ -87,17 +87,20 @@ class Auditor:
             return
         for submission, encoded in zip(submissions, results, strict=True):
             if group != CATALOG_GROUP and not self._is_watched(submission):
+                continue  # most are: their results are not decoded
+            result = Result.FromString(encoded)
+            if group != CATALOG_GROUP and not self._is_watched(submission, result):
                 continue
-            error = Result.FromString(encoded).error
+            error = result.error
             outcome = "refused" if error.code else "done"
             if error.code == UNCERTAIN:
                 outcome = "unknown"
-            what, about = described(submission)
+            what, about = described(submission, result)
             user = submission.principal
             self._note(Act(connection, user, what, about, outcome, error.message))
 
-    def _is_watched(self, submission: Submission) -> bool:
-        return any(_reaches(key, end, self._prefixes) for key, end in written(submission))
+    def _is_watched(self, submission: Submission, result: Result | None = None) -> bool:
+        return any(_reaches(key, end, self._prefixes) for key, end in written(submission, result))
 
     def _note(self, act: Act) -> None:
         if len(self._acts) < ACTS_MAX:
@@ -113,8 +116,12 @@ def _reaches(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
     )
 
 
-def written(command: Submission | Operation) -> Iterator[tuple[bytes, bytes]]:
-    """The keys and ranges that a command may write."""
+def written(
+    command: Submission | Operation, result: Result | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """The keys and ranges that a command may write; of a txn whose result tells the branch that
+    ran, only those of this branch.
+    """
     is_alone = isinstance(command, Submission)
     arm = command.WhichOneof("command" if is_alone else "operation")
     if arm in ("put", "delete", "increment"):
@@ -122,19 +129,28 @@ def written(command: Submission | Operation) -> Iterator[tuple[bytes, bytes]]:
     elif arm == "delete_range":
         yield command.delete_range.key, command.delete_range.range_end
     elif arm == "txn":
-        yield from _written_by(command.txn)
+        yield from _written_by(command.txn, result)
     elif isinstance(command, Submission) and arm in ("prepare", "decide"):
         for operation in getattr(command, arm).part.writes:
             yield from written(operation)
 
 
-def _written_by(txn: Txn) -> Iterator[tuple[bytes, bytes]]:
+def _written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]]:
+    if result is not None and result.HasField("txn"):
+        ran = txn.success if result.txn.succeeded else txn.failure
+        # A copy is answered with the first result of its sequence, whatever it holds itself.
+        if len(ran) == len(result.txn.results):
+            for operation, answer in zip(ran, result.txn.results, strict=True):
+                yield from written(operation, answer)
+            return
     for branch in (txn.success, txn.failure):
         for operation in branch:
             yield from written(operation)
 
 
-def described(asked: Submission | Query | WatchCreate) -> tuple[str, dict[str, object]]:
+def described(
+    asked: Submission | Query | WatchCreate, result: Result | None = None
+) -> tuple[str, dict[str, object]]:
     """The name of a request, and what it is about.
 
     >>> from kvorum_proto.command_pb2 import AddUser, PasswordHash, Put
@@ -148,7 +164,7 @@ def described(asked: Submission | Query | WatchCreate) -> tuple[str, dict[str, o
     arm = asked.WhichOneof("command" if isinstance(asked, Submission) else "query") or "nothing"
     command: Message = getattr(asked, arm) if arm != "nothing" else asked
     if isinstance(asked, Submission) and arm in ("txn", "prepare", "decide"):
-        keys = sorted({key for key, _ in written(asked)})
+        keys = sorted({key for key, _ in written(asked, result)})
         return arm, {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
     return arm, _fields(command)
 
