@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.auth.auditor import ACTS_MAX, Auditor, described, written
+from kvorum_server.auth.auditor import ACTS_MAX, KEYS_MAX, Auditor, described, written
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.node.audit_log import WAITING_MAX, AuditLog
 from kvorum_server.storage.errors import StorageError
@@ -111,6 +111,15 @@ def test_only_the_branches_that_ran_are_named() -> None:
     assert noted(txn, ran(ran(WROTE, succeeded=False), succeeded=True)) == [{"keys": ["money/2"]}]
     unknown = wire.Result(error=wire.Error(code=wire.UNCERTAIN))
     assert noted(txn, unknown) == [{"keys": ["money/1", "money/2", "money/3"]}]
+
+
+def test_audited_keys_are_named_first_and_the_rest_is_counted() -> None:
+    others = [f"a{number:02}" for number in range(KEYS_MAX + 1)]
+    writes = writing(*(key.encode() for key in others), b"money/1")
+    result = ran(*[WROTE] * len(writes), succeeded=True)
+    assert noted(wire.Submission(txn=wire.Txn(success=writes)), result) == [
+        {"keys": ["money/1", *others[: KEYS_MAX - 1]], "more_keys": 2}
+    ]
 
 
 # --- The file ---

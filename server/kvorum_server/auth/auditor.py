@@ -71,7 +71,7 @@ class Auditor:
     ) -> None:
         """Somebody has no right to what he asked for."""
         if self.is_on:
-            what, about = described(asked)
+            what, about = described(asked, None, self._prefixes)
             user = 0 if identity is None else identity.number
             self._note(Act(connection, user, what, about, "refused", error.message))
 
@@ -95,7 +95,7 @@ class Auditor:
             outcome = "refused" if error.code else "done"
             if error.code == UNCERTAIN:
                 outcome = "unknown"
-            what, about = described(submission, result)
+            what, about = described(submission, result, self._prefixes)
             user = submission.principal
             self._note(Act(connection, user, what, about, outcome, error.message))
 
@@ -149,9 +149,11 @@ def _written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]
 
 
 def described(
-    asked: Submission | Query | WatchCreate, result: Result | None = None
+    asked: Submission | Query | WatchCreate,
+    result: Result | None = None,
+    prefixes: tuple[bytes, ...] = (),
 ) -> tuple[str, dict[str, object]]:
-    """The name of a request, and what it is about.
+    """The name of a request, and what it is about; what lies below ``prefixes`` comes first.
 
     >>> from kvorum_proto.command_pb2 import AddUser, PasswordHash, Put
     >>> described(Submission(put=Put(key=b"a", value=b"secret")))
@@ -164,9 +166,18 @@ def described(
     arm = asked.WhichOneof("command" if isinstance(asked, Submission) else "query") or "nothing"
     command: Message = getattr(asked, arm) if arm != "nothing" else asked
     if isinstance(asked, Submission) and arm in ("txn", "prepare", "decide"):
-        keys = sorted({key for key, _ in written(asked, result)})
-        return arm, {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
+        return arm, _named(written(asked, result), prefixes)
     return arm, _fields(command)
+
+
+def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -> dict[str, object]:
+    """The first keys of a command, audited ones before others, and how many more it has."""
+    ordered = sorted(writes, key=lambda write: (not _reaches(*write, prefixes), write))
+    keys = list(dict.fromkeys(key for key, _ in ordered))
+    about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
+    if len(keys) > KEYS_MAX:
+        about["more_keys"] = len(keys) - KEYS_MAX
+    return about
 
 
 def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
