@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum._transactions.coordinator import text_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.auth.auditor import ACTS_MAX, KEYS_MAX, Auditor, described, written
 from kvorum_server.auth.tokens import Identity
@@ -120,6 +121,32 @@ def test_audited_keys_are_named_first_and_the_rest_is_counted() -> None:
     assert noted(wire.Submission(txn=wire.Txn(success=writes)), result) == [
         {"keys": ["money/1", *others[: KEYS_MAX - 1]], "more_keys": 2}
     ]
+
+
+TRANSACTION = wire.TransactionId(number=bytes(range(16)), primary=3, not_after=1700)
+
+
+def decided(outcome: wire.TransactionOutcome) -> wire.Result:
+    return wire.Result(decide=wire.DecideResult(outcome=outcome))
+
+
+def test_the_steps_of_a_transaction_name_it_as_its_client_does() -> None:
+    part = wire.TransactionPart(writes=writing(b"money/1"))
+    prepare = wire.Submission(prepare=wire.Prepare(transaction=TRANSACTION, part=part))
+    about = {"transaction": text_of(TRANSACTION), "keys": ["money/1"]}
+    assert noted(prepare, wire.Result.FromString(DONE)) == [about]
+    commit = wire.Submission(decide=wire.Decide(transaction=TRANSACTION, commit=True, part=part))
+    assert noted(commit, decided(wire.COMMITTED)) == [about | {"decision": "committed"}]
+
+
+def test_an_abort_is_noted_when_others_have_prepared() -> None:
+    decide = wire.Submission(decide=wire.Decide(transaction=TRANSACTION, participants=[1]))
+    assert noted(decide, decided(wire.ABORTED)) == [
+        {"transaction": text_of(TRANSACTION), "decision": "aborted", "keys": []}
+    ]
+    assert noted(decide, decided(wire.COMMITTED)) == []
+    alone = wire.Submission(decide=wire.Decide(transaction=TRANSACTION))
+    assert noted(alone, decided(wire.ABORTED)) == []
 
 
 # --- The file ---

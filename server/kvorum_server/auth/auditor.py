@@ -10,12 +10,15 @@ from dataclasses import field
 from google.protobuf.message import Message
 
 from kvorum_proto.command_pb2 import (
+    ABORTED,
+    COMMITTED,
     UNCERTAIN,
     Error,
     Operation,
     Query,
     Result,
     Submission,
+    TransactionOutcome,
     Txn,
 )
 from kvorum_proto.deferred_dataclass import dataclass
@@ -100,6 +103,11 @@ class Auditor:
             self._note(Act(connection, user, what, about, outcome, error.message))
 
     def _is_watched(self, submission: Submission, result: Result | None = None) -> bool:
+        """Without a result: whether it may be."""
+        if submission.decide.participants and (
+            result is None or result.decide.outcome != COMMITTED
+        ):
+            return True  # what the others have prepared is not known here, and may have a line
         return any(_reaches(key, end, self._prefixes) for key, end in written(submission, result))
 
     def _note(self, act: Act) -> None:
@@ -165,9 +173,21 @@ def described(
         return "watch", _fields(asked, ("key", "range_end"))
     arm = asked.WhichOneof("command" if isinstance(asked, Submission) else "query") or "nothing"
     command: Message = getattr(asked, arm) if arm != "nothing" else asked
-    if isinstance(asked, Submission) and arm in ("txn", "prepare", "decide"):
+    if isinstance(asked, Submission) and arm == "txn":
         return arm, _named(written(asked, result), prefixes)
+    if isinstance(asked, Submission) and arm in ("prepare", "decide"):
+        return arm, _of_transaction(asked, result) | _named(written(asked, result), prefixes)
     return arm, _fields(command)
+
+
+def _of_transaction(step: Submission, result: Result | None) -> dict[str, object]:
+    """The id of a transaction as clients write it, and how it has ended if this step tells."""
+    identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
+    text = f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
+    about: dict[str, object] = {"transaction": shorten(text)}
+    if result is not None and result.decide.outcome in (COMMITTED, ABORTED):
+        about["decision"] = TransactionOutcome.Name(result.decide.outcome).lower()
+    return about
 
 
 def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -> dict[str, object]:
