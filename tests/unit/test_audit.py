@@ -149,6 +149,30 @@ def test_an_abort_is_noted_when_others_have_prepared() -> None:
     assert noted(alone, decided(wire.ABORTED)) == []
 
 
+def test_recipes_are_noted_by_their_names() -> None:
+    (about,) = noted(put(b"\x00queue\x00{money/q}\x00job"), WROTE)
+    assert about["recipes"] == ["queue money/q"]
+    lock = wire.Txn(success=writing(b"\x00lock\x00{money/l}\x001", b"\x00lock\x00{money/l}\x002"))
+    (about,) = noted(wire.Submission(txn=lock), ran(WROTE, WROTE, succeeded=True))
+    assert about["recipes"] == ["lock money/l"]
+
+
+@pytest.mark.parametrize(
+    ("key", "end", "is_noted"),
+    [
+        (b"\x00queue\x00{money/q}\x00", b"\x00queue\x00{money/q}\x01", True),
+        (b"\x00queue\x00{other}\x00", b"\x00queue\x00{other}\x01", False),
+        (b"\x00queue\x00", b"\x00queue\x01", True),
+        (b"\x00odd", b"", False),
+    ],
+)
+def test_a_range_is_noted_if_it_may_hold_an_audited_recipe(
+    key: bytes, end: bytes, is_noted: bool
+) -> None:
+    deletion = wire.Submission(delete_range=wire.DeleteRange(key=key, range_end=end))
+    assert audited(Auditor([b"money/"], is_on=True), deletion) is is_noted
+
+
 # --- The file ---
 
 

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
-from kvorum_server.auth.subjects import TO_THE_END
+from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, TO_THE_END, subject_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
@@ -118,10 +118,26 @@ class Auditor:
 
 
 def _reaches(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Whether a key, or a part of a range, lies below one of the prefixes."""
+    """Whether a key, or a part of a range, lies below one of the prefixes. Recipes count by their
+    names, as they do for rights.
+    """
+    if key < FIRST_KEY and not key.startswith(prefixes) and (end or _recipe_of(key, end)):
+        key, end = subject_of(key, end)
     return key.startswith(prefixes) or any(
         key < prefix and (prefix < end or end == TO_THE_END) for prefix in prefixes
     )
+
+
+def _recipe_of(key: bytes, end: bytes) -> str:
+    """Kind and name of the recipe that a key or range belongs to; empty when there is none.
+
+    >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
+    ('lock nightly', '')
+    """
+    if key >= FIRST_KEY or (subject := subject_of(key, end)) == EVERYTHING:
+        return ""
+    kind = key.split(b"\x00", 2)[1]
+    return _text(kind + b" " + subject[0])
 
 
 def written(
@@ -177,7 +193,12 @@ def described(
         return arm, _named(written(asked, result), prefixes)
     if isinstance(asked, Submission) and arm in ("prepare", "decide"):
         return arm, _of_transaction(asked, result) | _named(written(asked, result), prefixes)
-    return arm, _fields(command)
+    about = _fields(command)
+    if isinstance(asked, Submission):
+        for key, end in written(asked):
+            if recipe := _recipe_of(key, end):
+                about["recipes"] = [recipe]
+    return arm, about
 
 
 def _of_transaction(step: Submission, result: Result | None) -> dict[str, object]:
@@ -195,6 +216,9 @@ def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -
     ordered = sorted(writes, key=lambda write: (not _reaches(*write, prefixes), write))
     keys = list(dict.fromkeys(key for key, _ in ordered))
     about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
+    recipes = dict.fromkeys(recipe for write in ordered if (recipe := _recipe_of(*write)))
+    if recipes:
+        about["recipes"] = list(recipes)[:KEYS_MAX]
     if len(keys) > KEYS_MAX:
         about["more_keys"] = len(keys) - KEYS_MAX
     return about
