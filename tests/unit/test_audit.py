@@ -173,6 +173,14 @@ def test_a_range_is_noted_if_it_may_hold_an_audited_recipe(
     assert audited(Auditor([b"money/"], is_on=True), deletion) is is_noted
 
 
+def test_a_compaction_is_noted_without_any_prefix() -> None:
+    auditor = Auditor([], is_on=True)
+    compact = wire.Submission(compact=wire.Compact(revision=5))
+    auditor.answered(7, 2, [put(b"a"), compact], [DONE, DONE])
+    (act,) = auditor.take()
+    assert (act.what, act.about) == ("compact", {"revision": 5, "group": 2})
+
+
 # --- The file ---
 
 

@@ -1,7 +1,8 @@
 """What belongs into the audit log, of all that clients ask of a node's groups.
 
-Every command that changes members, users or the cluster; every refusal for want of a right; and
-writes below the prefixes that an operator has named. Nothing secret: no values, no passwords.
+Every command that changes members, users or the cluster, or compacts history; every refusal for
+want of a right; and writes below the prefixes that an operator has named. Nothing secret: no
+values, no passwords.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -86,7 +87,7 @@ class Auditor:
         results: Iterable[bytes],
     ) -> None:
         """Commands of a client have their results."""
-        if not self.is_on or (group != CATALOG_GROUP and not self._prefixes):
+        if not self.is_on:
             return
         for submission, encoded in zip(submissions, results, strict=True):
             if group != CATALOG_GROUP and not self._is_watched(submission):
@@ -99,11 +100,17 @@ class Auditor:
             if error.code == UNCERTAIN:
                 outcome = "unknown"
             what, about = described(submission, result, self._prefixes)
+            if what == "compact":
+                about["group"] = group
             user = submission.principal
             self._note(Act(connection, user, what, about, outcome, error.message))
 
     def _is_watched(self, submission: Submission, result: Result | None = None) -> bool:
         """Without a result: whether it may be."""
+        if submission.HasField("compact"):
+            return True
+        if not self._prefixes:
+            return False
         if submission.decide.participants and (
             result is None or result.decide.outcome != COMMITTED
         ):
