@@ -73,6 +73,9 @@ def test_a_team_gets_a_piece_of_the_cluster_with_one_grant(kvorum: As) -> None:
         (("role", "grant", "nemo", "--everything"), 5, "no role is named 'nemo'"),
         (("role", "grant", "team"), 2, "name keys, a capability or a user"),
         (("role", "revoke", "team", "a"), 5, "no grant of exactly this range"),
+        (("role", "revoke", "team", "--from", "root"), 5, "'team' has no user 'root'"),
+        (("role", "revoke", "team", "--from", "nemo"), 5, "no user is named 'nemo'"),
+        (("role", "revoke", "team", "--capability", "users"), 5, "has no capability 'users'"),
         (("role", "grant", "team", "--capability", "root"), 2, "'root' is not one of"),
         (("user", "add", "ann", "--certificate", "--role", "\udcff"), 5, "not UTF-8"),
         (("role", "grant", "team", "--to", "\udcff"), 5, "not UTF-8"),
@@ -87,6 +90,15 @@ def test_mistakes_are_one_line(
     said = kvorum(user, *arguments, code=code)
     assert line in said
     assert said.count("\n") == 1
+
+
+def test_only_a_right_that_was_granted_is_revoked(kvorum: As) -> None:
+    kvorum("root", "role", "add", "audit")
+    kvorum("root", "role", "grant", "audit", "--prefix", "audit/", "--read")
+    revoke = ("role", "revoke", "audit", "--prefix", "audit/")
+    assert "no right to write this range" in kvorum("root", *revoke, "--write", code=5)
+    assert kvorum("root", *revoke) == "revoked from audit\n"
+    assert "audit/" not in kvorum("root", "role", "list")
 
 
 def test_the_first_administrator_is_made_in_one_step(kvorum: As) -> None:

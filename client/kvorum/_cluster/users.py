@@ -1,7 +1,8 @@
 """Who may do what: methods of AsyncClient.
 
 They take the capability ``users`` where rights count. Like those for members they return when the
-catalog has noted the change, and may be repeated; every node goes by it within two seconds.
+catalog has noted the change, and may be repeated, though what is gone already is refused; every
+node goes by it within two seconds.
 """
 
 import asyncio
@@ -128,7 +129,8 @@ async def revoke(
     timeout: float | None = None,
 ) -> None:
     """Takes away what :meth:`grant` gave: the same ranges, not parts of them. Raises InvalidRequest
-    when the role has nothing of this kind.
+    and changes nothing when a range, a capability or a user is named that the role does not have.
+    Of ``read`` and ``write`` together it is enough that it has one.
     """
     change = ChangeRole(
         name=as_text(role, "the name of the role"),
@@ -137,14 +139,7 @@ async def revoke(
     )
     change.revoked.extend(_grants(key, start, end, prefix, read, write))
     known = await accounts(self, timeout=timeout)
-    _check_known("role", role, [one.name for one in known.roles])
-    present = next(one for one in known.roles if one.name == role)
-    for revoked in change.revoked:
-        if not any(_is_range(one.key, one.range_end, revoked) for one in present.grants):
-            raise InvalidRequest(
-                f"the role {role!r} has no grant of exactly this range; 'kvorum role list' shows "
-                "what it has"
-            )
+    _check_granted(change, known)
     await _change(self._caller, Submission(change_role=change), timeout)
 
 
@@ -191,6 +186,35 @@ def _grants(
         raise InvalidRequest("a right to keys is to read, to write, or both")
     first, range_end = (as_key(key), b"") if key is not None else range_of(start, end, prefix)
     return [Grant(key=first, range_end=range_end, read=read, write=write)]
+
+
+def _check_granted(change: ChangeRole, known: Accounts) -> None:
+    """Raises InvalidRequest when something is to be revoked that is not there: whoever has mistyped
+    would believe that a right is gone.
+    """
+    roles = {role.name: role for role in known.roles}
+    _check_known("role", change.name, list(roles))
+    role = roles[change.name]
+
+    def lacks(what: str) -> InvalidRequest:
+        return InvalidRequest(
+            f"the role {role.name!r} has no {what}; 'kvorum role list' shows what it has"
+        )
+
+    for revoked in change.revoked:
+        same = [one for one in role.grants if _is_range(one.key, one.range_end, revoked)]
+        if not same:
+            raise lacks("grant of exactly this range")
+        if not any((one.read and revoked.read) or (one.write and revoked.write) for one in same):
+            raise lacks(f"right to {'read' if revoked.read else 'write'} this range")
+    for capability in change.capabilities_revoked:
+        if capability not in role.capabilities:
+            raise lacks(f"capability {capability!r}")
+    users = {user.name: user for user in known.users}
+    for name in change.users_removed:
+        _check_known("user", name, list(users))
+        if role.name not in users[name].roles:
+            raise lacks(f"user {name!r}")
 
 
 def _is_range(key: bytes, range_end: bytes, other: Grant) -> bool:
