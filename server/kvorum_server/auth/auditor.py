@@ -220,7 +220,7 @@ def _of_transaction(step: Submission, result: Result | None) -> dict[str, object
 
 def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -> dict[str, object]:
     """The first keys of a command, audited ones before others, and how many more it has."""
-    ordered = sorted(writes, key=lambda write: (not _reaches(*write, prefixes), write))
+    ordered = sorted(writes, key=lambda write: (not _reaches(write[0], write[1], prefixes), write))
     keys = list(dict.fromkeys(key for key, _ in ordered))
     about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
     recipes = dict.fromkeys(recipe for write in ordered if (recipe := _recipe_of(*write)))
