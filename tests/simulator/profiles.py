@@ -68,6 +68,18 @@ def slow_answers(options: Options) -> Options:
     return replace(working_cluster(options), delay_mean=10 * MILLISECOND)
 
 
+def slow_commit_points(options: Options) -> Options:
+    """The same in one partition on slow disks: the step in which a client is struck is mostly the
+    one that commits.
+    """
+    return replace(
+        working_cluster(options),
+        partitions=1,
+        sync_mean=20 * MILLISECOND,
+        delay_mean=2 * MILLISECOND,
+    )
+
+
 def slow_decisions(options: Options) -> Options:
     """The same on slow disks: what is decided is not written everywhere for a while, and others ask
     again in between.
@@ -94,16 +106,29 @@ def isolated_leaders(options: Options) -> Options:
     )
 
 
-def unequal_reigns(options: Options) -> Options:
-    """Most leaders are cut off soon after their election; the others have ruled for long before."""
+def lingering_leaders(options: Options) -> Options:
+    """Followers notice at once that they are cut off from their leader, and it steps down only
+    after a long election timeout: so long two nodes take themselves for the leader. Writers give
+    up soon what they have sent to the old one.
+    """
+    isolated = isolated_leaders(options)
     return replace(
-        isolated_leaders(options),
-        isolate_every=500 * MILLISECOND,
-        overthrow=0.6,
-        overthrow_mean=30 * MILLISECOND,
-        clients=8,
-        in_flight=1,
-        reads=0.5,
+        isolated,
+        config=replace(isolated.config, election_ticks_min=20, election_ticks_max=22),
+        silence=0.0,
+        isolate_every=300 * MILLISECOND,
+        transfer_every=300 * MILLISECOND,
+        rights_every=0,
+        safety=5 * SECOND,
+        timeout=30 * MILLISECOND,
+        give_up=0.0,
+        in_flight=4,
+        operations_max=3000,
+        keys=1,
+        ranges=False,
+        request_ids=0.0,
+        leases=0.0,
+        watchers=0,
     )
 
 
@@ -438,9 +463,10 @@ PROFILES = (
     short_elections,
     working_cluster,
     slow_answers,
+    slow_commit_points,
     slow_decisions,
     isolated_leaders,
-    unequal_reigns,
+    lingering_leaders,
     slow_beginnings,
     quick_successions,
     half_replicated_entries,

@@ -133,15 +133,15 @@ MUTANTS = (
     Mutant(
         agreement.read_without_a_round,
         "etcd#741, Consul#54",
-        profiles.isolated_leaders,
-        hint=7,
+        profiles.lingering_leaders,
+        hint=3,
     ),
     Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_beginnings),
     Mutant(
         agreement.reuse_read_rounds,
         "etcd#20418, tsoracle#224",
-        profiles.quick_successions,
-        hint=2,
+        profiles.lingering_leaders,
+        hint=3,
     ),
     # Multi-Paxos
     Mutant(
@@ -175,8 +175,8 @@ MUTANTS = (
     Mutant(
         paxos.reuse_barriers,
         "etcd#20418, tsoracle#224",
-        together(profiles.unequal_reigns, profiles.paxos),
-        hint=10,
+        together(profiles.lingering_leaders, profiles.paxos),
+        hint=3,
     ),
     # Durability
     Mutant(state.acknowledge_before_sync, "ZOOKEEPER-4646", profiles.power_losses),
@@ -299,7 +299,7 @@ MUTANTS = (
     Mutant(
         transactions.take_what_is_forgotten_for_aborted,
         "kvorum 0.1.0",
-        profiles.slow_answers,
+        profiles.slow_commit_points,
         hint=3,
         scenario="accounts",
     ),
