@@ -334,9 +334,9 @@ class Trio:
         assert leader.is_leader()
 
 
-def trio(config: Config = CONFIG) -> Trio:
-    """Three nodes; the first one leads."""
-    cluster = Trio(config)
+def trio(config: Config = CONFIG, count: int = 3) -> Trio:
+    """Three nodes, or so many; the first one leads."""
+    cluster = Trio(config, count)
     cluster.elect(cluster.machines[0])
     cluster.tick(2)
     return cluster

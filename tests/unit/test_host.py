@@ -25,6 +25,7 @@ from kvorum_server.events import (
     Appended,
     Asked,
     Bootstrapped,
+    CompareAsked,
     Disconnected,
     Event,
     Proposed,
@@ -63,6 +64,7 @@ from tests.unit.host_setup import (
     GROUP,
     PLENTY,
     Machine,
+    Sent,
     alone,
     bootstrap_record,
     delete,
@@ -536,14 +538,14 @@ def test_of_the_answers_to_a_put_one_takes_a_turn(order: tuple[int, ...]) -> Non
     heard = answers_to_a_put(leader, followers)
     needed = []
     for place in order:
-        needed.append(leader.host.absorb(heard[place], 0.0) is not None)
-        if needed[-1]:
-            leader.turn(heard[place])
-            leader.settle()
+        assert leader.host.absorb(heard[place], 0.0) is None
+        needed.append(leader.host.has_work)
+        while leader.host.has_work:
+            leader.turn()
         leader.host.check_invariants()
     assert leader.answers[leader.last_request].HasField("put")
-    # The second one commits; where the own disk comes last, what is committed waits for it, too.
-    assert needed == [False, True, order[2] == 0]
+    # The second one commits; where the own disk comes last, what is committed waits for it.
+    assert needed == [False, order[2] != 0, order[2] == 0]
     cluster.tick(8)
     assert [machine.value(b"k") for machine in cluster.machines] == [b"v"] * 3
 
@@ -569,11 +571,43 @@ def test_what_somebody_waits_for_takes_a_turn() -> None:
     leader, *followers = cluster.machines
     cluster.tick(8)
     own, first, second = answers_to_a_put(leader, followers)
-    assert leader.host.absorb(own, 0.0) is None
-    leader.turn(first)
-    leader.propose(put(b"more"))
+    leader.turn(own, first)
     leader.turn(TransferAsked(GROUP, followers[1].identity))
-    assert leader.host.absorb(second, 0.0) == second, "who shall take over has everything now"
+    leader.settle()
+    assert not leader.host.has_work
+    assert leader.host.absorb(second, 0.0) is None
+    assert leader.host.has_work, "who shall take over has everything now"
+    leader.turn()
+    assert TimeoutNow in {type(envelope.message) for _, envelope in leader.sent}
+
+
+def test_a_late_answer_may_commit_what_only_the_old_members_were_missing() -> None:
+    cluster = trio(count=4)
+    leader, going, late, _ = cluster.machines
+    cluster.tick(8)
+    withheld: list[Envelope] = []
+
+    def withhold(sent: list[Sent]) -> list[Sent]:
+        withheld.extend(envelope for source, _, envelope in sent if source is late)
+        return [one for one in sent if one[0] is not late]
+
+    def reconfigure(outgoing: tuple[int, ...]) -> None:
+        present = leader.replica.consensus.configuration
+        leader.replica.reconfigure(replace(present, voters=(1, 3, 4), outgoing=outgoing), 1)
+        leader.turn(CompareAsked())  # any event for which all replicas take part
+
+    cluster.fate = withhold
+    reconfigure(outgoing=(1, 2, 3))
+    cluster.settle()
+    cluster.cut_off.add(going.identity)
+    (request,) = leader.propose(put(b"k"))
+    cluster.settle()
+    reconfigure(outgoing=())
+    assert request not in leader.answers
+    assert leader.host.absorb(Received(late.identity, (withheld[0],)), 0.0) is None
+    assert leader.host.has_work
+    leader.turn()
+    assert leader.answers[request].HasField("put")
 
 
 # --- The order of things within a turn ---

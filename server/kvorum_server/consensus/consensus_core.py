@@ -34,7 +34,6 @@ from kvorum_server.types import (
     EntryKind,
     HardState,
     HeartbeatRequest,
-    HeartbeatResponse,
     LeaderStepDown,
     PreVoteRequest,
     PreVoteResponse,
@@ -197,15 +196,6 @@ class ConsensusCore:
             self.voter.judge_vote(source, message)
         else:
             self.state.step(source, message)
-
-    def absorbs(self, source: ReplicaId, message: AppendResponse | HeartbeatResponse) -> bool:
-        """Takes in an answer that calls for nothing; False if ``step`` has to look at it."""
-        is_of_term = message.term == self.term
-        return is_of_term and isinstance(self.state, Leader) and self.state.absorbs(source, message)
-
-    def needs_others(self, index: int) -> bool:
-        """Whether ``appended`` for what ends with ``index`` would call for nothing."""
-        return isinstance(self.state, Leader) and self.state.needs_others(index)
 
     @property
     def log_time(self) -> int:

@@ -172,41 +172,6 @@ class Leader:
         else:
             self._heartbeat_answered(source, progress, message)
 
-    def absorbs(self, source: ReplicaId, response: AppendResponse | HeartbeatResponse) -> bool:
-        """Notes the answer of a follower if nothing comes of it: no commit, nothing to send, nobody
-        who waits for it. Otherwise nothing has changed, and the answer is one for ``step``.
-        """
-        core = self.core
-        progress = self.followers.get(source)
-        if progress is None or progress.state is not ProgressState.REPLICATE or progress.watched:
-            return False
-        if self.transferee is not None or progress.next_index <= core.log.last_index:
-            return False
-        if isinstance(response, HeartbeatResponse):
-            is_well = not (response.disk_full or response.watched or progress.disk_full)
-            if core.reads.has_reads or progress.inflight or not is_well:
-                return False
-        elif not response.accepted or self._commits(source, response.matched_index):
-            return False
-        self.step(source, response)
-        return True
-
-    def _commits(self, replica: ReplicaId, matched: int) -> bool:
-        """Whether more is committed once a replica holds everything up to ``matched``."""
-        core = self.core
-        if matched <= core.commit:
-            return False
-        held = self.matched()
-        held[replica] = max(matched, held[replica])
-        return quorum_index(core.log.configuration, held) > core.commit
-
-    def needs_others(self, index: int) -> bool:
-        """Whether it brings nothing that our own log is durable up to ``index``: what is committed
-        was durable here before, and what others lack is not committed.
-        """
-        core = self.core
-        return core.commit <= core.log.durable and not self._commits(core.replica, index)
-
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
     ) -> Entry | ProposeRefusal:

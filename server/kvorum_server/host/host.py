@@ -224,12 +224,13 @@ class Host:
         self._checkpoints.ask_when_due(now)
         effects = self._effects(outbox)
         self._let_rest()
-        effects.again = bool(self._active) or self._watching.has_work or self._calls.has_work
+        effects.again = self.has_work
         return effects
 
     def absorb(self, event: Event, moment: float) -> Event | None:
-        """Takes in, between two turns, what calls for none: an answer to a heartbeat, or to a write
-        unless it commits it. What is left of the event needs a turn.
+        """Takes in, between two turns, what seldom calls for one: answers to a leader, and a write
+        that no message waits for. What is left of the event needs a turn, and so does what has come
+        of the rest (``has_work``).
         """
         if isinstance(event, Received):
             for place, envelope in enumerate(event.envelopes):
@@ -241,14 +242,13 @@ class Host:
 
     def _absorbs_message(self, peer: NodeId, envelope: Envelope) -> bool:
         replica = self.replicas.get(envelope.group)
-        if replica is None or replica.replica != envelope.target_replica or not replica.is_leader:
+        if replica is None or replica.replica != envelope.target_replica:
             return False
         replica.consensus.rest_until(self._replicas.ticks)
-        is_taken_in = replica.absorbs(peer, envelope)
-        assert not (is_taken_in and replica.consensus.has_ready()), "it called for something"
-        # At the next tick a follower may have to hear that what it has acknowledged is committed.
-        self._is_calm = self._is_calm and replica.consensus.may_rest(1)
-        return is_taken_in
+        if not replica.absorbs(peer, envelope):
+            return False
+        self._activate_if_due(replica)
+        return True
 
     def _absorbs_write(self, number: int, moment: float) -> bool:
         for write in self._writes.until(number):
@@ -256,16 +256,28 @@ class Host:
                 return False
             for held in write.held:
                 replica = self.replicas.get(held.group)
-                if replica is None or replica.replica != held.replica:
-                    return False
-                if not replica.needs_others(held):
+                if replica is None or replica.replica != held.replica or held.messages:
                     return False
         if any(replica.has_due_backlog for replica in self.replicas.values()):
             return False  # it waits for the disk
         for write in self._writes.confirm(number):
             for held in write.held:
-                self.replicas[held.group].confirm(held, moment)
+                replica = self.replicas[held.group]
+                replica.confirm(held, moment)
+                self._activate_if_due(replica)
         return True
+
+    def _activate_if_due(self, replica: Replica) -> None:
+        if replica.consensus.has_ready():
+            self._activate(replica)
+        else:
+            # At the next tick a follower may have to hear that what it holds is committed.
+            self._is_calm = self._is_calm and replica.consensus.may_rest(1)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a turn is due although nothing more has happened."""
+        return bool(self._active) or self._watching.has_work or self._calls.has_work
 
     @property
     def rest_ticks(self) -> int:

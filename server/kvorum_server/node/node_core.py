@@ -179,10 +179,11 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Puts an event into the inbox of the next turn, unless it calls for none."""
+        """Takes in an event, or leaves it in the inbox; a turn follows if it calls for one."""
         left = event if self._turn_is_due else self._absorb(event)
         if left is not None:
             self._inbox.append(left)
+        if left is not None or self.host.has_work:
             self._turn_soon()
         elif self.tick_clock.is_resting and not self.host.rest_ticks:
             self.tick_clock.rest(0)

@@ -208,17 +208,16 @@ class Replica:
                 self.step_consensus(source, message, outbox)
 
     def absorbs(self, peer: NodeId, envelope: Envelope) -> bool:
-        """Takes in a message that calls for nothing; False if ``step`` has to look at it."""
+        """Takes in a member's answer to this leader, which needs no outbox; False if ``step`` has
+        to look at the message.
+        """
         message, source = envelope.message, envelope.source_replica
-        return (
-            isinstance(message, (AppendResponse, HeartbeatResponse))
-            and self.consensus.configuration.identity_of(source) == peer
-            and self.consensus.absorbs(source, message)
-        )
-
-    def needs_others(self, held: SendAfterSync) -> bool:
-        """Whether nothing comes of a write that has become durable before others have theirs."""
-        return not held.messages and self.consensus.needs_others(held.last[0])
+        if not self.is_leader or not isinstance(message, (AppendResponse, HeartbeatResponse)):
+            return False
+        if self.consensus.configuration.identity_of(source) != peer:
+            return False
+        self.consensus.step(source, message)
+        return True
 
     def _hear_from(self, source: ReplicaId, peer: NodeId) -> None:
         """A replica that our log does not name: where to answer it."""
