@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 
 from tests.simulator.mutants.mutants import mutant
+from tests.simulator.profiles import PROFILES, general_swarm, paxos
 from tests.simulator.scenarios.registry import SCENARIOS
 from tests.simulator.simulation import replay_command
 from tests.simulator.workers import Hunt, Outcome
@@ -19,6 +20,9 @@ from tests.simulator.workers import Hunt, Outcome
 HOUR_MS = 3_600_000
 PLAY_EVERY = 5
 """One seed in so many performs a scenario."""
+ORDERED_WEATHER_AT = 3
+"""Another one of them has a profile, each in turn: the swarm hardly ever draws such weather."""
+ORDERED_WEATHER = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
 
 
 def scenario_of(seed: int) -> str:
@@ -34,10 +38,14 @@ def scenario_of(seed: int) -> str:
 def weather_of(seed: int) -> str:
     """The profile of a seed of a campaign: every other cluster agrees by Multi-Paxos.
 
-    >>> weather_of(1), weather_of(2)
-    ('general_swarm', 'paxos')
+    >>> [weather_of(seed) for seed in (1, 2, 3, 8)]
+    ['general_swarm', 'paxos', 'calm', 'short_elections+paxos']
     """
-    return "general_swarm" if seed % 2 else "paxos"
+    turn, rest = divmod(seed, PLAY_EVERY)
+    if rest != ORDERED_WEATHER_AT:
+        return "general_swarm" if seed % 2 else "paxos"
+    name = ORDERED_WEATHER[turn % len(ORDERED_WEATHER)]
+    return name if seed % 2 else f"{name}+paxos"
 
 
 @dataclass(frozen=True, slots=True)

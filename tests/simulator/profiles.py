@@ -343,6 +343,30 @@ def changing_members(options: Options) -> Options:
     )
 
 
+def busy_changes(options: Options) -> Options:
+    """Members change while many small entries are under way, and some follower is always behind:
+    old and new members hold different parts of the log.
+    """
+    quiet = working_cluster(options)
+    return replace(
+        quiet,
+        nodes=4,
+        partitions=1,
+        config=replace(quiet.config, entry_commands_max=1, append_inflight_max=64),
+        change_every=60 * MILLISECOND,
+        slow_every=50 * MILLISECOND,
+        slow_mean=100 * MILLISECOND,
+        slowness_max=5.0,
+        sync_mean=2 * MILLISECOND,
+        clients=6,
+        in_flight=2,
+        keys=8,
+        reads=0.0,
+        operations_max=3000,
+        safety=2 * SECOND,
+    )
+
+
 def moving_partitions(options: Options) -> Options:
     """Members join, leave, are emptied and die, and partitions move after them. For scenarios."""
     config = replace(
@@ -483,6 +507,7 @@ PROFILES = (
     changing_rights,
     many_leases,
     changing_members,
+    busy_changes,
     moving_partitions,
     lonely_catalogs,
     many_watches,
