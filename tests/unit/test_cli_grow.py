@@ -33,6 +33,10 @@ def test_a_cluster_has_grown_when_everybody_has_a_share() -> None:
     assert missing_to_spread(spread("n1 n2")) == ""
 
 
+def test_a_node_that_does_not_run_is_not_expected_to_give_anything_away() -> None:
+    assert missing_to_spread(spread("n1", "n1"), stopped=["n1"]) == ""
+
+
 @pytest.mark.parametrize(
     ("nodes", "code", "complaint"),
     [("5", 5, "does not run; 'kvorum up --data"), ("x", 2, "'x' is not"), ("99", 2, "99")],

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -23,7 +23,7 @@ from kvorum_cli.commands.member import await_change, missing_to_settle
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, Number, UserPath, Verb, call, settings, tls_paths
-from kvorum_cli.views.output import write_json
+from kvorum_cli.views.output import write_json, write_note
 
 if TYPE_CHECKING:
     from kvorum import TLS, AsyncClient, Membership
@@ -115,17 +115,27 @@ async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[
 
     def missing(membership: Membership) -> str:
         _check_alive(cluster, newcomers)
-        return missing_to_spread(membership)
+        return missing_to_spread(membership, stopped=_stopped(cluster))
 
     await await_change(client, missing, done)
+    for name in _stopped(cluster):
+        write_note(
+            f"{name} does not run (see {cluster.log_of(name)}); "
+            f"'kvorum up{cluster.data_option} --detach' starts it"
+        )
     return names
+
+
+def _stopped(cluster: LocalCluster) -> list[str]:
+    running = {node.name for node in cluster.running()}
+    return [node.name for node in cluster.manifest.nodes if node.name not in running]
 
 
 def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
     """Raises Stop when a new node has ended: nobody would come."""
-    running = {node.name for node in cluster.running()}
+    stopped = _stopped(cluster)
     for node in newcomers:
-        if node.name not in running:
+        if node.name in stopped:
             raise Stop(
                 Exit.UNAVAILABLE,
                 f"{node.name} ended; the last line of {cluster.log_of(node.name)}: "
@@ -133,15 +143,19 @@ def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
             )
 
 
-def missing_to_spread(membership: Membership) -> str:
-    """What is missing until everybody has come and has its share; empty when nothing is."""
+def missing_to_spread(membership: Membership, stopped: Collection[str] = ()) -> str:
+    """What is missing until everybody has come and has its share; empty when nothing is.
+
+    Who is ``stopped`` keeps what it has, be that more or less than its share.
+    """
     from kvorum_cli.views.table import CATALOG_GROUP
 
     if membership.expected:
         return f"{' and '.join(one.name for one in membership.expected)} to join"
     if not membership.settled:
         return missing_to_settle(membership)
-    held = {member.name: 0 for member in membership.members if not member.learner}
+    voters = (member.name for member in membership.members if not member.learner)
+    held = {name: 0 for name in voters if name not in stopped}
     for group in membership.groups:
         if group.group != CATALOG_GROUP:
             held.update({name: held[name] + 1 for name in group.voters if name in held})
