@@ -36,8 +36,14 @@ class Candidate:
         """What a pre-vote asks for."""
 
     def tick(self) -> bool:
-        """Starts again with a pre-vote when no election result came within the timeout."""
+        """Starts again with a pre-vote when no election result came within the timeout.
+
+        That counts from when the own vote is durable and the requests leave. A candidate whose disk
+        hangs would otherwise go from term to term, and drag all who ask it for a pre-vote along.
+        """
         core = self.core
+        if not self.is_pre_vote and core.replica not in self.votes:
+            core.elapsed = 0
         if core.elapsed < core.timeout:
             return False
         if core.may_campaign():
