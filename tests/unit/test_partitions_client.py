@@ -35,5 +35,26 @@ async def test_only_partitions_are_asked_for_an_outcome(group: int) -> None:
             await kv.transaction_outcome(f"{'00' * 16}-{group}-1700")
 
 
+@pytest.mark.parametrize("group", [-1, 99, 1 << 32])
+async def test_no_leader_is_looked_for_of_a_group_that_there_is_not(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+            await kv.transfer_leadership(group)
+
+
+async def test_the_name_of_a_member_is_text() -> None:
+    async with node_and_client() as (_, kv):
+        for call in (
+            kv.add_member("\udcff", "n4:7400"),
+            kv.replace_member("n1", new_name="\udcff", address="n4:7400"),
+            kv.promote_member("\udcff"),
+            kv.remove_member("\udcff"),
+            kv.drain_member("\udcff"),
+            kv.transfer_leadership(1, "\udcff"),
+        ):
+            with pytest.raises(InvalidRequest, match="the name of the member has bytes"):
+                await call
+
+
 def test_the_method_of_the_client_is_that_of_the_module() -> None:
     assert AsyncClient.partition_of is partition_of

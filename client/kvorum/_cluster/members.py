@@ -14,9 +14,11 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
-from kvorum._operations import UINT32_MAX, as_whole
+from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
+
+NAME = "the name of the member"
 
 
 async def members(self: KeyValue, *, timeout: float | None = None) -> tuple[Member, ...]:
@@ -45,7 +47,7 @@ async def add_member(
     """
     address = parse_address(address)
     submission = Submission()
-    submission.add_member.name = name
+    submission.add_member.name = as_text(name, NAME)
     submission.add_member.address = address
     submission.add_member.learner = learner
     await _change(self._caller, submission, timeout)
@@ -69,8 +71,8 @@ async def replace_member(
         address = (await _member(self, name, timeout)).address
     address = parse_address(address)
     submission = Submission()
-    submission.replace_member.name = name
-    submission.replace_member.new_name = new_name or name
+    submission.replace_member.name = as_text(name, NAME)
+    submission.replace_member.new_name = as_text(new_name or name, NAME)
     submission.replace_member.address = address
     await _change(self._caller, submission, timeout)
 
@@ -78,7 +80,7 @@ async def replace_member(
 async def promote_member(self: KeyValue, name: str, *, timeout: float | None = None) -> None:
     """A learner shall vote. Raises InvalidRequest when nobody has that name, or too many vote."""
     submission = Submission()
-    submission.promote_member.name = name
+    submission.promote_member.name = as_text(name, NAME)
     await _change(self._caller, submission, timeout)
 
 
@@ -89,7 +91,7 @@ async def remove_member(self: KeyValue, name: str, *, timeout: float | None = No
     of a removed node never comes back: its data directory is of no use to this cluster any more.
     """
     submission = Submission()
-    submission.remove_member.name = name
+    submission.remove_member.name = as_text(name, NAME)
     await _change(self._caller, submission, timeout)
 
 
@@ -103,7 +105,7 @@ async def drain_member(
     could not hold everything.
     """
     submission = Submission()
-    submission.drain_member.name = name
+    submission.drain_member.name = as_text(name, NAME)
     submission.drain_member.undo = undo
     await _change(self._caller, submission, timeout)
 
@@ -145,8 +147,12 @@ async def transfer_leadership(
 ) -> None:
     """Asks the leader of a group to hand over to the node of that name (default: the best one).
 
-    Returns when the leader has been told; look at :meth:`cluster_status` for the outcome.
+    Returns when the leader has been told; look at :meth:`cluster_status` for the outcome. Raises
+    InvalidRequest for a group that is neither the catalog (0) nor a partition.
     """
+    target = as_text(target, NAME)
+    if group != CATALOG_GROUP:
+        group = (await self._caller.table("transfer_leadership", timeout or None)).known(group)
     addresses = await self._caller.connections.addresses()
     seconds, cluster_id = self._caller.seconds(timeout or None), self._caller.dispatcher.cluster_id
     await _status.transfer_leadership(
