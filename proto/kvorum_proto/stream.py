@@ -44,6 +44,9 @@ OPENING = b"kvorum/1 %s\n"
 HEAD = struct.Struct(">I")
 END = 1 << 31
 
+WRONG_PASSWORD = "no user of this name has this password"
+"""The reason with which every node would end that login."""
+
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 """How an alert begins, and a handshake."""
 

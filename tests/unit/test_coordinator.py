@@ -15,7 +15,7 @@ from kvorum import (
     UnknownOutcome,
 )
 from kvorum._errors import from_wire
-from kvorum._transactions.coordinator import Coordinator, Phase, identity_of, primary_of, text_of
+from kvorum._transactions.coordinator import Coordinator, Phase, identity_of, primary_of
 from kvorum_proto.command_pb2 import (
     ABORTED,
     PENDING,
@@ -31,6 +31,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsQuery,
 )
+from kvorum_proto.transaction_ids import text_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import FORGET_STEP_MS
 from tests.unit.kv_harness import Harness

@@ -3,7 +3,6 @@
 import pytest
 
 from kvorum import Conflict, TransactionAborted, UnknownOutcome
-from kvorum._transactions.coordinator import text_of
 from kvorum._transactions.three_phases import Phase, ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import (
     ABORTED,
@@ -16,6 +15,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionsQuery,
 )
+from kvorum_proto.transaction_ids import text_of
 from tests.unit.kv_harness import Harness
 from tests.unit.test_coordinator import CONFIG, IDENTITY, LOST, OTHER, PRIMARY, answer_of
 from tests.unit.test_transaction import puts

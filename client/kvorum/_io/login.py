@@ -16,7 +16,7 @@ from kvorum._io.channel import UNAUTHENTICATED, Dialled
 from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.clock import boot_time
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.stream import WRONG_PASSWORD, StreamBroken
 from kvorum_proto.user_files import decode_text
 
 USER_VARIABLE = "KVORUM_USER"
@@ -125,7 +125,7 @@ class Login:
 def _is_about_password(error: BaseException) -> bool:
     """Whether every node would say the same; what one says about TLS has the same status."""
     is_refusal = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
-    return is_refusal and "password" in str(error)
+    return is_refusal and WRONG_PASSWORD in str(error)
 
 
 def _retrieve(task: "asyncio.Task[None]") -> None:

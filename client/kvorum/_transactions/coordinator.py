@@ -34,20 +34,12 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
+from kvorum_proto.transaction_ids import text_of
 
 NUMBER_BYTES = 16
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 """By group. Who is missing has not answered, and may yet do what it was told."""
-
-
-def text_of(identity: TransactionId) -> str:
-    """A transaction's id for people and logs.
-
-    >>> text_of(TransactionId(number=bytes(range(16)), primary=3, not_after=1700))
-    '000102030405060708090a0b0c0d0e0f-3-1700'
-    """
-    return f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
 
 
 def identity_of(text: str) -> TransactionId:

@@ -10,7 +10,7 @@ import enum
 from collections.abc import Mapping
 
 from kvorum._errors import DeadlineExceeded, KvorumError, TransactionAborted, UnknownOutcome
-from kvorum._transactions.coordinator import Answers, text_of
+from kvorum._transactions.coordinator import Answers
 from kvorum_proto.command_pb2 import (
     Decide,
     PreCommit,
@@ -19,6 +19,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
+from kvorum_proto.transaction_ids import text_of
 
 
 class Phase(enum.Enum):

@@ -44,7 +44,6 @@ from kvorum._transactions.coordinator import (
     identity_of,
     joined,
     primary_of,
-    text_of,
 )
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.parts import Parts, Scanned, Write, written_item
@@ -62,6 +61,7 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
+from kvorum_proto.transaction_ids import text_of
 
 T = TypeVar("T")
 

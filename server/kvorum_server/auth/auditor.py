@@ -25,6 +25,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
+from kvorum_proto.transaction_ids import text_of
 from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, TO_THE_END, subject_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
@@ -211,8 +212,7 @@ def described(
 def _of_transaction(step: Submission, result: Result | None) -> dict[str, object]:
     """The id of a transaction as clients write it, and how it has ended if this step tells."""
     identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
-    text = f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
-    about: dict[str, object] = {"transaction": shorten(text)}
+    about: dict[str, object] = {"transaction": shorten(text_of(identity))}
     if result is not None and result.decide.outcome in (COMMITTED, ABORTED):
         about["decision"] = TransactionOutcome.Name(result.decide.outcome).lower()
     return about

@@ -64,7 +64,7 @@ def _fixed(option: str, most: int, reason: str) -> Bound:
 
 _IN_RECORD = "the bootstrap record holds no larger number"
 _IN_LEASE = "the row of a lease holds no later end"
-_IN_STATUS = "the status holds no longer election timeout"
+_IN_STATUS = "a longer election timeout does not fit into the status"
 
 FIELDS = (
     _fixed("weight", UINT32_MAX, "a hello holds no larger number"),

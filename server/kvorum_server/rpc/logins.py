@@ -20,6 +20,7 @@ from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.command_pb2 import PasswordHash, User
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, is_password
 from kvorum_proto.shorten import shorten
+from kvorum_proto.stream import WRONG_PASSWORD
 from kvorum_server.auth.attempts import Attempts
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.host.access import Access
@@ -130,9 +131,7 @@ class Logins:
         if attempt not in self._known:
             await self._find_out(attempt, user, password, caller.host)
         if user is None or not self._known[attempt]:
-            raise LoginRefused(
-                grpc.StatusCode.UNAUTHENTICATED, "no user of this name has this password"
-            )
+            raise LoginRefused(grpc.StatusCode.UNAUTHENTICATED, WRONG_PASSWORD)
         return Identity(user.number, user.name, user.password_version)
 
     def _check_key(self) -> None:
