@@ -16,6 +16,7 @@ from tests.integration.history import History
 from tests.integration.test_faults import load
 from tests.kit.cluster import (
     NOBODY,
+    PATIENCE_SECONDS,
     Cluster,
     NodeProcess,
     Place,
@@ -170,6 +171,27 @@ async def test_every_machine_is_exchanged_under_load_and_nothing_is_lost(
         assert await idle.get("nothing") is None, "it asked nothing, and was told of m1"
     history.check()
     assert history.acknowledged > 500
+
+
+async def test_a_client_that_only_watches_follows_the_cluster_to_new_machines(
+    tmp_path: Path,
+) -> None:
+    async with (
+        running_cluster(tmp_path, count=1) as cluster,
+        cluster.client() as listener,
+        listener.watch("k") as watch,
+    ):
+        (first,) = cluster.nodes
+        first.kill()  # ends the stream for calls, which nothing opens again
+        first.start()
+        async with cluster.client() as kv:
+            await kv.put("k", "before")
+        assert (await watch.next(timeout=PATIENCE_SECONDS)).value == b"before"
+        await replace(cluster, tmp_path, first.name, "m1")
+        await gone(cluster, first.name)
+        async with cluster.client() as kv:
+            await kv.put("k", "after")
+        assert (await watch.next(timeout=PATIENCE_SECONDS)).value == b"after"
 
 
 async def test_the_verbs_tell_what_is_and_refuse_what_would_break_the_cluster(

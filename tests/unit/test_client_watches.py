@@ -20,8 +20,8 @@ from kvorum._core.watch_registry import (
 from kvorum._errors import Busy, ClientClosed, Compacted, InvalidRequest, WrongCluster
 from kvorum._types import Event, Item
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
-from tests.unit.client_watch_setup import NODES, Setup, create, event, wants
+from kvorum_proto.kv_pb2 import ServerHello, WatchCreate, WatchedFrame
+from tests.unit.client_watch_setup import GROUP, NODES, Node, Setup, create, event, wants
 
 
 def revisions(events: list[Event]) -> list[int]:
@@ -105,6 +105,28 @@ def test_a_broken_stream_is_replaced_within_one_revision() -> None:
         (2, b"c"),
         (3, b"k"),
     ]
+
+
+@pytest.mark.parametrize("is_first", [True, False], ids=["first hello", "later hello"])
+def test_a_watch_follows_its_group_to_a_node_that_only_its_stream_has_named(is_first: bool) -> None:
+    setup = Setup()
+    setup.nodes["n4:1"] = Node()
+    hello = ServerHello(cluster_id=b"c", addresses=[*NODES, "n4:1"])
+    hello.table.catalog_index = 9
+    hello.table.partitions.add(group=GROUP, replicas=["n4:1"])
+    reader = setup.watch()
+    setup.flush()
+    link = setup.nodes["n1:1"].link
+    assert link is not None
+    if is_first:
+        setup.watches.opened(link, hello, setup.now)
+    else:
+        setup.converse()
+        setup.watches.received(link, WatchedFrame(hello=hello), setup.now)
+    setup.break_stream("n1:1")
+    setup.write(event(2))
+    setup.converse(["n4:1"])
+    assert revisions(setup.read(reader)) == [2]
 
 
 def test_a_mark_moves_an_idle_watch_away_from_compaction() -> None:

@@ -214,6 +214,7 @@ class Watches:
             if all(one.link.state is LinkState.FOREIGN for one in self._streams.values()):
                 self.abandon(WrongCluster(f"check the endpoints: {link.describe()}"))
             return link.reason
+        self._dispatcher.directory.learn(hello)
         if another := self._dispatcher.directory.another_at(link, hello):
             return another
         link.become_ready(now)
@@ -240,6 +241,8 @@ class Watches:
         """
         stream = self._streams[link.address]
         stream.heard_at = now
+        if frame.HasField("hello"):  # a client that only watches hears of new nodes nowhere else
+            self._dispatcher.directory.learn(frame.hello)
         for events in frame.events:
             feed = stream.feeds.get(events.watch)
             if feed is not None:
