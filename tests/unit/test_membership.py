@@ -268,6 +268,14 @@ def test_a_node_that_knows_a_larger_id_gets_another_one_than_the_next_leader_nam
     assert fourth.replica.consensus.role is Role.FOLLOWER
 
 
+def test_a_leader_that_was_removed_and_has_come_back_without_knowing_it_leads_no_more() -> None:
+    leader = trio().machines[0]
+    old = leader.replica
+    leader.turn(Received(22, (Envelope(GROUP, 2, 4, HeartbeatRequest(9, 0)),)))
+    assert leader.replica.replica == 4
+    assert not old.is_leader
+
+
 def test_a_replica_that_no_leader_knows_ends() -> None:
     config = dataclasses.replace(CONFIG, election_ticks_min=9, election_ticks_max=12)
     cluster = Trio(config, 4, partitions=2, replicas=3)

@@ -541,7 +541,10 @@ class Replica:
         assert status.applied_index == meta.index, "the rows of a snapshot are those of its index"
 
     def close(self, outbox: Outbox) -> None:
-        """The replica is gone for good: whoever waits for it is told to look elsewhere."""
+        """The replica is gone for good: whoever waits for it is told to look elsewhere, and what
+        it has asked of other groups as a leader comes to nothing.
+        """
+        self.consensus.step_down()
         self.requests.close(self, outbox)
         self.comparison.reset()
         self.transfers.stop_sending()
