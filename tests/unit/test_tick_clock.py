@@ -1,11 +1,13 @@
 """Ticks that come late: what counts, and what a follower that stood still does first."""
 
+import pytest
+
 from kvorum_proto.command_pb2 import NOT_LEADER
 from kvorum_server.consensus.core import Role
 from kvorum_server.events import Received, Ticked
-from kvorum_server.host.membership import REPORT_TICKS
+from kvorum_server.host.membership import QUIET_REPORT_TICKS, REPORT_TICKS
 from kvorum_server.node.tick_clock import TickClock
-from kvorum_server.types import HeartbeatRequest
+from kvorum_server.types import CATALOG_GROUP, Envelope, HeartbeatRequest
 from tests.unit.host_setup import CONFIG, PLENTY, Machine, Trio, get, put, trio
 
 TICK = 0.025
@@ -172,6 +174,27 @@ def test_nobody_rests_who_has_something_to_do() -> None:
         follower.tick()
     remaining = follower.replica.consensus.timeout - follower.replica.consensus.elapsed
     assert remaining <= CONFIG.heartbeat_ticks or follower.host.rest_ticks == 0
+
+
+@pytest.mark.parametrize("later", range(0, QUIET_REPORT_TICKS, 10))
+def test_the_heartbeats_of_one_group_do_not_put_off_the_election_of_another(later: int) -> None:
+    cluster = trio()
+    leader, follower, _ = cluster.machines
+    cluster.tick(2 * QUIET_REPORT_TICKS + later)
+    while not follower.host.rest_ticks:
+        cluster.tick()
+    catalog, silent = follower.host.replicas[CATALOG_GROUP], follower.replica.consensus
+    heartbeat = HeartbeatRequest(catalog.consensus.term, 0)
+    envelope = Envelope(CATALOG_GROUP, leader.replica.replica, catalog.replica, heartbeat)
+    left = silent.timeout - silent.elapsed
+    while silent.role is Role.FOLLOWER:
+        left -= 1
+        if follower.host.rest_ticks:
+            follower.host.rest(1)
+        else:
+            follower.tick()
+        follower.turn(Received(leader.identity, (envelope,)))
+    assert left == 0
 
 
 def test_ticks_at_rest_bring_an_election_nearer() -> None:

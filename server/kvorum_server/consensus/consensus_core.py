@@ -170,6 +170,11 @@ class ConsensusCore:
         """How often this replica sends heartbeats, in ticks; 0 = it does not lead."""
         return self.state.beat_ticks if isinstance(self.state, Leader) else 0
 
+    @property
+    def times_out_at(self) -> int:
+        """The tick at which the election timeout is over, unless a leader is heard."""
+        return self.ticks + self.timeout - self.elapsed
+
     def rest_until(self, ticks: int) -> None:
         """The caller has counted so many ticks in all; nothing was due in the last ones."""
         self.elapsed += ticks - self.ticks

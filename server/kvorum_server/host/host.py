@@ -283,7 +283,8 @@ class Host:
     def rest_ticks(self) -> int:
         """In how many of the next ticks nothing is due: the shell may call ``rest`` before its next
         event in place of ``Ticked`` for each. Never those in which leaders of this node send
-        heartbeats; who leads nothing is woken by those of others before its rest is over.
+        heartbeats. Who leads nothing is woken by those of others before its rest is over, and
+        begins another: the leader of one group must not put off the election of another.
         """
         if self.bootstrap is None or self.stopping or self.disk_full or not self._is_calm:
             return 0
@@ -295,7 +296,9 @@ class Host:
             rest = every - 1 - self._replicas.ticks % every
         else:
             rest = 2 * self.config.heartbeat_ticks + 1
-        return min(rest, self._membership.rest_ticks)
+            for replica in self.replicas.values():
+                rest = min(rest, replica.consensus.times_out_at - self._replicas.ticks - 1)
+        return max(0, min(rest, self._membership.rest_ticks))
 
     def rest(self, ticks: int) -> None:
         """So many ticks have passed in which nothing was due; between two turns."""
