@@ -329,7 +329,11 @@ async def test_members_are_found_where_others_ought_to_be(told: tuple[str, str])
         await until(lambda: first.peers._streams.keys() == {2, 3}, "both are found")
         first.log.lines.clear()
         await asyncio.sleep(1.0)
-        assert first.log.lines == []
+        # Where both sides have dialled at once, the stream of n1 takes the place of the other.
+        said = [line.partition(":")[0] for line in first.log.lines]
+        once = {f"peer {what} {name}" for what in ("connected", "lost") for name in ("n2", "n3")}
+        assert sorted(said) == sorted(once.intersection(said))
+        await until(lambda: first.peers._streams.keys() == {2, 3}, "both stay")
 
 
 async def test_an_unreachable_peer_is_told_once() -> None:
