@@ -43,8 +43,8 @@ from tests.simulator.world.scheduler import MILLISECOND
 
 COLUMN = 30
 """Characters between the lines of two nodes."""
-BEHIND_MS = 35
-"""How long before its death the leader has last reached the follower that will notice it first."""
+BEHIND_MS = range(5, 60, 2)
+"""How long before its death the leader may have last reached the follower that is behind."""
 PROTOCOLS = ("raft", "paxos")
 
 
@@ -205,7 +205,19 @@ def a_put(protocol: str) -> list[str]:
 
 
 def a_dead_leader(protocol: str) -> list[str]:
-    """The leader dies when it has not reached one follower for a moment; until somebody leads."""
+    """The leader dies when it has not reached one follower for a moment; until somebody leads.
+
+    The moment is the shortest after which the protocols differ as the page says: by Multi-Paxos
+    that follower leads, and by Raft the other one.
+    """
+    for behind_ms in BEHIND_MS:
+        drawn = {each: _dead_leader(each, behind_ms) for each in PROTOCOLS}
+        if "<-no" in drawn["raft"][2] and any("--what follows" in line for line in drawn["paxos"]):
+            return drawn[protocol]
+    raise AssertionError("who is behind never notices first")
+
+
+def _dead_leader(protocol: str, behind_ms: int) -> list[str]:
     recorder = Recorder(protocol, silence=1.0)
     story = recorder.story
     story.run(300)
@@ -213,7 +225,7 @@ def a_dead_leader(protocol: str) -> list[str]:
     names = recorder.names(leader)
     behind = next(node for node in story.nodes if node is not leader)
     story.cluster.network.cut(leader.number, behind.number)
-    story.run(BEHIND_MS)
+    story.run(behind_ms)
     story.crash(leader)
     recorder.arrows.clear()
     story.run_until(lambda: _follows(story, leader), "next leader")
