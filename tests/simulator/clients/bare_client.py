@@ -39,6 +39,7 @@ from tests.simulator.world.trace import Trace
 
 KEY_GROUP = 1
 WIRE_VERSION = 1
+PAUSE_MIN, PAUSE_MAX = 10 * MILLISECOND, 500 * MILLISECOND
 
 NEVER_APPENDED = frozenset(
     (
@@ -117,6 +118,8 @@ class Request:
     begin: int
     staleness: int | None = None
     attempts: int = 0
+    pause: int = 0
+    """How much longer than usual its answer is waited for."""
 
 
 def may_be_named(request: Request) -> bool:
@@ -273,7 +276,9 @@ class Client:
         request.attempts += 1
         attempt = request.attempts
         timeout = int(self.around.options.timeout * self.generator.uniform(0.7, 1.5))
-        self.around.scheduler.after(timeout, lambda: self._timed_out(request, attempt))
+        self.around.scheduler.after(
+            timeout + request.pause, lambda: self._timed_out(request, attempt)
+        )
 
     def _flush(self) -> None:
         requests = [request for request in self.outgoing if request.number in self.requests]
@@ -322,6 +327,9 @@ class Client:
         ):
             self._end(request, None)
             return
+        if self.patient:
+            # Each copy is an entry: who repeats faster than the log takes them shuts everybody out.
+            request.pause = min(2 * request.pause + PAUSE_MIN, PAUSE_MAX)
         self._send(request)
 
     def _is_at_most_once(self, request: Request) -> bool:
