@@ -160,7 +160,7 @@ class DiskFaults:
         self._note(node, "disk lost")
         node.crash(power_loss=True)
         node.lost = "its disk was lost"
-        newcomer = self._cluster.add_node(node.name, self._cluster.new_identity())
+        newcomer = self._cluster.add_node(node.name, self._cluster.new_identity(), port=node.port)
         # Told to begin a cluster alone, it would begin another one.
         newcomer.is_joining = len(self._cluster.bootstrap.members) == 1
         self._cluster.links_changed()

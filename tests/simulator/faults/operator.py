@@ -32,7 +32,7 @@ from kvorum_server.types import CATALOG_GROUP
 from tests.simulator.faults.rhythm import Rhythm
 from tests.simulator.world.client_links import USER
 from tests.simulator.world.cluster import Cluster
-from tests.simulator.world.node import Node
+from tests.simulator.world.node import PORT, Node
 from tests.simulator.world.scheduler import MILLISECOND
 
 ASK_AGAIN = 150 * MILLISECOND
@@ -183,7 +183,8 @@ class Operator:
     def _newcomer(self, name: str) -> Node:
         """A machine with an empty disk that is told to join."""
         self._cluster.end_copies()  # It could not know them.
-        node = self._cluster.add_node(name, self._cluster.new_identity(), has_own_port=True)
+        port = PORT + len(self._cluster.nodes) + 1  # others of its name may still run
+        node = self._cluster.add_node(name, self._cluster.new_identity(), port=port)
         node.is_joining = True
         node.start()
         self._cluster.links_changed()

@@ -34,7 +34,7 @@ from tests.simulator.clients.workload import Workload
 from tests.simulator.options import Options
 from tests.simulator.world.frames import Frame
 from tests.simulator.world.network import Network
-from tests.simulator.world.node import Node
+from tests.simulator.world.node import PORT, Node
 from tests.simulator.world.peer_links import PeerLinks
 from tests.simulator.world.scheduler import Scheduler
 from tests.simulator.world.trace import Trace
@@ -178,13 +178,10 @@ class Cluster:
     # --- Nodes come and go ---
 
     def add_node(
-        self, name: str, identity: int, *, is_copy: bool = False, has_own_port: bool = False
+        self, name: str, identity: int, *, is_copy: bool = False, port: int = PORT
     ) -> Node:
-        """A machine of this name with an empty disk; nothing runs yet. It has the address that
-        others of its name have had, unless these may still run.
-        """
+        """A machine of this name with an empty disk; nothing runs yet."""
         number = len(self.nodes) + 1
-        port = 7400 + number * has_own_port
         node = Node(number, name, identity, self._world, port)
         node.is_copy = is_copy
         self.nodes.append(node)

@@ -43,6 +43,7 @@ TURN_STEPS = 4
 
 CLUSTER_ID_BITS = 128
 
+PORT = 7400
 STUCK_POLL = 50 * MILLISECOND
 """How soon what waits for a stuck disk notices that it is free."""
 
@@ -54,12 +55,13 @@ class Node:
     """A machine with its disk, which outlives its processes; ``host`` is None while none runs."""
 
     def __init__(
-        self, number: int, name: str, identity: int, world: World, port: int = 7400
+        self, number: int, name: str, identity: int, world: World, port: int = PORT
     ) -> None:
         seed = world.seed
         self.number = number
         self.identity = identity
         self.name = name
+        self.port = port
         self.address = f"{name}:{port}"
         """Where it listens."""
         self.world = world
