@@ -16,7 +16,7 @@ import pytest
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded import launcher, watchdog
-from kvorum_cli.guarded.held_command import find_program
+from kvorum_cli.guarded.held_command import Schedule, find_program
 
 TIMEOUT_SECONDS = 30.0
 LONG = "1000"
@@ -216,6 +216,33 @@ def test_when_it_is_nearly_lost_the_command_is_told_and_may_end_by_itself(tmp_pa
     assert done.returncode == Exit.LOST
     assert done.stdout == "told\n"
     assert "the place could not be renewed: the command is stopped\n" in done.stderr
+
+
+@pytest.mark.parametrize("ttl", [0.001, 0.1, 1, 2, 10, 20, 30, 55, 70, 100, 600, 3600, 86_400])
+def test_with_every_ttl_the_command_is_told_before_it_is_killed(ttl: float) -> None:
+    schedule, drift = Schedule.of(ttl), ttl / 1000
+    for renewed_ago in (ttl * step / 51 for step in range(18)):
+        remaining = ttl - renewed_ago
+        while pause := schedule.pause(remaining):
+            remaining -= pause
+        assert remaining == pytest.approx(min(ttl / 4, 5) + drift)
+    assert drift < schedule.kill_at <= 1 + drift
+    assert schedule.tell_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
+
+
+def test_the_command_is_told_at_the_end_of_a_long_ttl(tmp_path: Path) -> None:
+    loss, renewed = tmp_path / "loss", tmp_path / "renewed"
+    script = "trap 'echo told; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
+    with running("sh", "-c", script, ttl="600", loss=str(loss)) as (process, _):
+        assert process.stdout is not None
+        assert process.stdout.readline() == "ready\n"
+        long_ago = time.time() - 593
+        renewed.touch()
+        os.utime(renewed, (long_ago, long_ago))
+        renewed.rename(loss)
+        output, notes = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert (process.returncode, output) == (Exit.LOST, "told\n")
+    assert "the place could not be renewed: the command is stopped\n" in notes
 
 
 def test_who_does_not_listen_is_killed_when_the_time_is_over(tmp_path: Path) -> None:

@@ -60,9 +60,9 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
     with 3 when others had the lock for so long, else with the code of COMMAND.
 
     The lock is kept while COMMAND runs, and free when it has ended, with all that it started. If
-    the cluster is out of reach for too long, COMMAND gets SIGTERM when a quarter of --ttl is left,
-    and SIGKILL before anybody else can get the lock; the exit code is 7. A COMMAND that is
-    suspended (Ctrl-Z) for longer than --ttl is killed as well.
+    the cluster is out of reach for too long, COMMAND gets SIGTERM when a quarter of --ttl is left
+    (five seconds at most), and SIGKILL before anybody else can get the lock; the exit code is 7. A
+    COMMAND that is suspended (Ctrl-Z) for longer than --ttl is killed as well.
 
     No lock can stop a write that is on its way already, nor a machine that stood still. For these
     COMMAND finds a number in KVORUM_FENCING_TOKEN that is greater than that of every holder before:

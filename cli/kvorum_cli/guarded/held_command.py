@@ -22,7 +22,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from types import TracebackType
-from typing import BinaryIO, Protocol, Self, TypeVar
+from typing import BinaryIO, NamedTuple, Protocol, Self, TypeVar
 
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
 from kvorum_cli.guarded import launcher, watchdog
@@ -37,12 +37,36 @@ PASSED_ON = (
 """Signals that are for the command, although we get them."""
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
-DEADLINES_PER_TTL = 10
-"""How often the watchdog is told until when the command may run."""
+LOOK_SHARE, LOOK_SECONDS_MAX = 0.1, 1.0
+"""The part of a ttl after which the watchdog is told again until when the command may run."""
 GRACE_SHARE = 0.25
-"""The part of a ttl, at most, that a command has for ending by itself."""
-SPARE_SHARE = 0.05
-"""The part of a ttl by which it is killed too early: clocks drift, and a kill takes a moment."""
+"""The part of a ttl, at most, that is left when a command is told to end."""
+SPARE_SHARE, SPARE_SECONDS_MAX = 0.05, 1.0
+"""The part of a ttl by which it is killed too early: a kill takes a moment."""
+DRIFT_SHARE = 0.001
+"""The part of a ttl by which both come earlier still: the clock of the cluster may be faster."""
+
+
+class Schedule(NamedTuple):
+    """When a command gets SIGTERM and SIGKILL, in seconds that are left of what it needs."""
+
+    tell_at: float
+    kill_at: float
+    look_every: float
+
+    @classmethod
+    def of(cls, ttl: float) -> Self:
+        """For what is held for ``ttl`` seconds without being renewed."""
+        drift = DRIFT_SHARE * ttl
+        return cls(
+            tell_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
+            kill_at=min(SPARE_SHARE * ttl, SPARE_SECONDS_MAX) + drift,
+            look_every=min(LOOK_SHARE * ttl, LOOK_SECONDS_MAX),
+        )
+
+    def pause(self, remaining: float) -> float:
+        """Seconds until the next look at what remains; 0: it is time for SIGTERM."""
+        return max(0.0, min(self.look_every, remaining - self.tell_at))
 
 
 class Held(Protocol):
@@ -108,6 +132,7 @@ class HeldCommand:
     ) -> None:
         self._name = name
         self._ttl = ttl
+        self._schedule = Schedule.of(ttl)
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         path = find_program(command[0])
@@ -169,18 +194,17 @@ class HeldCommand:
 
     async def _until_lost(self, held: Held) -> str:
         """Lets the command run for as long as it may; what has happened then."""
-        grace = min(GRACE_SHARE * self._ttl, watchdog.GRACE_SECONDS)
-        while (remaining := held.remaining) > grace:
+        while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._ttl / DEADLINES_PER_TTL):
+                async with asyncio.timeout(pause):
                     await held.lost.wait()
         self._allow(remaining)
         return "was lost" if held.lost.is_set() else "could not be renewed"
 
     def _allow(self, seconds: float) -> None:
         """Tells the watchdog for how long the command may run."""
-        until = watchdog.now() + seconds - SPARE_SHARE * self._ttl
+        until = watchdog.now() + seconds - self._schedule.kill_at
         assert self._watchdog.stdin is not None, "it was started with a pipe"
         try:
             os.write(self._watchdog.stdin.fileno(), watchdog.DEADLINE.pack(until))
