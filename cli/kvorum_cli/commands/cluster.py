@@ -7,7 +7,8 @@ The others are ordinary requests. Members have a module of their own.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
+from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -27,7 +28,7 @@ from kvorum_cli.views.output import write_json, write_line
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
 
-    from kvorum import AsyncClient, Membership, NodeStatus
+    from kvorum import AsyncClient, Membership, NodeStatus, PeerStatus, Unavailable
     from kvorum_cli.views.table import NodeView
 
 WATCH_SECONDS = 1.0
@@ -62,16 +63,18 @@ def status(watch: bool) -> None:
     check_whole([view.status for view in views if view.status is not None])
 
 
-async def ask_nodes(client: AsyncClient, chosen: Settings) -> list[NodeView]:
+async def ask_nodes(
+    client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
+) -> list[NodeView]:
     """The status of the endpoints given, and of the nodes that they name; each node once.
 
     All of one cluster, that of the first endpoint which has one. A node of another cluster is shown
-    as what it is: after a recovery the old nodes may still run.
+    as what it is: after a recovery the old nodes may still run. The ``earlier`` members are asked
+    when no endpoint names any.
     """
     import asyncio
 
     from kvorum import NodeStatus, Unavailable
-    from kvorum_cli.views.table import NodeView
 
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
 
@@ -93,7 +96,8 @@ async def ask_nodes(client: AsyncClient, chosen: Settings) -> list[NodeView]:
             for answer in answers
             if isinstance(answer, NodeStatus)
             for member in answer.members
-        ]
+        ] or list(earlier)
+        earlier = ()
         names.update({member.address: member.name for member in members})
         wanted = list(
             dict.fromkeys(
@@ -104,6 +108,14 @@ async def ask_nodes(client: AsyncClient, chosen: Settings) -> list[NodeView]:
                 and not member.expected
             )
         )
+    return _views(asked, names)
+
+
+def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
+    """One for each node, from the answers and the names at each address."""
+    from kvorum import NodeStatus
+    from kvorum_cli.views.table import NodeView
+
     views: dict[int | str, NodeView] = {}
     statuses = [answer for answer in asked.values() if isinstance(answer, NodeStatus)]
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
@@ -172,25 +184,33 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
     return parts
 
 
-async def _watch(client: AsyncClient) -> None:
+async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
+    """The nodes, again and again; also when all that were given have left the cluster."""
     import asyncio
 
+    members: list[PeerStatus] = []
+    while True:
+        views = await ask_nodes(client, chosen, members)
+        members = [one for view in views if view.status for one in view.status.members] or members
+        yield views
+        await asyncio.sleep(WATCH_SECONDS)
+
+
+async def _watch(client: AsyncClient) -> None:
     from kvorum_cli.views.table import console
 
     chosen = settings()
     target = console(chosen.color)
     if chosen.json or not target.is_terminal:
-        while True:
-            _show(chosen, await ask_nodes(client, chosen))
-            await asyncio.sleep(WATCH_SECONDS)
+        async for views in _rounds(client, chosen):
+            _show(chosen, views)
+            sys.stdout.flush()
     from rich.console import Group
     from rich.live import Live
 
     with Live(console=target, auto_refresh=False) as live:
-        while True:
-            views = await ask_nodes(client, chosen)
+        async for views in _rounds(client, chosen):
             live.update(Group(*_parts(target, views)), refresh=True)
-            await asyncio.sleep(WATCH_SECONDS)
 
 
 def json_status(views: list[NodeView]) -> dict[str, object]:
