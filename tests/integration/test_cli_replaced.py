@@ -5,7 +5,14 @@ import json
 import subprocess
 from pathlib import Path
 
-from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, running_cluster
+from tests.kit.cluster import (
+    PATIENCE_SECONDS,
+    Cluster,
+    NodeProcess,
+    eventually,
+    loopback,
+    running_cluster,
+)
 from tests.kit.shell import line_of, started
 
 
@@ -54,3 +61,49 @@ async def test_the_status_follows_the_members_and_outlasts_their_absence(tmp_pat
             await shows(watching)
             new.start()
             await shows(watching, "n2")
+
+
+TELL = "echo $KVORUM_ENDPOINTS"
+
+
+async def test_a_command_is_told_of_the_members_that_came_while_it_waited(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
+        typed, command = cluster.endpoints, ("--ttl", "600", "--", "sh", "-c", TELL)
+        lock, leadership = kv.lock("L", ttl=600), kv.election("E", ttl=600).campaign("test")
+        assert await lock.acquire()
+        assert await leadership.acquire()
+        first = (await kv.put("key", "old")).revision
+        with (
+            started(typed, "lock", "L", *command) as locking,
+            started(typed, "elect", "E", *command) as electing,
+            started(typed, "queue", "pop", "Q", *command) as popping,
+            started(typed, "watch", "key", "--from", str(first), "--exec", TELL) as watching,
+        ):
+
+            async def all_wait() -> bool:
+                return len(await kv.leases()) == 5
+
+            await eventually(all_wait, "each has a lease for its place")
+            assert await asyncio.to_thread(line_of, watching) == typed
+            new = await join(cluster, tmp_path)
+            await remove_first(cluster)
+            await lock.release()
+            await leadership.release()
+            await kv.queue("Q").put("job")
+            await kv.put("key", "new")
+            for waiter in (locking, electing, popping, watching):
+                assert await asyncio.to_thread(line_of, waiter) == f"{typed},{new.address}"
+
+
+async def test_a_candidate_stands_again_among_new_members(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, count=1) as cluster:
+        typed, script = cluster.endpoints, f"{TELL}; exec sleep 1000"
+        with started(typed, "elect", "E", "--again", "--", "sh", "-c", script) as leader:
+            assert await asyncio.to_thread(line_of, leader) == typed
+            new = await join(cluster, tmp_path)
+            await remove_first(cluster)
+            async with cluster.client() as kv:
+                for lease in await kv.leases():
+                    await kv.revoke_lease(lease.id)
+            told = await asyncio.wait_for(asyncio.to_thread(line_of, leader), PATIENCE_SECONDS)
+            assert told == f"{typed},{new.address}"

@@ -21,6 +21,7 @@ from kvorum_cli.views.output import escape, json_field, name_of, write_json, wri
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient, Participant
+    from kvorum_cli.guarded.whereabouts import Whereabouts
 
 
 @click.command(
@@ -53,6 +54,9 @@ def elect(
         return Exit.OK
     if not command:
         raise click.UsageError("the command is missing: kvorum elect NAME -- COMMAND")
+    from kvorum_cli.guarded.whereabouts import Whereabouts
+
+    where = Whereabouts(settings())
     us = whoami().encode() if value is None else os.fsencode(value)
     overcome: set[int] = set()
 
@@ -60,29 +64,35 @@ def elect(
         if again and not overcome:
             await client.election(name_of(name)).leader()  # fails if there never was a cluster
             overcome.update((Exit.LOST, Exit.UNAVAILABLE))
-        return await _lead(client, name, command, ttl, us)
+        return await _lead(client, name, command, ttl, us, where=where)
 
     while True:
         try:
-            return call(stand, name)
+            return call(stand, name, endpoints=where.endpoints if where.learned else "")
         except Stop as stop:
             if stop.code not in overcome:
                 raise
 
 
 async def _lead(
-    client: AsyncClient, name: str, command: tuple[str, ...], ttl: float, value: bytes
+    client: AsyncClient,
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    value: bytes,
+    *,
+    where: Whereabouts,
 ) -> int:
     from kvorum_cli.guarded.held_command import run_while_held
 
     title = f"the leadership of {name!r}"
     election = client.election(name_of(name), ttl=ttl, timeout=settings().timeout)
     return await run_while_held(
-        taken(election.campaign(value), title),
+        where.after(client, taken(election.campaign(value), title)),
         command,
         name=title,
         ttl=ttl,
-        variables=environment,
+        variables=lambda held: environment(held, where),
     )
 
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from kvorum import AsyncClient, Job, Lock
+    from kvorum_cli.guarded.whereabouts import Whereabouts
 
 TOKEN_VARIABLE = "KVORUM_FENCING_TOKEN"
 QUIET_SECONDS = 1.0
@@ -71,16 +72,18 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
     from kvorum_cli.guarded.held_command import run_while_held
+    from kvorum_cli.guarded.whereabouts import Whereabouts
 
     async def run(client: AsyncClient) -> int:
         timeout, title = settings().timeout, f"the lock {name!r}"
         wanted = client.lock(name_of(name), ttl=ttl, timeout=timeout, owner=whoami())
+        where = Whereabouts(settings())
         return await run_while_held(
-            taken(wanted, title, wait=not no_wait),
+            where.after(client, taken(wanted, title, wait=not no_wait)),
             command,
             name=title,
             ttl=ttl,
-            variables=environment,
+            variables=lambda held: environment(held, where),
         )
 
     return call(run, name)
@@ -122,9 +125,9 @@ async def _holder(lock: Lock) -> str:
     return escape(holder.value) if holder is not None and holder.value else "somebody else"
 
 
-def environment(held: Lock | Job) -> dict[str, str]:
+def environment(held: Lock | Job, where: Whereabouts) -> dict[str, str]:
     """What a command finds in its environment while something is held for it."""
-    return {TOKEN_VARIABLE: str(held.token), **settings().variables}
+    return {TOKEN_VARIABLE: str(held.token), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:

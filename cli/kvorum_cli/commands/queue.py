@@ -84,7 +84,7 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
         job = client.queue(name_of(name), ttl=ttl).take(timeout=settings().timeout)
         try:
             if command:
-                return await _work(job, name, command, ttl)
+                return await _work(client, job, name, command, ttl)
             async with job:
                 _print(job)
         except DeadlineExceeded as error:
@@ -94,23 +94,27 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
     return call(run, name)
 
 
-async def _work(job: Job, name: str, command: tuple[str, ...], ttl: float) -> int:
+async def _work(
+    client: AsyncClient, job: Job, name: str, command: tuple[str, ...], ttl: float
+) -> int:
     """Has a command do a job, which it reads from its standard input."""
     from kvorum_cli.guarded.held_command import run_while_held
+    from kvorum_cli.guarded.whereabouts import Whereabouts
 
+    where = Whereabouts(settings())
     with tempfile.TemporaryFile() as stdin:
 
         def variables(taken: Job) -> dict[str, str]:
             stdin.write(taken.value)
             stdin.seek(0)
             return {
-                **environment(taken),
+                **environment(taken, where),
                 "KVORUM_JOB": str(taken.id),
                 "KVORUM_DELIVERIES": str(taken.deliveries),
             }
 
         return await run_while_held(
-            job,
+            where.after(client, job),
             command,
             name=f"the job of {name!r}",
             ttl=ttl,

@@ -13,7 +13,7 @@ import json
 import os
 import stat
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -23,7 +23,7 @@ from kvorum_cli.settings import INT64_MAX, Number, Verb, call, settings
 from kvorum_cli.views.output import escape, json_field, json_item, write_line
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from kvorum import AsyncClient, Event
     from kvorum_cli.guarded.event_command import EventCommand
@@ -104,14 +104,18 @@ def watch(
 
     async def follow(client: AsyncClient) -> None:
         from kvorum_cli.guarded.event_command import EventCommand
+        from kvorum_cli.guarded.whereabouts import Whereabouts
 
-        count = 0
-        with ending_with_reader(), ExitStack() as stack:
+        count, where = 0, Whereabouts(settings())
+        async with AsyncExitStack() as stack:
+            stack.enter_context(ending_with_reader())
+            await stack.enter_async_context(where.following(client))
             running = None if command is None else stack.enter_context(EventCommand(command))
             watch = client.watch(name, prefix=stem, from_revision=first or 0, previous=previous)
             async for event in watch:
                 if running is not None:
-                    await run_for(event, running, watch.places, previous=previous)
+                    await where.look(client)
+                    await run_for(event, running, watch.places, where.variables, previous=previous)
                 else:
                     write_line(event_line(event, previous=previous))
                     sys.stdout.flush()
@@ -147,16 +151,21 @@ def json_event(event: Event, *, previous: bool) -> dict[str, object]:
 
 
 async def run_for(
-    event: Event, command: EventCommand, places: dict[int, int], *, previous: bool
+    event: Event,
+    command: EventCommand,
+    places: dict[int, int],
+    cluster: Mapping[str, str],
+    *,
+    previous: bool,
 ) -> None:
     """Runs a command for an event, to its end. Raises Stop when it fails, which says where the
-    watch was.
+    watch was. ``cluster`` are the variables by which the command finds that.
     """
     variables = {
         "KVORUM_EVENT_KIND": event.kind,
         "KVORUM_EVENT_KEY": variable(event.key),
         "KVORUM_EVENT_REVISION": str(event.revision),
-        **settings().variables,
+        **cluster,
     }
     heard = event_line(event, previous=previous).encode() if settings().json else event.value
     code = await command.run(heard, variables)

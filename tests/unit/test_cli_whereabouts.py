@@ -1,0 +1,28 @@
+"""Which endpoints a command is given."""
+
+import pytest
+
+from kvorum_cli.guarded.whereabouts import Whereabouts
+from kvorum_cli.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("typed", "first", "last", "added"),
+    [
+        ("b:1, a:1", "a:1 b:1", "a:1 b:1", ""),
+        ("a:1", "a:1 b:1", "c:1 d:1 c:1", ",c:1,d:1"),
+        ("dns:///kv:1", "10.0.0.1:1", "10.0.0.2:1", ",10.0.0.2:1"),
+        ("srv:///kv", "127.0.0.1:1", "127.0.0.1:2", ",127.0.0.1:2"),
+        ("127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:2", ",127.0.0.1:2"),
+        ("localhost:1", "127.0.0.1:1", "127.0.0.1:2", ",127.0.0.1:2"),
+        ("proxy:1", "a:1", "b:1", ",b:1"),
+        ("127.0.0.1:9", "127.0.0.1:1", "127.0.0.1:1 localhost:2 [::1]:3", ""),
+    ],
+)
+def test_what_was_typed_is_followed_by_the_members_of_today(
+    typed: str, first: str, last: str, added: str
+) -> None:
+    where = Whereabouts(Settings(endpoints=typed))
+    where.learn(first.split())
+    where.learn(last.split())
+    assert where.variables["KVORUM_ENDPOINTS"] == typed + added
