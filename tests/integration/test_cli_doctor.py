@@ -22,7 +22,7 @@ def test_a_backup_is_missed_until_there_is_one(kvorum: Shell, tmp_path: Path) ->
     assert "no node remembers a complete backup" in problems()
     kvorum("backup", "save", str(tmp_path / "all.kvb"))
     found = kvorum.json("doctor", "--data", str(tmp_path), code=None)["problems"]
-    assert "backup" not in str(found)
+    assert "backup" not in str(found).replace(str(tmp_path), "")  # a slow disk is named by it
 
 
 async def test_a_cluster_without_a_quorum_is_critical(
