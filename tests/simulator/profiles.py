@@ -329,6 +329,23 @@ def many_leases(options: Options) -> Options:
     )
 
 
+def quiet_successions(options: Options) -> Options:
+    """Hardly anybody writes, so only heartbeats tell the time; who leads next has often just been
+    restarted, and has forgotten it.
+    """
+    return replace(
+        working_cluster(options),
+        operations_max=20,
+        clients=1,
+        reads=0.0,
+        transfer_every=80 * MILLISECOND,
+        crash_every=150 * MILLISECOND,
+        restart_mean=5 * MILLISECOND,
+        crash_all=0.0,
+        safety=5 * SECOND,
+    )
+
+
 def changing_members(options: Options) -> Options:
     """Machines come and go all the time, and leaders with them."""
     return replace(
@@ -506,6 +523,7 @@ PROFILES = (
     repeated_requests,
     changing_rights,
     many_leases,
+    quiet_successions,
     changing_members,
     busy_changes,
     moving_partitions,

@@ -216,7 +216,9 @@ MUTANTS = (
     ),
     # Leases
     Mutant(leases.begin_with_the_clock_of_the_node, "design: log time", profiles.many_leases),
-    Mutant(leases.go_on_from_whatever_was_heard, "design: log time", profiles.many_leases, hint=3),
+    Mutant(
+        leases.go_on_from_whatever_was_heard, "design: log time", profiles.quiet_successions, hint=4
+    ),
     Mutant(leases.go_back_to_the_last_entry, "kvorum 0.1.0", profiles.short_elections),
     Mutant(leases.end_what_was_renewed, "etcd#15247", profiles.many_leases, hint=7),
     Mutant(leases.propose_each_end_once, "design: log time", profiles.many_leases, hint=7),
