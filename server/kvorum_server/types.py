@@ -23,8 +23,8 @@ NodeId = int
 
 CATALOG_GROUP: GroupId = 0
 
-FEATURE_LEVEL = 4
-"""The newest feature level that this program knows (see ``docs/develop/glossary.md``)."""
+FEATURE_LEVEL = 5
+"""The highest feature level that this release supports (see ``docs/operate/upgrades.md``)."""
 
 
 class EntryKind(enum.IntEnum):
