@@ -53,7 +53,6 @@ services:
     command:
       - |
         if kvorum --output json user list | grep -q '"enabled": true'; then exit; fi
-        kvorum cluster level 4
         kvorum role add monitoring
         kvorum role grant monitoring --capability status
         kvorum user list | grep -q prometheus ||

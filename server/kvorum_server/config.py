@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT
+from kvorum_server.types import FEATURE_LEVEL
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -84,6 +85,12 @@ class Config:
         0,
         "With paxos: replicas of a partition that have a write when it is acknowledged, in a new "
         "cluster; 0 = more than half.",
+        0,
+    )
+    initial_level: int = _option(
+        0,
+        "Highest feature level at which a new cluster starts, so that an older release can still "
+        "run it; 0 = the highest that all initial nodes support.",
         0,
     )
 
@@ -364,6 +371,11 @@ class Config:
             raise ConfigError(
                 f"lease_ttl_ms_max is {self.lease_ttl_ms_max}; it must not be less than "
                 f"lease_ttl_ms_min ({self.lease_ttl_ms_min})"
+            )
+        if self.initial_level > FEATURE_LEVEL:
+            raise ConfigError(
+                f"initial_level is {self.initial_level}; this release supports feature levels up "
+                f"to {FEATURE_LEVEL}"
             )
         _check_tls(self)
         if self.entry_commands_max > 1024:

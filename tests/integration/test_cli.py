@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.main import run
+from kvorum_server.types import FEATURE_LEVEL
 from tests.kit.cluster import free_ports
 from tests.kit.shell import Shell
 
@@ -188,9 +189,13 @@ def test_status_finds_the_other_nodes_from_one(kvorum: Shell) -> None:
 
 
 def test_a_feature_level_that_no_member_supports_is_refused(kvorum: Shell) -> None:
-    assert kvorum("cluster", "level").startswith("feature level 1")
+    assert kvorum("cluster", "level") == f"feature level {FEATURE_LEVEL}\n"
     assert "supports level" in kvorum("cluster", "level", "99", code=5)
-    assert kvorum.json("cluster", "level")["level"] == 1
+    assert kvorum.json("cluster", "level")["level"] == FEATURE_LEVEL
+
+
+def test_cluster_level_below_the_current_level_succeeds_without_change(kvorum: Shell) -> None:
+    assert kvorum.json("cluster", "level", "4")["level"] == FEATURE_LEVEL
 
 
 @pytest.mark.parametrize("operation", ["put", "get", "mixed"])

@@ -133,7 +133,6 @@ def test_blocking_clients_and_variables(local: LocalTls, monkeypatch: pytest.Mon
 
 
 def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: LocalTls) -> None:
-    local.shell("kvorum cluster level 4")
     refused = local.shell("kvorum auth enable --admin boss")
     found = re.search(r"you are '(.*?)' here, who is no user, and would be locked out", refused)
     assert found is not None, refused

@@ -14,10 +14,8 @@ import grpc.aio
 import pytest
 from google.protobuf.message import Message
 
-from kvorum import InvalidRequest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
-from kvorum_server.kv.request_ids import FIRST_LEVEL
 from tests.integration.node_js import run_script
 from tests.kit.cluster import PATIENCE_SECONDS, Cluster, NodeProcess, eventually, running_cluster
 from tests.kit.grpcurl import told_by_reflection
@@ -29,26 +27,12 @@ COMMAND = re.compile(r"\$ grpcurl -plaintext -d '(.*)' (\S+) (\S+)/(\w+)\n([^$]*
 M = TypeVar("M", bound=Message)
 
 
-async def raise_level(cluster: Cluster) -> None:
-    """As soon as all members have said that they support it."""
-    async with cluster.client() as kv:
-
-        async def is_raised() -> bool:
-            with contextlib.suppress(InvalidRequest):
-                await kv.raise_level(FIRST_LEVEL)
-                return True
-            return False
-
-        await eventually(is_raised, f"the feature level is {FIRST_LEVEL}")
-
-
 @contextlib.asynccontextmanager
-async def cluster_with_ids(
-    directory: Path, count: int = 3, *options: str
-) -> AsyncIterator[Cluster]:
-    """A cluster that remembers request ids, and that nobody has written to."""
+async def new_cluster(directory: Path, count: int = 3, *options: str) -> AsyncIterator[Cluster]:
+    """Yield a cluster that serves requests and has not been written to."""
     async with running_cluster(directory, count, ready=False, options=options) as cluster:
-        await raise_level(cluster)
+        async with cluster.client() as kv:
+            await kv.count()
         yield cluster
 
 
@@ -104,7 +88,7 @@ def without_progress(message: Any) -> Any:
 
 
 async def test_the_commands_of_the_manual_do_what_it_says(tmp_path: Path) -> None:
-    async with cluster_with_ids(tmp_path, 1) as cluster:
+    async with new_cluster(tmp_path, 1) as cluster:
         commands = COMMAND.findall(PAGE)
         assert len(commands) == PAGE.count("$ grpcurl -plaintext")
         with grpc.insecure_channel(cluster.endpoints) as channel:
@@ -117,7 +101,7 @@ async def test_the_commands_of_the_manual_do_what_it_says(tmp_path: Path) -> Non
 
 async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:
     (script,) = re.findall(r"^```js\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
-    async with cluster_with_ids(tmp_path) as cluster:
+    async with new_cluster(tmp_path) as cluster:
         for number, node in enumerate(cluster.nodes):
             script = script.replace(f"127.0.0.1:{7400 + number}", node.address)
         printed = await asyncio.to_thread(run_script, script, tmp_path, ROOT)
@@ -191,8 +175,11 @@ async def test_in_a_crowd_nobody_is_cancelled_who_has_not_given_up(cluster: Clus
         assert len(errors) < len(answers)
 
 
-async def test_a_request_id_needs_the_level_that_remembers_it(cluster: Cluster) -> None:
-    async with Caller(cluster.nodes[0]) as caller:
+async def test_a_request_id_needs_the_level_that_remembers_it(tmp_path: Path) -> None:
+    async with (
+        new_cluster(tmp_path, 1, "--initial-level", "2") as cluster,
+        Caller(cluster.nodes[0]) as caller,
+    ):
         with pytest.raises(grpc.aio.AioRpcError, match="kvorum cluster level 3") as refused:
             await caller.ask(api.PutRequest(key=b"k", request_id="r"), wire.PutResult)
         assert refused.value.code() is grpc.StatusCode.FAILED_PRECONDITION
@@ -231,7 +218,7 @@ async def test_what_a_watch_has_missed_comes_when_it_goes_on_elsewhere(cluster: 
 
 async def test_a_request_is_applied_once_through_whichever_node_it_comes(tmp_path: Path) -> None:
     """Before and after the death of its leader, and after a restart of all."""
-    async with cluster_with_ids(tmp_path, 3, "--partitions", "2") as cluster:
+    async with new_cluster(tmp_path, 3, "--partitions", "2") as cluster:
         visits = [api.IncrementRequest(key=b"n", request_id=f"visit {n}") for n in range(3)]
 
         async def ask_everywhere(visit: api.IncrementRequest) -> list[int]:

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from kvorum import TLS, AsyncClient
 from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from tests.kit.certificates import Authority
 from tests.kit.cluster import PATIENCE_SECONDS, Cluster
 
 PASSWORD = "correct horse"
 CAPABILITIES = ("members", "backup", "users", "status")
-FEATURE_LEVEL = 4
 
 
 class GuardedCluster(Cluster):
@@ -60,9 +60,8 @@ class GuardedCluster(Cluster):
     async def ready(self) -> None:
         """Returns once rights count."""
         async with self.certified("root") as kv:
-            while (await kv.membership()).supported_level < FEATURE_LEVEL:
-                pass
-            await kv.raise_level(FEATURE_LEVEL)
+            while (await kv.membership()).level < USERS_LEVEL:
+                pass  # A cluster with `--initial-level 4` reaches that level through its log.
             await kv.add_role("everything")
             for name in (*CAPABILITIES, "nothing", "team"):
                 await kv.add_role(name)

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from kvorum_server.config import KIB, Config
 from kvorum_server.node.limits import LargestMessages
+from kvorum_server.types import FEATURE_LEVEL
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 Choice = TypeVar("Choice")
@@ -224,9 +225,16 @@ def draw_options(seed: int) -> Options:
     options = _with_leases(_draw_most(seed), random.Random(f"leases {seed}"))
     options = _with_request_ids(options, Draw(random.Random(f"request ids {seed}")))
     options = _with_rights(options, Draw(random.Random(f"rights {seed}")))
+    options = _with_initial_level(options, Draw(random.Random(f"initial level {seed}")))
     return (
         with_large_values(options) if random.Random(f"values {seed}").random() < 0.15 else options
     )
+
+
+def _with_initial_level(options: Options, draw: Draw) -> Options:
+    """Start most clusters at the highest feature level, and one in four at a lower one."""
+    level = draw.sometimes(0.25, draw.span(1, FEATURE_LEVEL), 0)
+    return replace(options, config=replace(options.config, initial_level=level))
 
 
 def with_large_values(options: Options) -> Options:

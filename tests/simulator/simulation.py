@@ -97,7 +97,7 @@ class Simulation:
         command, scheduler = Submission(raise_level=RaiseLevel(level=level)), self.scheduler
         nodes = self.cluster.members
         with self.cluster.network.good_for_now():
-            while any(node.host is None or node.host.directory.level < level for node in nodes):
+            while not all(_has_level(node, level) for node in nodes):
                 require(scheduler.now < self.options.liveness, "the feature level is not raised")
                 self.nemesis.operator.tell(command)
                 scheduler.run(until=scheduler.now + LIVENESS_STEP)
@@ -166,6 +166,12 @@ class Simulation:
         if not missing and core is None and self.options.drains:
             missing = missing_to_be_even(self.cluster)
         return missing or self.cluster.converged(core)
+
+
+def _has_level(node: Node, level: int) -> bool:
+    """Return whether the node has applied a catalog entry and is at ``level`` or above."""
+    directory = None if node.host is None else node.host.directory
+    return directory is not None and directory.catalog_index > 0 and directory.level >= level
 
 
 def run_seed(seed: int, *, profile: Profile = general_swarm, print_lines: bool = False) -> Report:

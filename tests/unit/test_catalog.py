@@ -100,7 +100,7 @@ def test_the_level_rises_when_the_last_member_supports_it_and_never_falls() -> N
     catalog.do(Submission(set_member=member(30, "n1", level=2)))
     assert catalog.do(raise_level).HasField("done")
     assert catalog.do(raise_level).HasField("done"), "again is no refusal"
-    assert catalog.do(Submission(raise_level=RaiseLevel(level=1))).HasField("error")
+    assert catalog.do(Submission(raise_level=RaiseLevel(level=1))).HasField("done")
     assert catalog.machine.level == 2
     downgraded = catalog.do(Submission(set_member=member(30, "n1", level=1)))
     assert downgraded.error.code == ErrorCode.INVALID_REQUEST
@@ -183,3 +183,15 @@ def test_who_is_expected_is_forgotten_before_a_member_of_the_same_name(
     roster = catalog.machine.roster
     assert not roster.expected
     assert bool(roster.members[10].leaving_since) is leaves
+
+
+@pytest.mark.parametrize(("recorded", "first"), [(0, 1), (1, 1), (2, 1), (4, 1), (5, 5)])
+def test_first_level_follows_the_bootstrap_record_only_if_no_older_release_reads_it(
+    recorded: int, first: int
+) -> None:
+    bootstrap = Bootstrap(members=BIRTH.members, level=recorded)
+    machine = CatalogMachine(
+        space=1, overlay=Overlay(MemoryEngine()), config=Config(), bootstrap=bootstrap
+    )
+    assert machine.level == first
+    machine.check_invariants()

@@ -307,7 +307,7 @@ def cluster(context: click.Context) -> None:
     cls=Verb,
     examples="""
     kvorum cluster level
-    kvorum cluster level 2
+    kvorum cluster level 5
     """,
 )
 @click.argument("level", type=Number(1), required=False)
@@ -315,7 +315,8 @@ def feature_level(level: int | None) -> None:
     """Show the feature level, or raise it after an upgrade.
 
     Until it is raised, nodes of the older release can take part and take over again. Afterwards
-    they cannot, for good. Refused while a member does not support it.
+    they cannot, for good. Refused while a member does not support it. Succeeds without a change
+    if the cluster is at that level or above.
     """
 
     async def run(client: AsyncClient) -> Membership:

@@ -134,6 +134,7 @@ async def raise_level(self: KeyValue, level: int, *, timeout: float | None = Non
 
     For the end of an upgrade: from then on no older program can be a member, and there is no way
     back. Raises InvalidRequest with the name of a member that does not support the level.
+    Nothing changes if the cluster is at ``level`` or above.
     """
     if level < 1:
         raise InvalidRequest(f"feature levels begin at 1, not {level}")

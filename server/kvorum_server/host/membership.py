@@ -12,6 +12,7 @@ from typing import Protocol
 from kvorum_proto.command_pb2 import (
     GroupReport,
     JoinMember,
+    RaiseLevel,
     ReportGroup,
     SetMember,
     SetTokenKey,
@@ -113,6 +114,7 @@ class Membership:
             self._looked_at, self._seen_catalog = self._ticks, self._directory.catalog_index
             self._balance(outbox)
             self._describe(outbox)
+            self._reach_initial_level(outbox)
             self._draw_token_key(outbox)
         replicas = [
             replica
@@ -273,6 +275,17 @@ class Membership:
         now = (described.address, described.supported_level, described.zone, described.weight)
         if told != now:
             self.call(Submission(set_member=described), outbox)
+
+    def _reach_initial_level(self, outbox: Outbox) -> None:
+        """Raise a new cluster to the level of its bootstrap record once all members support it.
+
+        Every node sends the command, because the catalog leader may run a release that does not.
+        """
+        catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
+        if catalog is None or bootstrap is None or catalog.level >= bootstrap.level:
+            return
+        if all(member.supported_level >= bootstrap.level for member in catalog.members()):
+            self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
     def _draw_token_key(self, outbox: Outbox) -> None:
         """The leader of the catalog draws what signs tokens as soon as there are users: they log in

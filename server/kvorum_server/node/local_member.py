@@ -16,7 +16,7 @@ from kvorum_server.node.startup_checks import (
     check_restart,
     moved_members,
 )
-from kvorum_server.placement.bootstrap import choices_of, choices_told, make_bootstrap
+from kvorum_server.placement.bootstrap import choices_of, choices_told, common_level, make_bootstrap
 from kvorum_server.rpc.handshake import Self
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
@@ -108,6 +108,7 @@ class LocalMember:
                 one.name for one in (roster.removed.values() if roster else ())
             ),
             level=directory.level,
+            initial_level=config.initial_level,
         )
 
     def _reached_at(self) -> str:
@@ -205,6 +206,7 @@ class LocalMember:
             write_quorum=config.write_quorum,
             initial_cluster_hash=self._initial_cluster.hash,
             settings=config,
+            level=common_level(hellos[name] for name, _ in members),
         )
 
 

@@ -111,6 +111,7 @@ class Restore:
             initial_cluster_hash=self.cluster.hash,
             settings=with_cluster_settings(Config(), Bootstrap(settings=header.settings)),
             users=header.users if self.with_users and header.HasField("users") else None,
+            level=header.level,
         )
 
 

@@ -7,13 +7,13 @@ that have a bootstrap record, and is refused: it cannot vote as its old self.
 """
 
 import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
 from kvorum_proto.agreement import flaw_in_write_quorum
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
+from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
@@ -53,10 +53,11 @@ def make_bootstrap(
     weights: Mapping[str, int] = MappingProxyType({}),
     write_quorum: int = 0,
     users: BackupUsers | None = None,
+    level: int = 0,
 ) -> Bootstrap:
     """The bootstrap record of a cluster of ``members``, (name, address) in their order. Nodes have
     no zone and a weight of 1 unless ``zones`` and ``weights`` name them. ``users`` are those of a
-    backup that the cluster is made from.
+    backup that the cluster is made from. ``level`` is the feature level that it starts at.
 
     It also fixes how the cluster agrees (protocol, write quorum), and the options that change what
     applying an entry does (``CLUSTER_SETTINGS``).
@@ -93,6 +94,20 @@ def make_bootstrap(
         initial_cluster_hash=initial_cluster_hash,
         settings={name: getattr(settings, name) for name in CLUSTER_SETTINGS},
         write_quorum=write_quorum,
+        level=level,
+    )
+
+
+def common_level(hellos: Iterable[PeerHello]) -> int:
+    """Return the highest feature level that all initial nodes support and allow.
+
+    >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=4)])
+    4
+    >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=5, initial_level=2)])
+    2
+    """
+    return min(
+        min(hello.supported_level, hello.initial_level or hello.supported_level) for hello in hellos
     )
 
 

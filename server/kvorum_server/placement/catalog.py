@@ -55,6 +55,9 @@ _LEVEL_KEY = b"level"
 STAMP_MS = 300_000
 """Where rights count, the longest time between two entries."""
 
+BOOTSTRAP_FIRST_LEVEL = 5
+"""The lowest level at which every supporting release reads ``Bootstrap.level``."""
+
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
 """Commands that describe a node and therefore need its name and address."""
 
@@ -94,14 +97,13 @@ class CatalogMachine:
         self._level_key = self._meta_key + _LEVEL_KEY
         if overlay.get(self._meta_key) is None:
             self._overlay.put(self._meta_key, MetaRow().encode())
-            has_users = bootstrap.HasField("users")
-            level = USERS_FIRST_LEVEL if has_users else INITIAL_LEVEL
+            level = _first_level(bootstrap)
             self._overlay.put(self._level_key, _LEVEL.pack(level))
             roster = Roster.from_bootstrap(bootstrap)
             for member in roster.members.values():
                 member.supported_level = max(member.supported_level, level)
             self._write({}, dict(self._rows(roster)))
-            if has_users:
+            if bootstrap.HasField("users"):
                 self._write_users(Accounts(), Accounts.from_backup(bootstrap.users))
         self.effort = 0
         self.hash_due = False
@@ -292,13 +294,13 @@ class CatalogMachine:
         member.weight = described.weight
 
     def _raise_level(self, command: RaiseLevel) -> Error | None:
-        """Every member must be able to follow. The present level again is no refusal.
+        """Raise the level if every member supports it; a level already reached changes nothing.
 
         The level goes up, never down: from then on entries may mean what an older program cannot
         know.
         """
         if command.level < self._level:
-            return _invalid(f"the level is {self._level} and never falls")
+            return None
         for member in self.members():
             if member.supported_level < command.level:
                 return _invalid(
@@ -460,6 +462,15 @@ class CatalogMachine:
     def _scan(self, table: Table) -> Iterator[bytes]:
         start, end = table_prefix(self._space, table), table_end(self._space, table)
         return (row for _, row in self._overlay.scan(start, end))
+
+
+def _first_level(bootstrap: Bootstrap) -> int:
+    """Return the level of the catalog before its first entry."""
+    if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
+        return bootstrap.level
+    # An older release may build the same rows from this record, and it ignores `level`. The nodes
+    # raise the level through the log instead (see `host/membership.py`).
+    return USERS_FIRST_LEVEL if bootstrap.HasField("users") else INITIAL_LEVEL
 
 
 def _invalid(message: str) -> Error:

@@ -74,6 +74,8 @@ class Self:
     """The names that these had; others may have them today."""
     level: int = 1
     """The feature level of its cluster: whoever joins has to support it."""
+    initial_level: int = 0
+    """The highest feature level at which a new cluster may start; 0 = no limit."""
 
     def hello(self) -> PeerHello:
         """The first frame of a stream."""
@@ -84,6 +86,7 @@ class Self:
             identity=self.identity,
             boot=self.boot,
             supported_level=self.supported_level,
+            initial_level=self.initial_level,
             name=self.name,
             initial_cluster_hash=self.initial_cluster_hash,
             fresh=self.bootstrap is None,

@@ -22,7 +22,7 @@ from kvorum_server.placement.roster import Roster
 from kvorum_server.replica.state_hash import shared_rows
 from kvorum_server.storage.errors import DiskFailure, EngineDamage, NoRoom, StorageError
 from kvorum_server.storage.rows import Table, escape, table_prefix
-from kvorum_server.types import Configuration, GroupId, NodeId
+from kvorum_server.types import FEATURE_LEVEL, Configuration, GroupId, NodeId
 from tests.simulator.checks.checkers import Checkers, require
 from tests.simulator.checks.limits import check_limits
 from tests.simulator.checks.linearizability import Call
@@ -568,6 +568,7 @@ def _bootstrap(identities: list[int], options: Options) -> peer_pb2.Bootstrap:
             ",".join(f"{name}={name}:7400" for name in names)
         ).hash,
         settings=options.config,
+        level=options.config.initial_level or FEATURE_LEVEL,
         write_quorum=options.config.write_quorum,
         zones={name: options.config_of(name).zone for name in names},
         weights={name: options.config_of(name).weight for name in names},
