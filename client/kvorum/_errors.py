@@ -74,6 +74,9 @@ class Conflict(KvorumError):
         super().__init__(message)
         self.current = current
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return _restore, (type(self), self.args), vars(self)
+
 
 class InvalidRequest(KvorumError, ValueError):
     """The request can never succeed as it is."""
@@ -115,6 +118,9 @@ class Compacted(KvorumError):
     def __init__(self, message: str, oldest_revision: int) -> None:
         super().__init__(message)
         self.oldest_revision = oldest_revision
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _restore, (type(self), self.args), vars(self)
 
 
 class FutureRevision(KvorumError):
@@ -165,6 +171,11 @@ class WrongLoop(KvorumError, RuntimeError):
 
 class ClientClosed(KvorumError):
     """The client was closed, or this process inherited it through a fork: make a new one."""
+
+
+def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:
+    """Unpickle an error whose constructor requires more than its `args`."""
+    return kind.__new__(kind, *arguments)
 
 
 _REFUSALS: dict[int, type[KvorumError]] = {

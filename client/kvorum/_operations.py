@@ -225,6 +225,9 @@ class Compare:
     def __init__(self, message: wire.Compare) -> None:
         self.message = message
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return Compare, (self.message,)
+
     def __repr__(self) -> str:
         return f"<Compare {self.message!s}>".replace("\n", " ")
 
@@ -247,6 +250,9 @@ class Field:
         self._name = name
         self._key = as_key(key)
         self._end = as_key(end, "end") if end is not None else b""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Field, (self._name, self._key, self._end or None)
 
     def __eq__(self, other: object) -> Compare:  # type: ignore[override]
         return self._compare(wire.Compare.EQUAL, other)

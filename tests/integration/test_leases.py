@@ -20,7 +20,8 @@ from kvorum import (
 )
 from kvorum._io.environment import Environment
 from kvorum._kv.lease import BlockingLease
-from kvorum._kv.lease_commands import KEYS_PER_PAGE, SHOWN_LEASE_BITS
+from kvorum._kv.lease_commands import KEYS_PER_PAGE
+from kvorum._kv.lease_keeper import SHOWN_LEASE_BITS
 from kvorum_proto.clock import boot_time
 from tests.kit.cluster import (
     PATIENCE_SECONDS,

@@ -83,7 +83,7 @@ def keep_alive(lease: int, once: bool) -> None:
     async def run(client: AsyncClient) -> None:
         import asyncio
 
-        from kvorum import LeaseNotFound, Unavailable
+        from kvorum import DeadlineExceeded, LeaseNotFound, Unavailable, UnknownOutcome
 
         ttl = await client.keep_alive(lease)
         _print_renewal(lease, ttl)
@@ -91,7 +91,7 @@ def keep_alive(lease: int, once: bool) -> None:
             await asyncio.sleep(ttl / RENEWALS_PER_TTL)
             try:
                 ttl = await client.keep_alive(lease)
-            except Unavailable:
+            except (Unavailable, DeadlineExceeded, UnknownOutcome):
                 continue
             except LeaseNotFound:
                 raise Stop(Exit.LOST, f"lease {lease} has ended, and its keys with it") from None

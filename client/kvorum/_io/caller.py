@@ -6,7 +6,7 @@ the next command.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, NoReturn, TypeAlias, TypeVar
 
 from kvorum._core.balancing import Balancing
 from kvorum._core.call import CommandCall, QueryCall, Request
@@ -16,7 +16,7 @@ from kvorum._core.route import Route
 from kvorum._core.routing import RoutingTable
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import FEEDS_PER_STREAM
-from kvorum._errors import KvorumError
+from kvorum._errors import DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
@@ -68,6 +68,13 @@ class Caller:
             self.dispatcher,
             environment,
             feeds_per_stream=FEEDS_PER_STREAM if balancing == "sticky" else 1,
+        )
+
+    def __reduce__(self) -> NoReturn:
+        # Every client and every object that a client creates refers to a Caller.
+        raise TypeError(
+            "cannot pickle or deep-copy a kvorum client or an object that uses one, such as a lock "
+            "or a lease; pass the endpoints and create a client in each process"
         )
 
     def seconds(self, timeout: float | None) -> float:
@@ -204,8 +211,8 @@ class Caller:
             self.dispatcher.give_up(call)
             raise
 
-    async def finish_all(self, calls: Sequence[Pending[T]]) -> list[T]:
-        """Waits for all calls; raises the first error, in their order, when all have ended."""
+    async def outcomes(self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
+        """Wait for all calls and return the result or the error of each."""
         try:
             if calls:
                 await asyncio.wait([future for _, future in calls])
@@ -213,10 +220,26 @@ class Caller:
             for call, future in calls:
                 if future.cancel():
                     self.dispatcher.give_up(call)
-        errors = [error for _, future in calls if (error := future.exception()) is not None]
-        if errors:
-            raise errors[0]
-        return [future.result() for _, future in calls]
+        return [future.exception() or future.result() for _, future in calls]
+
+    async def finish_all(
+        self, calls: Sequence[Pending[T]], *, has_written: bool = False
+    ) -> list[T]:
+        """Wait for all calls and return their results, or raise the first error.
+
+        An outage is reported as UnknownOutcome if another command succeeded, or if an earlier step
+        of the same method did (`has_written`).
+        """
+        outcomes = await self.outcomes(calls)
+        errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
+        if not errors:
+            return [future.result() for _, future in calls]
+        error, (call, _) = first_error(errors), calls[0]
+        is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
+        # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
+        if is_partial and type(error) in (Unavailable, DeadlineExceeded):
+            raise partly_applied(call.request, error) from error
+        raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
         """Starts a call for each subject and waits for all, STEP_CALLS_MAX at a time.
@@ -227,7 +250,8 @@ class Caller:
         for first in range(0, len(subjects), STEP_CALLS_MAX):
             step = subjects[first : first + STEP_CALLS_MAX]
             self.dispatcher.pending.check_room(len(step))
-            results += await self.finish_all([start(subject) for subject in step])
+            calls = [start(subject) for subject in step]
+            results += await self.finish_all(calls, has_written=first > 0)
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
@@ -256,6 +280,16 @@ class Caller:
             table = await self.table(decoder.arm, timeout)
         route = self.dispatcher.route(table.group_of(key))
         return await self.finish(self.start_command(route, batch, decoder, timeout))
+
+
+def first_error(errors: Sequence[BaseException]) -> BaseException:
+    """Return the first UnknownOutcome, which no definite error may hide, or the first error."""
+    return next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
+
+
+def partly_applied(request: str, error: BaseException) -> UnknownOutcome:
+    """Return the error for a request of which one command succeeded and another one failed."""
+    return UnknownOutcome(f"{request} was applied only in part; the rest failed: {error}")
 
 
 def ignore_error(future: "asyncio.Future[Any]") -> None:

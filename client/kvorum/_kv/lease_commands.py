@@ -3,14 +3,15 @@ people.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
 from kvorum._core.results import LEASE, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASES, Decoder
-from kvorum._errors import LeaseNotFound
-from kvorum._io.caller import Caller
+from kvorum._errors import KvorumError, LeaseNotFound
+from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue
+from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS
 from kvorum._operations import as_int64, as_ttl_ms
 from kvorum._types import LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
@@ -18,43 +19,97 @@ from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 T = TypeVar("T")
 
 KEYS_PER_PAGE = 1000
-SHOWN_LEASE_BITS = 53
-"""Of the ids that people and programs handle: JavaScript and jq read larger numbers inexactly."""
 
 
 async def grant_lease(
     self: KeyValue, ttl: float, *, lease: int = 0, timeout: float | None = None
 ) -> int:
-    """Grants a lease in every group and answers its id; nobody renews it but you.
+    """Grant a lease in every partition. The caller renews it with `keep_alive`.
 
-    Raises LeaseExists when ``lease``, a positive 64-bit integer, is taken.
+    Args:
+        ttl: The time to live in seconds.
+        lease: The id, or 0 for a random one. Choose an id below 2**53; see `keep_alive`.
+        timeout: The deadline in seconds.
+
+    Returns:
+        The id of the lease.
+
+    Raises:
+        LeaseExists: The id is in use.
+        UnknownOutcome: Some partitions may have granted the lease. Grant one with another id;
+            this one expires after `ttl`.
     """
     command = Submission()
-    command.lease_grant.lease = as_int64(lease, "lease") or _new_id(self._caller)
+    command.lease_grant.lease = lease = as_int64(lease, "lease") or _new_id(self._caller)
     command.lease_grant.ttl_ms = as_ttl_ms(ttl)
-    await _in_every_group(self, command, LEASE_GRANT, timeout)
-    return command.lease_grant.lease
+    request = _Broadcast(self._caller, timeout)
+    granted, errors = await request.send(command, LEASE_GRANT)
+    if not errors:
+        return lease
+    error = first_error(errors)
+    # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
+    if granted and not await request.revoke(lease, granted):
+        raise partly_applied(f"the grant of lease {lease}", error) from error
+    raise error
 
 
 async def keep_alive(self: KeyValue, lease: int, *, timeout: float | None = None) -> float:
-    """Renews a lease once; how many seconds it lives from now. Raises LeaseNotFound."""
+    """Renew a lease once.
+
+    If the lease has ended in one partition, it is revoked in the others. Ids from 2**53 on are
+    exempt: `lease` and the locks use them, and grant them only in the partitions that need them.
+
+    Args:
+        lease: The id of the lease.
+        timeout: The deadline in seconds.
+
+    Returns:
+        The number of seconds for which the lease lives from now.
+
+    Raises:
+        LeaseNotFound: The lease has expired or was revoked.
+        UnknownOutcome: Some partitions did not confirm the renewal. Retry the call.
+    """
     command = Submission()
     command.lease_keep_alive.leases.append(as_int64(lease, "lease"))
-    answers = await _in_every_group(self, command, LEASE_KEEP_ALIVE, timeout)
-    ttls_ms = [ttl_ms for (ttl_ms,) in answers if ttl_ms]
-    if not ttls_ms:
+    request = _Broadcast(self._caller, timeout)
+    results, errors = await request.send(command, LEASE_KEEP_ALIVE)
+    renewed = {group: ttl_ms for group, (ttl_ms,) in results.items() if ttl_ms}
+    if 0 < len(renewed) < len(results) and await request.needs_all_groups(lease, renewed):
+        await request.revoke(lease, renewed)  # if this fails, the rest expires after its ttl
+        raise LeaseNotFound(f"lease {lease} has ended in some partitions; grant a new one")
+    if errors:
+        error = first_error(errors)
+        raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error
+    if not renewed:
         raise LeaseNotFound(f"there is no lease {lease}; it was revoked or its time is over")
-    return min(ttls_ms) / 1000
+    return min(renewed.values()) / 1000
 
 
 async def revoke_lease(self: KeyValue, lease: int, *, timeout: float | None = None) -> int:
-    """Ends a lease; answers how many keys went with it at once. Raises LeaseNotFound.
+    """End a lease and delete its keys.
 
-    A lease of many thousand keys takes a moment more to delete them all.
+    Args:
+        lease: The id of the lease.
+        timeout: The deadline in seconds.
+
+    Returns:
+        The number of keys that were deleted immediately. A lease with thousands of keys needs a
+        moment longer to delete the rest.
+
+    Raises:
+        LeaseNotFound: No partition has the lease.
+        UnknownOutcome: The lease may have ended in some partitions only. Retry the call.
     """
     command = Submission()
     command.lease_revoke.lease = as_int64(lease, "lease")
-    return sum(await _in_every_group(self, command, LEASE_REVOKE, timeout))
+    deleted, errors = await _Broadcast(self._caller, timeout).send(command, LEASE_REVOKE)
+    if failures := [error for error in errors if not isinstance(error, LeaseNotFound)]:
+        error = first_error(failures)
+        raise partly_applied(f"the revocation of lease {lease}", error) if deleted else error
+    if not deleted:
+        raise errors[0]
+    return sum(deleted.values())
 
 
 async def lease_info(
@@ -63,7 +118,10 @@ async def lease_info(
     """What the cluster knows of a lease, its keys included; None when there is none."""
     table = await self._caller.table("lease", timeout)
     parts = [await _part_info(self, lease, group, timeout) for group in table.groups]
-    return _as_one([part for part in parts if part is not None])
+    info = _as_one([part for part in parts if part is not None])
+    if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
+        return replace(info, ending=True)  # it has ended in some partitions
+    return info
 
 
 def _new_id(caller: Caller) -> int:
@@ -119,29 +177,64 @@ def _as_one(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
     )
 
 
-async def _in_every_group(
-    self: KeyValue, command: Submission, decoder: Decoder[T], timeout: float | None
-) -> list[T]:
-    """The answers of all groups that have the lease; LeaseNotFound when none has."""
-    table = await self._caller.table(decoder.arm, timeout)
-    start = self._caller.start_urgent if decoder is LEASE_KEEP_ALIVE else self._caller.start_command
-    calls = [
-        self._caller.finish(
-            start(
-                self._caller.dispatcher.route(group),
-                CommandBatch(submissions=[command]),
-                decoder,
-                timeout,
-            )
-        )
-        for group in table.groups
-    ]
-    answers = await asyncio.gather(*calls, return_exceptions=True)
-    for error in answers:
-        if isinstance(error, BaseException) and not isinstance(error, LeaseNotFound):
-            raise error
-    found = [answer for answer in answers if not isinstance(answer, BaseException)]
-    if not found:
-        assert isinstance(answers[0], LeaseNotFound), "without answers there are errors"
-        raise answers[0]
-    return found
+class _Broadcast:
+    """Lease commands to several groups that share one deadline."""
+
+    def __init__(self, caller: Caller, timeout: float | None) -> None:
+        self._caller = caller
+        self._timeout = caller.seconds(timeout)
+        self._deadline = asyncio.get_running_loop().time() + self._timeout
+
+    def _remaining(self) -> float:
+        return self._deadline - asyncio.get_running_loop().time()
+
+    async def send(
+        self, command: Submission, decoder: Decoder[T]
+    ) -> tuple[dict[int, T], list[BaseException]]:
+        """Send `command` to all groups; return the results by group, and the errors."""
+        table = await self._caller.table(decoder.arm, self._timeout)
+        return await self._send(table.groups, command, decoder, self._timeout)
+
+    async def _send(
+        self, groups: Collection[int], command: Submission, decoder: Decoder[T], seconds: float
+    ) -> tuple[dict[int, T], list[BaseException]]:
+        caller = self._caller
+        caller.dispatcher.pending.check_room(len(groups))
+        start = caller.start_urgent if decoder is LEASE_KEEP_ALIVE else caller.start_command
+        routes = map(caller.dispatcher.route, groups)
+        calls = [start(to, CommandBatch(submissions=[command]), decoder, seconds) for to in routes]
+        results: dict[int, T] = {}
+        errors: list[BaseException] = []
+        outcomes = await caller.outcomes(calls)
+        for group, outcome in zip(groups, outcomes, strict=True):
+            if isinstance(outcome, BaseException):
+                errors.append(outcome)
+            else:
+                results[group] = outcome
+        return results, errors
+
+    async def revoke(self, lease: int, groups: Collection[int]) -> bool:
+        """Revoke `lease` in `groups` if there is time left; return whether it has ended there."""
+        if self._remaining() <= 0:
+            return False
+        command = Submission()
+        command.lease_revoke.lease = lease
+        try:
+            _, errors = await self._send(groups, command, LEASE_REVOKE, self._remaining())
+        except KvorumError:  # the client is closed or has too many pending calls
+            return False
+        return all(isinstance(error, LeaseNotFound) for error in errors)
+
+    async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
+        """Return whether `lease`, which `groups` have, was granted in every group."""
+        if lease >= MANAGED_LEASE_MIN:
+            return False
+        query = Query()
+        query.lease.lease = lease
+        route = self._caller.dispatcher.route(min(groups))
+        try:
+            info, _ = await self._caller.query(route, query, LEASE, self._remaining())
+        except KvorumError as error:
+            raise partly_applied(f"the renewal of lease {lease}", error) from error
+        # A put with a ttl creates a private lease in the partition of its key only.
+        return info is None or not info.private

@@ -20,6 +20,11 @@ clock so often tells of leases that were lost meanwhile."""
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
 """Ids are positive int64. Drawn at random, they meet once in a thousand years."""
+SHOWN_LEASE_BITS = 53
+"""Of the ids that people and programs handle: JavaScript and jq read larger numbers inexactly."""
+MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
+"""The lowest id of a lease that the library renews. Such a lease exists only in the partitions that
+have its keys, and `keep_alive` recognizes it by its id."""
 
 
 class LeaseKeeper:
@@ -39,7 +44,7 @@ class LeaseKeeper:
         """
         if self._is_closed:
             raise ClientClosed("the client is closed; make a new one")
-        return self.caller.environment.randomness.getrandbits(LEASE_BITS) or 1
+        return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:
         """The time by which leases are counted, seconds."""

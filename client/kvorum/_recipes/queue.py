@@ -242,9 +242,8 @@ class Queue:
     async def put_many(self, values: Iterable[Bytes], *, timeout: float | None = None) -> list[int]:
         """Puts many jobs, each a write of its own, in one go; answers their ids.
 
-        They are in the order of ``values`` unless a leader fails on the way. When some fail, the
-        first error is raised after all have ended. More than 16,384 go in steps of so many: then
-        ``timeout`` is for each step, and an error ends the call after its step.
+        They are in the order of ``values`` unless a leader fails on the way. Errors and
+        ``timeout`` are handled as in :meth:`AsyncClient.put_many`.
         """
         caller = self._client.caller
         contents = [as_bytes(value, "value") for value in values]
