@@ -17,7 +17,14 @@ from google.protobuf.message import Message
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from tests.integration.node_js import run_script
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, NodeProcess, eventually, running_cluster
+from tests.kit.cluster import (
+    PATIENCE_SECONDS,
+    Cluster,
+    NodeProcess,
+    eventually,
+    free_ports,
+    running_cluster,
+)
 from tests.kit.grpcurl import told_by_reflection
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -106,6 +113,21 @@ async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:
             script = script.replace(f"127.0.0.1:{7400 + number}", node.address)
         printed = await asyncio.to_thread(run_script, script, tmp_path, ROOT)
         assert printed.splitlines()[:2] == ["hello", "PUT hello"]
+
+
+async def test_node_js_retry_loop_remembers_an_unknown_outcome(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    (script,) = re.findall(r"^```js\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+    # The second to last attempt goes to a closed port; a node rejects the last one.
+    script = script.replace("127.0.0.1:7402", f"127.0.0.1:{free_ports(1)[0]}")
+    script = script.replace("127.0.0.1:7401", cluster.nodes[0].address)
+    script = script.removesuffix("main();\n") + (
+        "const show = (error) => console.log(error.code, error.mayBeApplied);\n"
+        'call("put", {}, 1).catch(show).then(() => call("put", {}, 2)).catch(show);\n'
+    )
+    printed = await asyncio.to_thread(run_script, script, tmp_path, ROOT)
+    assert printed.splitlines() == ["3 false", "3 true"]
 
 
 # --- At any node ---

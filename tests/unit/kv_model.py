@@ -68,11 +68,13 @@ class Model:
     stamp: int = 0
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease: int = 0
+    level: int = 1
 
     # --- Commands ---
 
-    def begin_entry(self, index: int, stamp: int) -> None:
+    def begin_entry(self, index: int, stamp: int, level: int) -> None:
         """The next commands are of this entry."""
+        self.level = level
         self.stamp = stamp
         self.next_lease = index * 1024
 
@@ -429,6 +431,8 @@ class Attempt:
         result.range.revision = self.revision()
         state = model.states[query.revision] if query.revision else self.state
         page(query, state, result, self.budget)
+        if model.level >= 5 and result.range.next_key and not query.range_end:
+            raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def spend(self) -> None:
         """A previous item cannot be cut."""

@@ -8,7 +8,7 @@ the payload; its answers must be the same bytes, and so must its visible state.
 
 from collections import Counter
 
-from hypothesis import HealthCheck, given, note, settings
+from hypothesis import HealthCheck, example, given, note, settings
 from hypothesis import strategies as st
 
 from kvorum_proto.command_pb2 import (
@@ -205,14 +205,23 @@ def may_be_logged(machine: Harness, submission: Submission) -> bool:
     return submission.HasField("lease_expire") or machine.machine.admit(submission) is None
 
 
+TOO_MANY_GETS = [
+    [Submission(put=Put(key=b"a", value=b"x"))],
+    [Submission(txn=Txn(success=[Operation(range=Range(key=b"a"))] * 4))],
+]
+
+
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
-@given(story=st.lists(steps, max_size=25))
-def test_every_story_reads_like_the_model(story: list[list[Submission] | str]) -> None:
+@given(story=st.lists(steps, max_size=25), level=st.sampled_from([2, 5]))
+@example(story=TOO_MANY_GETS, level=4)
+@example(story=TOO_MANY_GETS, level=5)
+def test_every_story_reads_like_the_model(story: list[list[Submission] | str], level: int) -> None:
     """Answers and readable past agree with the model, whatever happens behind the scenes."""
     model = Model(
         CONFIG.range_keys_max, CONFIG.scan_page_keys_max, CONFIG.leases_max, CONFIG.lease_keys_max
     )
     busy, quiet = Harness(CONFIG), Harness(CONFIG)
+    busy.level = level
     for step in story:
         if step == "tick":
             due = busy.machine.maintenance(busy.stamp)
@@ -227,7 +236,7 @@ def test_every_story_reads_like_the_model(story: list[list[Submission] | str]) -
         elif isinstance(step, list):
             submissions = [one for one in step if may_be_logged(busy, one)]
             entry = busy.entry(*submissions)
-            model.begin_entry(entry.index, entry.stamp)
+            model.begin_entry(entry.index, entry.stamp, entry.level)
             expected = [model.apply(one) for one in submissions]
             results = busy.machine.apply(entry, submissions)
             note(f"{submissions} -> {expected}")

@@ -26,7 +26,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.operations import INTEGER_MAX, INTEGER_MIN
 from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.txn import Path
+from kvorum_server.kv.txn import COMPLETE_GETS_LEVEL, Path
 from kvorum_server.state_machine import CATALOG_COMMANDS
 from kvorum_server.storage.errors import NewerFormat
 from kvorum_server.storage.memory import MemoryEngine
@@ -217,6 +217,35 @@ def test_a_transaction_shares_one_budget() -> None:
     compare = Compare(key=b"k", range_end=b"l", value=b"v")
     result = harness.do(txn(compares=[compare, compare]))
     assert result.error.code == ErrorCode.RANGE_TOO_LARGE
+
+
+def get_two_and_delete(level: int) -> tuple[Harness, Result]:
+    harness = filled(2, Config(scan_page_bytes_max=150), value=b"v" * 60)
+    harness.level = level
+    gets = [Operation(range=Range(key=key)) for key in (b"k000", b"absent", b"k001")]
+    return harness, harness.do(txn(Operation(delete=Delete(key=b"other")), *gets, DELETE_ALL))
+
+
+DELETE_ALL = Operation(delete_range=DeleteRange(key=b"k", range_end=b"l"))
+
+
+def test_txn_get_that_does_not_fit_is_rejected_without_writing() -> None:
+    harness, result = get_two_and_delete(COMPLETE_GETS_LEVEL)
+    assert result.error.code == ErrorCode.LIMIT_EXCEEDED
+    assert harness.get(b"k001") == b"v" * 60
+
+
+def test_txn_get_that_does_not_fit_below_level_5_is_truncated_as_in_older_releases() -> None:
+    harness, result = get_two_and_delete(COMPLETE_GETS_LEVEL - 1)
+    assert result.txn.results[3].range == RangeResult(revision=3, next_key=b"k001")
+    assert harness.get(b"k001") is None
+
+
+def test_txn_get_of_absent_key_with_full_page_succeeds() -> None:
+    harness = filled(1, Config(scan_page_bytes_max=10), value=b"v" * 60)
+    harness.level = COMPLETE_GETS_LEVEL
+    gets = [Operation(range=Range(key=key)) for key in (b"k000", b"absent")]
+    assert [one.range.count for one in harness.do(txn(*gets)).txn.results] == [1, 0]
 
 
 def test_previous_items_that_do_not_fit_refuse_the_transaction() -> None:

@@ -114,7 +114,7 @@ class Story:
         for record in self.machine(follows=False).log_records:
             if isinstance(record, EntriesAppended) and record.group == GROUP:
                 for entry in record.entries:
-                    model.begin_entry(entry.index, entry.stamp)
+                    model.begin_entry(entry.index, entry.stamp, entry.level)
                     if entry.kind is EntryKind.COMMANDS:
                         for submission in parse_batch(entry.payload):
                             model.apply(submission)

@@ -124,6 +124,13 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
 
 
 async def _scan(t: Transaction, scan: Scan) -> ScanResult:
-    found = t.scan(scan.start, scan.end, prefix=scan.prefix, limit=scan.limit, reverse=scan.reverse)
-    items = tuple([item async for item in found])
-    return ScanResult(NO_REVISION, () if scan.count_only else items, len(items))
+    """Return the result that a single partition would: a count ignores the limit, and a scan that
+    stops at its limit reports the next key.
+    """
+    limit = 0 if scan.count_only else scan.limit
+    found = t.scan(
+        scan.start, scan.end, prefix=scan.prefix, limit=limit and limit + 1, reverse=scan.reverse
+    )
+    items = [item async for item in found]
+    next_key = items.pop().key if 0 < limit < len(items) else b""
+    return ScanResult(NO_REVISION, () if scan.count_only else tuple(items), len(items), next_key)

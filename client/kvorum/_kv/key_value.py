@@ -6,6 +6,7 @@ fresh enough, and the leaders have less to do.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import TYPE_CHECKING, Literal, SupportsIndex
 
@@ -23,6 +24,7 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
+from kvorum._kv.txn_reads import complete_reads
 from kvorum._operations import (
     UINT32_MAX,
     Compare,
@@ -54,6 +56,8 @@ if TYPE_CHECKING:
     from kvorum._kv.watch import Places, Watch
 
 STALENESS_MS_MAX = 1_000_000_000
+TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
+"""Server options that limit a txn but not a transaction."""
 
 
 class KeyValue:
@@ -99,8 +103,10 @@ class KeyValue:
     ) -> dict[bytes, PutResult]:
         """Stores many values, each a write of its own: not atomic and in no order, but together.
 
-        When some fail, the first error is raised after all have ended. More than 16,384 go in steps
-        of so many: then ``timeout`` is for each step, and an error ends the call after its step.
+        If some writes fail, the error is raised after all have finished. It is UnknownOutcome if a
+        partition was unavailable and other values were stored. More than 16,384 values are written
+        in steps of that size: ``timeout`` applies to each step, and an error ends the call after
+        its step.
         """
         values = {as_key(key): as_bytes(value, "value") for key, value in items.items()}
         table = await self._caller.table("put", timeout)
@@ -140,7 +146,8 @@ class KeyValue:
         A large range goes in steps, each atomic, in all its partitions at once; ``atomic=True``
         insists on a single step, and raises RangeTooLarge when that cannot be, SeveralPartitions.
         From several partitions the result has no revision: it is 0. After an error some steps may
-        have been done: repeat the call.
+        have been done: repeat the call. The error is UnknownOutcome if a partition was unavailable
+        and other steps succeeded.
         """
         key, range_end = range_of(start, end, prefix)
         table = await self._caller.table("delete_range", timeout)
@@ -159,7 +166,7 @@ class KeyValue:
                 message.previous, message.atomic = previous, atomic
                 route = self._caller.dispatcher.route(group)
                 calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
-            answers = await self._caller.finish_all(calls)
+            answers = await self._caller.finish_all(calls, has_written=deleted > 0)
             for answer in answers:
                 deleted, revision = deleted + answer.deleted, answer.revision
                 items += map(item_of, answer.previous)
@@ -237,6 +244,10 @@ class KeyValue:
         there is ``transaction``, as for more than 128 operations (LimitExceeded). Raises what its
         operations raise; then none of them was done.
 
+        The results share a limit of 1 MiB and 1000 items. A Scan that reaches it sets ``more``. A
+        Get that exceeds it raises LimitExceeded; below feature level 5 the client reads that value
+        from the history instead.
+
         Example::
 
             result = await kv.txn(
@@ -258,12 +269,15 @@ class KeyValue:
 
         await grant_all(group, txn)
         route = self._caller.dispatcher.route(group)
+        deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout)
         try:
-            return txn_result(await self._caller.command(route, batch, TXN, timeout), txn)
+            response = await self._caller.command(route, batch, TXN, timeout)
         except LimitExceeded as error:
-            if "transaction_operations_max" not in str(error):
+            if not any(option in str(error) for option in TXN_ONLY_LIMITS):
                 raise
             raise LimitExceeded(f"{error}; kv.transaction() takes more") from None
+        await complete_reads(self._caller, route, submission.txn, response, deadline=deadline)
+        return txn_result(response, txn)
 
     # --- Reading ---
 

@@ -4,6 +4,7 @@ Commands are made here and sent by the client's own machinery, which finds their
 and repeats what may be repeated. A command with a request id may be, whatever has become of it.
 """
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from hashlib import blake2b
@@ -23,6 +24,7 @@ from kvorum import (
     UnknownOutcome,
 )
 from kvorum._core.results import Decoder
+from kvorum._kv.txn_reads import complete_reads
 from kvorum._kv.watch import Watch
 from kvorum._operations import TXN_DEPTH_MAX, as_key
 from kvorum_proto import command_pb2 as wire
@@ -38,6 +40,9 @@ M = TypeVar("M", bound=Message)
 MESSAGE_BYTES = 256 * 1024
 """A streamed message closes at this size. With one more item, of a MiB and the one before it, it
 stays below the 4 MiB that most clients take."""
+
+TXN_RESULT_BYTES_MAX = 4 << 20
+"""The default limit of gRPC clients for a received message."""
 
 CHANGES_MAX = 1000
 PROGRESS_SECONDS = 10.0
@@ -226,7 +231,14 @@ class Store:
         command.txn.success.extend(asked.success)
         command.txn.failure.extend(asked.failure)
         check_txn(command.txn)
-        return await self._write(command, TXN, asked.request_id, timeout)
+        caller, deadline = self._caller, asyncio.get_running_loop().time() + timeout
+        result = await self._write(command, TXN, asked.request_id, timeout)
+        table = await caller.table("txn", timeout)
+        route = caller.dispatcher.route(table.group_of_txn(command.txn))
+        await complete_reads(
+            caller, route, command.txn, result, deadline=deadline, bytes_max=TXN_RESULT_BYTES_MAX
+        )
+        return result
 
     async def _write(
         self, command: wire.Submission, decoder: Decoder[T], request_id: str, timeout: float

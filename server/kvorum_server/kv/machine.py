@@ -332,7 +332,8 @@ class KvMachine:
         result = Result()
         budget = Budget(self._config)
         try:
-            Transaction(self._versions, self._operations, budget).run(txn, result)
+            level = self._transactions.level
+            Transaction(self._versions, self._operations, budget, level).run(txn, result)
         finally:
             self.effort += budget.spent(self._config)
         self._versions.commit()

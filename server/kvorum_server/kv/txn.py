@@ -16,6 +16,9 @@ from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.rows import VERSION
 from kvorum_server.kv.scan import Budget
 
+COMPLETE_GETS_LEVEL = 5
+"""From this feature level on, a txn is rejected if a single-key read does not fit its response."""
+
 _INTEGER_RELATIONS: dict[int, Callable[[int, int], bool]] = {
     Compare.Relation.EQUAL: operator.eq,
     Compare.Relation.NOT_EQUAL: operator.ne,
@@ -47,9 +50,12 @@ class Transaction:
     where to go on, as it does outside; what cannot be cut is refused.
     """
 
-    __slots__ = ("_budget", "_has_unnamed_keys", "_operations", "_versions")
+    __slots__ = ("_budget", "_has_unnamed_keys", "_level", "_operations", "_versions")
 
-    def __init__(self, versions: Versions, operations: Operations, budget: Budget) -> None:
+    def __init__(
+        self, versions: Versions, operations: Operations, budget: Budget, level: int
+    ) -> None:
+        self._level = level
         self._has_unnamed_keys = False
         self._versions = versions
         self._operations = operations
@@ -105,6 +111,14 @@ class Transaction:
                 operations.increment(operation.increment, result, budget)
             case "range":
                 operations.range(operation.range, result, budget)
+                is_truncated_get = bool(result.range.next_key) and not operation.range.range_end
+                if is_truncated_get and self._level >= COMPLETE_GETS_LEVEL:
+                    # A client would mistake the empty page for an absent key.
+                    raise Refusal(
+                        ErrorCode.LIMIT_EXCEEDED,
+                        "the results of the txn exceed scan_page_bytes_max or scan_page_keys_max; "
+                        "read fewer keys in one txn",
+                    )
             case "lease_grant":
                 operations.lease_grant(operation.lease_grant, result, budget)
             case "lease_keep_alive":

@@ -1,0 +1,154 @@
+"""Complete the reads that a node truncated in the response to a txn.
+
+All results of a txn share the size limit of one page. A truncated scan reports where it continues,
+but a truncated get looks like an absent key and a truncated count looks like the total. This module
+repeats such reads at the revision that the txn saw. From feature level 5 on, nodes reject a txn
+whose get does not fit, so only counts are left to complete.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from kvorum._core.results import Decoder
+from kvorum._core.route import Route
+from kvorum._errors import KvorumError, LimitExceeded, UnknownOutcome
+from kvorum._io.caller import Caller
+from kvorum._operations import TO_THE_END
+from kvorum_proto import command_pb2 as wire
+
+CONCURRENT_READS = 8
+
+_RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range, request="txn")
+
+
+class _Write(NamedTuple):
+    """The key or range that the operation at `position` changed."""
+
+    position: int
+    key: bytes
+    range_end: bytes = b""
+
+
+class _Read(NamedTuple):
+    """A query for a past revision, and the truncated result that its response replaces."""
+
+    query: wire.Query
+    result: wire.RangeResult
+
+
+async def complete_reads(
+    caller: Caller,
+    route: Route,
+    txn: wire.Txn,
+    response: wire.TxnResult,
+    *,
+    deadline: float,
+    bytes_max: int | None = None,
+) -> None:
+    """Replace the truncated gets and counts in `response` with complete results.
+
+    A count that cannot be completed keeps its `next_key`.
+
+    Args:
+        caller: The caller that sent `txn`.
+        route: The route to the partition that applied `txn`.
+        txn: The request.
+        response: The response to `txn`; it is modified in place.
+        deadline: The event loop time by which the reads must finish.
+        bytes_max: The maximum size of the completed response.
+
+    Raises:
+        UnknownOutcome: A get could not be completed, and the txn changed a key.
+        KvorumError: A get could not be completed, and the txn changed nothing.
+    """
+    steps = list(_executed(txn, response))
+    truncated = [
+        (position, operation.range, result.range)
+        for position, (operation, result) in enumerate(steps)
+        if result.range.next_key and (operation.range.count_only or not operation.range.range_end)
+    ]
+    if not truncated:
+        return
+    writes = list(_writes(steps))
+    gets: list[_Read] = []
+    counts: list[_Read] = []
+    for position, read, result in truncated:
+        if revision := read.revision or _revision_seen(read, position, writes, response.revision):
+            query = wire.Query(range=read)
+            query.range.revision = revision
+            (counts if read.range_end else gets).append(_Read(query, result))
+    try:
+        for first in range(0, len(gets), CONCURRENT_READS):
+            await _repeat(caller, route, gets[first : first + CONCURRENT_READS], deadline)
+            if bytes_max is not None and response.ByteSize() > bytes_max:
+                raise LimitExceeded(f"the results of the txn exceed {bytes_max} bytes")
+    except KvorumError as error:
+        if not writes:
+            raise
+        # Every other error class guarantees that nothing was written.
+        raise UnknownOutcome(
+            f"txn was applied at revision {response.revision}, but its results are incomplete; "
+            f"do not retry it, read the keys at revision {response.revision - 1}: {error}"
+        ) from error
+    for count in counts:
+        with suppress(KvorumError):  # the result still reports that it is truncated
+            await _repeat(caller, route, [count], deadline)
+
+
+async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline: float) -> None:
+    seconds = deadline - asyncio.get_running_loop().time()
+    calls = [caller.start_query(route, read.query, _RANGE, seconds) for read in reads]
+    for read, page in zip(reads, await caller.finish_all(calls), strict=True):
+        page.revision = read.result.revision
+        read.result.CopyFrom(page)
+
+
+def _executed(
+    txn: wire.Txn, response: wire.TxnResult
+) -> Iterator[tuple[wire.Operation, wire.Result]]:
+    """Yield the executed operations with their results in order, flattening nested txns."""
+    branch = txn.success if response.succeeded else txn.failure
+    for operation, result in zip(branch, response.results, strict=False):
+        if operation.HasField("txn"):
+            yield from _executed(operation.txn, result.txn)
+        else:
+            yield operation, result
+
+
+def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Write]:
+    for position, (operation, result) in enumerate(steps):
+        if operation.HasField("put"):
+            yield _Write(position, result.put.key or operation.put.key)
+        elif operation.HasField("increment"):
+            yield _Write(position, operation.increment.key)
+        elif result.delete.deleted:
+            yield _Write(position, operation.delete.key)
+        elif result.delete_range.deleted:
+            deleted = operation.delete_range
+            yield _Write(position, deleted.key, result.delete_range.next_key or deleted.range_end)
+
+
+def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
+    """Return a revision at which the range of `read` was as the txn saw it, or 0 if none exists.
+
+    All writes of a txn share the revision `last`, so no revision shows a range that was changed
+    both before and after the read. A single key is changed at most once.
+    """
+    if not writes:
+        return last
+    positions = [
+        write.position
+        for write in writes
+        if _starts_before_end(write.key, read) and _starts_before_end(read.key, write)
+    ]
+    if all(other < position for other in positions):
+        return last
+    return last - 1 if all(other > position for other in positions) else 0
+
+
+def _starts_before_end(key: bytes, span: wire.Range | _Write) -> bool:
+    if not span.range_end:
+        return key <= span.key
+    return span.range_end == TO_THE_END or key < span.range_end
