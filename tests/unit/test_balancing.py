@@ -15,8 +15,18 @@ from kvorum_server.events import (
     TransferAsked,
 )
 from kvorum_server.host.balancing import HAND_OVER_TICKS
-from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, TimeoutNow
-from tests.unit.host_setup import CLIENT, CONFIG, GROUP, PLENTY, Machine, Sent, Trio, encoded
+from kvorum_server.host.membership import REPORT_TICKS
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    GroupId,
+    NodeId,
+    PreVoteRequest,
+    PreVoteResponse,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
+from tests.unit.host_setup import CLIENT, CONFIG, GROUP, PLENTY, Machine, Sent, Trio, encoded, trio
 
 PARTITIONS = 4
 REPLICAS = 3
@@ -307,3 +317,43 @@ def test_who_leads_the_only_partition_leads_the_catalog_too() -> None:
     cluster.tick(2 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms)
     assert second.is_leader(GROUP)
     assert second.is_leader(CATALOG_GROUP)
+
+
+def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_running() -> None:
+    cluster = trio(replace(QUICK, preferred_leader_wait_ms=10**6))
+    first, second, _ = cluster.machines
+    add = wire.Submission(add_member=wire.AddMember(name="n4", address="n4:7400"))
+    first.turn(Proposed(CLIENT, CATALOG_GROUP, first.request(), encoded(add)))
+    cluster.settle()
+    newcomer = cluster.add(44)
+
+    # The join commits, but the other voters never learn that. Only the second node can win the
+    # catalog's next election, and it cannot commit an entry of its own.
+    def passes(sent: Sent) -> bool:
+        sender, target, envelope = sent
+        if envelope.group != CATALOG_GROUP or 44 not in first.host.directory.addresses():
+            return True
+        if sender in (first, newcomer):
+            return target in (first.identity, newcomer.identity)
+        if sender is second:
+            return isinstance(envelope.message, PreVoteRequest | VoteRequest)
+        return isinstance(envelope.message, PreVoteResponse | VoteResponse)
+
+    cluster.fate = lambda sent: list(filter(passes, sent))
+    first.turn(JoinRequested(44, "n4", "n4:7400", 1))
+    cluster.settle()
+    newcomer.turn(Bootstrapped(cluster.bootstrap))
+    cluster.tick(2 * REPORT_TICKS)
+    first.turn(TransferAsked(GROUP, newcomer.identity))
+    cluster.settle()
+    for _ in range(PATIENCE_TICKS):
+        if not second.is_leader(CATALOG_GROUP):
+            cluster.tick()
+    assert second.is_leader(CATALOG_GROUP)
+    assert second.host.directory.leader_of(GROUP) == newcomer.identity
+    assert newcomer.identity not in second.host.directory.addresses()
+    cluster.tick(REPORT_TICKS)
+
+    cluster.fate = lambda sent: sent
+    cluster.tick(100)
+    assert newcomer.identity in second.host.directory.addresses()

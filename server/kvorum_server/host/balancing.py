@@ -138,8 +138,9 @@ class Balancing:
     def _is_fit(self, successor: NodeId, replica: Replica, catalog: CatalogMachine) -> bool:
         if successor not in self._peers:
             return False
-        member = catalog.roster.members[successor]
-        if member.draining or member.leaving_since:
+        # A new catalog leader may not have applied the successor's join yet.
+        member = catalog.roster.members.get(successor)
+        if member is None or member.draining or member.leaving_since:
             return False
         status = replica.consensus.status()
         # By an old copy of the catalog two nodes would hand the lead to each other for ever.
