@@ -45,7 +45,7 @@ find_python = for python in $(1); do \
 	test -n "$$python" || { echo "$(3)" >&2; exit 1; }
 
 # Not quiet: whoever tries kvorum for the first time sees that something happens.
-$(SERVER): pyproject.toml requirements/dev.txt
+$(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 	@$(call find_python,$(PYTHONS),99,kvorum needs Python 3.11 or newer with its venv module \
 	  (on Debian and Ubuntu: apt-get install python3-venv).); \
 	echo "Installing the server into $(VENV) with $$("$$python" --version) ..."; \

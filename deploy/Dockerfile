@@ -1,6 +1,6 @@
 # A node, and the command line. From the root of the repository:
 #
-#   docker build --tag kvorum:0.2 --file deploy/Dockerfile .
+#   docker build --tag kvorum:0.3 --file deploy/Dockerfile .
 
 ARG PYTHON=3.13
 

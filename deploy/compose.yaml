@@ -8,7 +8,7 @@
 name: kvorum
 
 x-kvorum: &kvorum
-  image: kvorum:0.2
+  image: kvorum:0.3
   build:
     context: ..
     dockerfile: deploy/Dockerfile

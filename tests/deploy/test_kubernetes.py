@@ -51,7 +51,7 @@ def test_the_resources_belong_together(resources: dict[tuple[str, str], Any]) ->
         selector = resources[kind, name]["spec"][field]
         assert selector.get("matchLabels", selector) == labels
     (container,) = nodes["template"]["spec"]["containers"]
-    assert container["image"] == "kvorum:0.2"
+    assert container["image"] == "kvorum:0.3"
     assert container["securityContext"]["readOnlyRootFilesystem"]
     mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
     assert mounted == {"/var/lib/kvorum", "/tls", "/tmp"}, "a node has a socket of its own in /tmp"

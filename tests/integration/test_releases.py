@@ -1,7 +1,9 @@
-"""Release 0.1.0 and today's program in one cluster: an upgrade under load, back, and for good."""
+"""Each earlier release and the current code in one cluster: bootstrap, upgrade and rollback."""
 
 import asyncio
+import os
 import signal
+from importlib import metadata
 from pathlib import Path
 from typing import get_args
 
@@ -10,22 +12,24 @@ import pytest
 from kvorum import InvalidRequest, Transport
 from kvorum_server.types import FEATURE_LEVEL
 from tests.integration.history import History
-from tests.integration.released import build_release
+from tests.integration.released import RELEASES, Release, build_release, raise_level, wait_for_level
 from tests.integration.test_faults import load
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
     Program,
     eventually,
+    python_path,
+    run_program,
 )
+from tests.kit.fork_server import KVORUM
 from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(300)
 
-OLD_VERSION = "0.1.0"
-OLD_CLIENT = f"""
+OLD_CLIENT = """
 import kvorum
-assert kvorum.__version__ == "{OLD_VERSION}"
+print(kvorum.__version__, flush=True)
 for number in range(10**9):
     kv.put("old/put", str(number))
     with kv.lock("old/lock", ttl=5):
@@ -35,16 +39,22 @@ for number in range(10**9):
         txn.put("old/b", str(number))
     kv.run_transaction(move)
     found = kv.get_many(["old/put", "old/a", "old/b"])
-    assert len({{item.value for item in found.values()}}) == 1, found
+    assert len({item.value for item in found.values()}) == 1, found
     print(number, flush=True)
 """
 """A program of the old client library that goes on and on, and ends if anything is wrong."""
 
 
+@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
+def release(request: pytest.FixtureRequest) -> Release:
+    assert isinstance(request.param, Release)
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The modules of release 0.1.0."""
-    return build_release(tmp_path_factory.mktemp("release"))
+def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The modules of the release."""
+    return build_release(release, tmp_path_factory.mktemp("release"))
 
 
 async def replace(cluster: Cluster, node: NodeProcess, modules: Path | None) -> None:
@@ -60,11 +70,14 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path | None) -> 
     node.modules = modules
     node.start(*([] if modules else ["--peer-transport", cluster.transport]))
 
+    path = python_path(modules).split(os.pathsep)
+    installed = next(iter(metadata.distributions(name="kvorum", path=path)))
+
     async def is_back() -> bool:
         status = await cluster.status(node)
         if status is None:
             return False
-        assert (status.version == OLD_VERSION) == (modules is not None)
+        assert status.version == installed.version
         return all(group.leader and group.lag < 1000 for group in status.groups)
 
     await eventually(is_back, f"{node.name} is back")
@@ -85,47 +98,87 @@ async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
         await kv.membership()
 
 
+async def check_replicas_agree(cluster: Cluster) -> None:
+    """Fail if the replicas of any group, the catalog included, have different rows."""
+    shell = await asyncio.to_thread(
+        run_program, KVORUM, "verify", KVORUM_ENDPOINTS=cluster.endpoints
+    )
+    assert shell.returncode == 0, shell.stdout + shell.stderr
+
+
+@pytest.mark.parametrize("old_node", [0, 2], ids=["old node first", "old node last"])
+async def test_bootstrap_with_an_old_initial_node_uses_a_level_that_it_supports(
+    old_node: int, release: Release, old: Path, tmp_path: Path
+) -> None:
+    cluster = Cluster(tmp_path)
+    cluster.nodes[old_node].modules = old
+    try:
+        cluster.start()
+        await cluster.ready()
+        # The first node writes the bootstrap record, and an old one knows only level 1.
+        await wait_for_level(cluster, release.level if old_node else 1)
+        await lead_once(cluster, cluster.nodes[old_node])
+        await check_replicas_agree(cluster)
+    finally:
+        cluster.end()
+
+
+async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
+    release: Release, old: Path, tmp_path: Path
+) -> None:
+    cluster = Cluster(tmp_path)
+    try:
+        cluster.nodes[1].start("--initial-level", str(release.level))
+        cluster.start()
+        await cluster.ready()
+        await wait_for_level(cluster, release.level)
+        for node in cluster.nodes:
+            await replace(cluster, node, old)
+            await check_replicas_agree(cluster)
+        await wait_for_level(cluster, release.level)
+        async with cluster.client() as kv:
+            assert await kv.get("ready") is not None
+            await kv.put("after", "the rollback")
+    finally:
+        cluster.end()
+
+
 @pytest.mark.parametrize("transport", get_args(Transport))
 @each_protocol
 async def test_a_cluster_is_upgraded_under_load_and_back_and_for_good(
-    consensus: str, transport: Transport, release: Path, tmp_path: Path
+    consensus: str, transport: Transport, release: Release, old: Path, tmp_path: Path
 ) -> None:
     history = History()
     cluster = Cluster(tmp_path, options=["--consensus", consensus, "--partitions", "3"])
     cluster.transport = transport
     for node in cluster.nodes:
-        node.modules = release
+        node.modules = old
     try:
         cluster.start()
         await cluster.ready()
-        with Program(cluster, OLD_CLIENT, modules=release) as program:
+        await raise_level(cluster, release.level)
+        with Program(cluster, OLD_CLIENT, modules=old) as program:
+            assert await program.line() == release.version
             assert await program.line() == "0"
             async with load(cluster, history), cluster.client() as kv:
                 first, second, third = cluster.nodes
                 await replace(cluster, first, None)
                 await lead_once(cluster, first)
-                with pytest.raises(InvalidRequest, match="supports level 1 only: upgrade"):
-                    await kv.raise_level(2)
+                with pytest.raises(InvalidRequest, match=f"supports level {release.level} only"):
+                    await kv.raise_level(release.level + 1)
                 await replace(cluster, second, None)
                 await lead_once(cluster, third)
                 await replace(cluster, third, None)
                 for node in cluster.nodes:
-                    await replace(cluster, node, release)
+                    await replace(cluster, node, old)
                     await lead_once(cluster, node)
                 for node in cluster.nodes:
                     await replace(cluster, node, None)
-
-                async def is_raised() -> bool:
-                    membership = await kv.membership()
-                    if membership.supported_level == FEATURE_LEVEL:
-                        await kv.raise_level(FEATURE_LEVEL)
-                    return membership.level == FEATURE_LEVEL
-
-                await eventually(is_raised, "the feature level is the newest")
+                await raise_level(cluster, FEATURE_LEVEL)
             assert await program.line(), "the old client goes on"
         second.signal(signal.SIGTERM)
         second.wait()
-        second.modules = release
+        second.modules = old
         second.start()
         assert await asyncio.to_thread(second.wait) != 0
         assert "upgrade kvorum-server on this node" in second.log

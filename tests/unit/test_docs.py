@@ -148,7 +148,8 @@ def test_the_changelog_keeps_its_form() -> None:
     assert version is not None
     releases = re.findall(r"^## \[(.+?)\]", text, re.MULTILINE)
     assert releases[0] == "Unreleased"
-    assert version[1] in releases or len(releases) == 1, "the released version has no section"
+    numbers = [tuple(map(int, name.split("."))) for name in (version[1], *releases[1:])]
+    assert numbers == sorted(numbers, reverse=True), "the version is the newest release or later"
     kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
     assert kinds <= {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
 
