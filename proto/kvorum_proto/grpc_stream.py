@@ -8,7 +8,6 @@ its own. The one difference: who dials cannot say why it ends a stream.
 import asyncio
 import contextlib
 import ssl
-from pathlib import Path
 from typing import Any, TypeAlias
 
 import grpc
@@ -133,10 +132,7 @@ async def _open(
     if tls is not None and server_name == ANY_NODE:  # gRPC always wants to know whom it dials
         names = await names_at(address, tls, server_name)
         server_name = node_host(names.node)
-    try:
-        channel = _channel(address, frame_bytes_max, tls, server_name)
-    except OSError as error:  # files that are just being replaced
-        raise StreamBroken(f"cannot read {error.filename}") from None
+    channel = _channel(address, frame_bytes_max, tls, server_name)
     try:
         await _connected(channel)
     except BaseException as error:
@@ -173,9 +169,8 @@ def _channel(
 def _credentials(tls: Tls) -> grpc.ChannelCredentials:
     known = tls.client().get_ca_certs(binary_form=True)
     authorities = "".join(map(ssl.DER_cert_to_PEM_cert, known)).encode()
-    files = tls.files
-    own = [Path(path).read_bytes() for path in (files.key, files.certificate) if path]
-    return grpc.ssl_channel_credentials(authorities or None, *own)
+    certificate, key = tls.certificate_and_key()
+    return grpc.ssl_channel_credentials(authorities or None, key or None, certificate or None)
 
 
 async def _connected(channel: grpc.aio.Channel) -> None:

@@ -8,12 +8,16 @@ import os
 import ssl
 import time
 from collections.abc import Callable
+from dataclasses import field
 
 from kvorum_proto.certificate_names import NODE_SUFFIX
 from kvorum_proto.deferred_dataclass import dataclass
 
 LOOK_SECONDS = 1.0
 """Between two looks at whether the files have changed."""
+
+LOAD_ATTEMPTS = 3
+"""How often the files are loaded if they change during loading."""
 
 PROTOCOLS = ["kvorum/1", "http/1.1", "h2"]
 """By ALPN, as nodes prefer them. Browsers offer HTTP/2 as well, and only gRPC speaks it here."""
@@ -69,10 +73,21 @@ class TlsFiles:
         return [path for path in (self.ca, self.certificate, self.key) if path]
 
 
-class Tls:
-    """The contexts for both ends of a connection, of the files as they are.
+@dataclass(frozen=True, slots=True)
+class _Loaded:
+    """One validated version of the files. Nothing in it is read from disk later."""
 
-    Files that cannot be used any more leave things as they were; ``warn`` hears why, once.
+    client: ssl.SSLContext
+    any_host: ssl.SSLContext | None = None
+    server: ssl.SSLContext | None = None
+    certificate: bytes = b""
+    key: bytes = field(default=b"", repr=False)
+
+
+class Tls:
+    """The contexts for both ends of a connection, reloaded when the files change.
+
+    If changed files are invalid, the previous contexts stay in use and ``warn`` is called once.
     """
 
     def __init__(
@@ -81,46 +96,59 @@ class Tls:
         warn: Callable[[str], object] = lambda _: None,
         check: Callable[[ssl.SSLContext, ssl.SSLContext], None] | None = None,
     ) -> None:
-        """``check`` gets the contexts of both ends, and raises TlsError for files not to be used.
-        Raises that, too.
+        """Load the files, or raise TlsError.
+
+        ``check`` receives the client and server contexts and raises TlsError to reject them.
         """
         self.files = files
         self._warn = warn
         self._check = check
         self._warned = ""
-        self._seen = _state(files)
         self._looked_at = time.monotonic()
-        self._any_host: ssl.SSLContext | None = None
-        self._client, self._server = self._load()
+        self._seen, self._loaded = self._load()
 
-    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext | None]:
+    def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
+        """Return the state of the files and all contexts built from them. Raise TlsError."""
         files = self.files
-        client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
-        server = _context(files, ssl.PROTOCOL_TLS_SERVER) if files.certificate else None
-        if self._check is not None and server is not None:
-            self._check(_of_any_host(files), server)
-        self._any_host = None
-        return client, server
+        for _ in range(LOAD_ATTEMPTS):
+            seen = _state(files)
+            client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
+            if not files.certificate:
+                return seen, _Loaded(client)
+            any_host, server = _of_any_host(files), _context(files, ssl.PROTOCOL_TLS_SERVER)
+            loaded = _Loaded(client, any_host, server, _read(files.certificate), _read(files.key))
+            # Each step reads the files again, so they match only if no file was replaced meanwhile.
+            if _state(files) == seen:
+                if self._check is not None:
+                    self._check(any_host, server)
+                return seen, loaded
+        raise TlsError(f"cannot use {files.certificate}: the TLS files keep changing; try again")
 
     def client(self) -> ssl.SSLContext:
-        """For who dials; it checks that the certificate is for the host that it names."""
+        """Return the client context, which verifies the host name."""
         self._look()
-        return self._client
+        return self._loaded.client
 
     def client_of_any_host(self) -> ssl.SSLContext:
-        """For who dials and looks itself whom the certificate names."""
+        """Return the context with which a node dials; the caller verifies the peer's name."""
         self._look()
-        if self._any_host is None:
-            self._any_host = _of_any_host(self.files)
-        return self._any_host
+        assert self._loaded.any_host is not None, "a node has a certificate"
+        return self._loaded.any_host
 
     def server(self) -> ssl.SSLContext:
-        """For who is dialled. A certificate of the other side is judged if there is one; whether
-        there has to be one is for the listener to say, in words.
+        """Return the server context.
+
+        It verifies a client certificate if there is one. The listener decides whether one is
+        required, so that it can send a readable error.
         """
         self._look()
-        assert self._server is not None, "who listens has a certificate"
-        return self._server
+        assert self._loaded.server is not None, "a node has a certificate"
+        return self._loaded.server
+
+    def certificate_and_key(self) -> tuple[bytes, bytes]:
+        """Return the certificate chain and the key in use, as PEM; empty if there are none."""
+        self._look()
+        return self._loaded.certificate, self._loaded.key
 
     def _look(self) -> None:
         now = time.monotonic()
@@ -128,11 +156,9 @@ class Tls:
             return
         self._looked_at = now
         try:
-            seen = _state(self.files)
-            if seen == self._seen:
-                return
-            self._client, self._server = self._load()
-            self._seen, self._warned = seen, ""
+            if _state(self.files) != self._seen:
+                self._seen, self._loaded = self._load()
+                self._warned = ""
         except TlsError as error:  # one file may be there before the other
             if self._warned != str(error):
                 self._warned = str(error)
@@ -190,6 +216,14 @@ def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
     return state
 
 
+def _read(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError as error:
+        raise TlsError(f"cannot read {path}: {error.strerror}") from None
+
+
 def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -205,6 +239,8 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     try:
         if files.ca:
             context.load_verify_locations(files.ca)
+            # An intermediate CA is a trust anchor, too. Its root would admit all its sibling CAs.
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         elif protocol is ssl.PROTOCOL_TLS_CLIENT:
             context.load_default_certs()
     except (ssl.SSLError, OSError) as error:

@@ -18,20 +18,27 @@ HERE = ("localhost", "127.0.0.1")
 
 
 class Authority:
-    """A CA whose files lie in a directory; ``ca`` is the path of its certificate."""
+    """A CA whose files are in a directory; ``ca`` is the path of its certificate.
 
-    def __init__(self, directory: Path, name: str = "Test CA") -> None:
+    With ``parent`` it is an intermediate CA, and each file that it issues includes its certificate.
+    """
+
+    def __init__(
+        self, directory: Path, name: str = "Test CA", parent: "Authority | None" = None
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name(name)
+        signer = parent or self
         certificate = (
-            _begin(self._name, self._name, self._key.public_key())
+            _begin(self._name, signer._name, self._key.public_key())
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign(signer._key, hashes.SHA256())
         )
         self.ca = str(directory / "ca.pem")
         Path(self.ca).write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        self._chain = Path(self.ca).read_bytes() if parent else b""
 
     def node(
         self, name: str, hosts: Sequence[str] = HERE, *, file: str = "", days: int = 90
@@ -48,6 +55,10 @@ class Authority:
         """A certificate for a user."""
         return self._issue(f"user-{name}", name, [], [ExtendedKeyUsageOID.CLIENT_AUTH], days)
 
+    def workload(self, file: str, *names: str) -> TlsFiles:
+        """Return a client certificate with only these URIs or DNS names, and no common name."""
+        return self._issue(file, "", names, [ExtendedKeyUsageOID.CLIENT_AUTH], 90)
+
     def _issue(
         self,
         file: str,
@@ -62,7 +73,7 @@ class Authority:
         )
         if hosts:
             names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
-            builder = builder.add_extension(names, critical=False)
+            builder = builder.add_extension(names, critical=not name)
         certificate = builder.sign(self._key, hashes.SHA256())
         files = TlsFiles(
             ca=self.ca,
@@ -76,7 +87,8 @@ class Authority:
                 serialization.NoEncryption(),
             )
         )
-        Path(files.certificate).write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        own = certificate.public_bytes(serialization.Encoding.PEM)
+        Path(files.certificate).write_bytes(own + self._chain)
         return files
 
 
@@ -96,10 +108,12 @@ def _begin(
 
 
 def _name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)] if text else [])
 
 
 def _general_name(host: str) -> x509.GeneralName:
+    if "://" in host:
+        return x509.UniformResourceIdentifier(host)
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

@@ -18,7 +18,7 @@ from kvorum_proto import grpc_stream, stream
 from kvorum_proto.certificate_names import Names
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from kvorum_proto.stream import SpeaksNoTls, StreamBroken
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.tls import ANY_NODE, Tls, TlsFiles
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.rpc.admission import Admission, PlainHosts
 from kvorum_server.rpc.caller import Caller
@@ -195,6 +195,44 @@ async def test_new_certificates_are_taken_up_while_streams_go_on(
     assert seen == [
         Caller(seen[0].address, is_encrypted=True, names=Names(user="ann"), token="abc")
     ]
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+@pytest.mark.parametrize("fault", ["old key", "no key"])
+async def test_dialling_during_half_finished_renewal_uses_previous_files(
+    transport: str, fault: str, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum_proto.tls.LOOK_SECONDS", 0.0)
+    files, warnings = authority.node("n2"), list[str]()
+    tls = Tls(files, warnings.append)
+    authority.node("n2")
+    renewed, _ = tls.certificate_and_key()
+    assert renewed == Path(files.certificate).read_bytes()
+    if fault == "old key":
+        Path(authority.node("n2", file="next").certificate).replace(files.certificate)
+    else:
+        Path(files.key).unlink()
+    async with serving(authority.node("n1")) as node:
+        opened = await DIALS[transport](node.config.listen, STATUS, tls=tls, server_name=ANY_NODE)
+        await opened.write(QUESTION)
+        assert await opened.read() is not None
+        await opened.close()
+    assert tls.certificate_and_key()[0] == renewed
+    assert len(warnings) == 1
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+async def test_intermediate_ca_as_trust_anchor_excludes_its_siblings(
+    transport: str, tmp_path: Path
+) -> None:
+    root = Authority(tmp_path / "root", "Root")
+    ours, theirs = (Authority(tmp_path / name, name, root) for name in ("ours", "theirs"))
+    ann, impostor = ours.user("ann"), dataclasses.replace(theirs.user("ann"), ca=ours.ca)
+    async with serving(ours.node("n1")) as node:
+        assert await asked(transport, node.config.listen, tls=Tls(ann)) == ""
+        assert await asked(transport, node.config.listen, tls=Tls(impostor)) != ""
+    async with serving(theirs.node("n1")) as node:
+        assert "unknown CA" in await asked(transport, node.config.listen, tls=Tls(ann))
 
 
 async def test_each_machine_that_speaks_plain_is_told_once(authority: Authority) -> None:

@@ -142,7 +142,7 @@ async def test_a_refusal_is_heard_by_who_goes_on_sending(loop: str, authority: A
 
 
 async def test_who_is_dialled_has_to_be_who_was_meant(loop: str, authority: Authority) -> None:
-    tls = client(authority)
+    tls = Tls(authority.node("n3"))
     async with serving(authority.node("n1", ["db1"])) as (address, _):
         for name in (node_host("n1"), "db1", ANY_NODE):
             await (await dial(address, "Test/Echo", tls=tls, server_name=name)).close()
@@ -260,10 +260,5 @@ async def test_by_grpc(loop: str, authority: Authority, tmp_path: Path) -> None:
             await grpc_stream.dial(address, "Test/Echo", tls=client(stranger))
         with pytest.raises(StreamBroken, match=r"^it wants TLS$"):
             await grpc_stream.dial(address, "Test/Echo")
-        ann = authority.user("ann")
-        tls = Tls(ann)
-        Path(ann.key).unlink()
-        with pytest.raises(StreamBroken, match=r"^cannot read .*user-ann.key$"):
-            await grpc_stream.dial(address, "Test/Echo", tls=tls)
     finally:
         await server.stop(None)
