@@ -63,3 +63,8 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
         "~ leads without it"
     )
     return literal
+
+
+def private_opener(path: str, flags: int) -> int:
+    """Open a file for ``open(opener=...)``; a new file gets mode 0600."""
+    return os.open(path, flags, 0o600)

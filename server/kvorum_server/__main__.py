@@ -25,6 +25,8 @@ def main() -> None:
         sys.exit(
             "kvorum-server: assertions are off (python -O); they guard the data: leave them on"
         )
+    # RocksDB has no option for file modes, and its files hold the values and the token key.
+    os.umask(0o077)
     if len(sys.argv) > 1 and sys.argv[1] in offline.TOOLS:
         _require_extra()
         sys.exit(offline.run(sys.argv[1], sys.argv[2:]))

@@ -31,6 +31,7 @@ from kvorum_cli.settings import (
     show_help_without_verb,
 )
 from kvorum_cli.views.output import as_typed, write_json, write_line
+from kvorum_proto.user_files import private_opener
 
 if TYPE_CHECKING:
     from kvorum import BackupSummary
@@ -112,7 +113,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 
 def _save(file: Path, part: Path, source: str, without: tuple[int, ...]) -> BackupSummary:
     """Writes and syncs the file. Raises Stop or OSError."""
-    with part.open("xb") as opened, _shown("saving") as show:
+    with open(part, "xb", opener=private_opener) as opened, _shown("saving") as show:
         summary = call(
             lambda client: client.backup(
                 opened,

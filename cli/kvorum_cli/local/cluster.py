@@ -34,6 +34,7 @@ from kvorum_proto.agreement import PROTOCOL_DEFAULT, flaw_in_write_quorum
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import flaw_in_installation
+from kvorum_proto.user_files import private_opener
 
 if TYPE_CHECKING:
     from kvorum import TLS
@@ -346,7 +347,7 @@ class LocalCluster:
             if self.manifest.dns:
                 require_port(node.dns_address)
         try:
-            self.directory.mkdir(parents=True, exist_ok=True)
+            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._certify()
             self._save()
             for node in chosen:
@@ -426,7 +427,7 @@ class LocalCluster:
         environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
         for name in ("KVORUM_ADVERTISE", *TLS_VARIABLES.values()):  # ours, and not the nodes'
             environment.pop(name, None)
-        with log.open("ab") as output:
+        with open(log, "ab", opener=private_opener) as output:
             child = subprocess.Popen(
                 self.command_of(node),
                 stdin=subprocess.DEVNULL,
@@ -542,7 +543,7 @@ def load_manifest(directory: Path) -> Manifest | None:
 def _replace(path: Path, content: str) -> None:
     """Writes a file such that it is never seen half written."""
     fresh = path.with_name(f"{path.name}.new")
-    with fresh.open("w", encoding="utf-8") as file:
+    with open(fresh, "w", encoding="utf-8", opener=private_opener) as file:
         file.write(content + "\n")
         file.flush()
         os.fsync(file.fileno())
@@ -556,7 +557,7 @@ def lock_directory(directory: Path) -> ExitStack:
     with ExitStack() as turn:
         try:
             is_new = not directory.exists()
-            directory.mkdir(parents=True, exist_ok=True)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor = os.open(directory, os.O_RDONLY)
             turn.callback(os.close, descriptor)
             if is_new:

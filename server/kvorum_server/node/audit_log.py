@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO
 
+from kvorum_proto.user_files import private_opener
 from kvorum_server.storage.errors import StorageError
 
 WAITING_MAX = 10_000
@@ -92,10 +93,9 @@ class AuditLog:
         return self._file
 
     def _opened(self) -> IO[str]:
-        def private(path: str, flags: int) -> int:
-            return os.open(path, flags, 0o600)
-
-        return open(self._path, "a", encoding="utf-8", errors="backslashreplace", opener=private)
+        return open(
+            self._path, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener
+        )
 
 
 def _is_at(file: IO[str], path: Path) -> bool:

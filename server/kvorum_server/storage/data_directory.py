@@ -12,6 +12,7 @@ import contextlib
 import errno
 import os
 import re
+import stat
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -74,6 +75,7 @@ def open_log(
     """
     with _usable(data):
         _check_log_is_there(data)
+    _make_private(data)
     disk = FileDisk(data / LOG_DIRECTORY)
     try:
         return OpenLog(disk, *_opened(disk, segment_bytes, new_identity))
@@ -126,6 +128,15 @@ def _begin_anew(
     except BaseException:
         disk.close()
         raise
+
+
+def _make_private(data: Path) -> None:
+    """Remove group and world access from directories that an operator or an older release made."""
+    for path in (data / LOG_DIRECTORY, data / STATE_DIRECTORY, *data.glob("quarantine-*")):
+        with contextlib.suppress(OSError):  # missing, or a mount point of another owner
+            mode = stat.S_IMODE(path.stat().st_mode)
+            if mode & 0o077:
+                path.chmod(mode & ~0o077)
 
 
 def _check_log_is_there(data: Path) -> None:
