@@ -32,7 +32,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.certificate_names import NODE_SUFFIX, node_host
+from kvorum_proto.certificate_names import NODE_SUFFIX, format_serial, node_host
 from kvorum_proto.deferred_dataclass import dataclass
 
 BACKDATED = timedelta(minutes=5)
@@ -67,6 +67,7 @@ class Certificate:
     issuer: str
     begins: datetime
     ends: datetime
+    serial: str
 
     @classmethod
     def of(cls, certificate: x509.Certificate) -> Certificate:
@@ -87,6 +88,7 @@ class Certificate:
             _common_name(certificate.issuer) or certificate.issuer.rfc4514_string(),
             certificate.not_valid_before_utc,
             certificate.not_valid_after_utc,
+            format_serial(certificate.serial_number),
         )
 
 
@@ -124,6 +126,8 @@ class Made:
 
     certificate: Certificate
     files: Files
+    replaced: Certificate | None = None
+    """The certificate that was in the file before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,10 +408,15 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 def _hosts_in(path: Path) -> tuple[str, ...]:
     """Those of a certificate; none when there is none."""
+    found = _certificate_in(path)
+    return () if found is None else found.hosts
+
+
+def _certificate_in(path: Path) -> Certificate | None:
     try:
-        return Certificate.of(read_certificates(path)[0]).hosts
+        return Certificate.of(read_certificates(path)[0])
     except Stop:
-        return ()
+        return None
 
 
 def day(time: datetime) -> str:
@@ -474,6 +483,7 @@ def _write(
         serialization.NoEncryption(),
     )
     public = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain)
+    replaced = _certificate_in(files.certificate) if files.certificate.is_file() else None
     try:
         with ExitStack() as undo:
             for path in () if force else (files.key, files.certificate):
@@ -494,7 +504,7 @@ def _write(
     except OSError as error:
         path = error.filename or files.directory
         raise Stop(Exit.REFUSED, f"cannot write {path}: {error.strerror}") from None
-    return Made(Certificate.of(chain[0]), files)
+    return Made(Certificate.of(chain[0]), files, replaced)
 
 
 def _write_aside(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:

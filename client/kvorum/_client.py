@@ -217,6 +217,7 @@ class AsyncClient(KeyValue):
     revoke = _users.revoke
     enable_auth = _users.enable_auth
     disable_auth = _users.disable_auth
+    revoke_certificate = _users.revoke_certificate
 
     async def endpoints(self) -> tuple[str, ...]:
         """The addresses of all nodes known: those given, those that DNS names, and the members.

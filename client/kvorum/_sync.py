@@ -152,6 +152,7 @@ class Client(Blocking[AsyncClient]):
     revoke = blocking(AsyncClient.revoke)
     enable_auth = blocking(AsyncClient.enable_auth)
     disable_auth = blocking(AsyncClient.disable_auth)
+    revoke_certificate = blocking(AsyncClient.revoke_certificate)
     endpoints = blocking(AsyncClient.endpoints)
     status = blocking(AsyncClient.status)
     cluster_status = blocking(AsyncClient.cluster_status)

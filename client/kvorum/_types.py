@@ -254,12 +254,21 @@ class Role:
 
 
 @dataclass(frozen=True, slots=True)
+class RevokedCertificate:
+    """A certificate that nodes reject. ``serial`` is hexadecimal; ``name`` may be empty."""
+
+    serial: str
+    name: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Accounts:
     """Who may do what, and whether that is ``enabled``: otherwise whoever comes may do all."""
 
     enabled: bool
     users: tuple[User, ...] = ()
     roles: tuple[Role, ...] = ()
+    revoked_certificates: tuple[RevokedCertificate, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -462,6 +471,14 @@ class NodeStatus:
     ca_ends: float = 0.0
     """When its certificate for TLS is no longer valid, and that of its CA, in seconds since 1970; 0
     without TLS."""
+    certificate_begins: float = 0.0
+    ca_begins: float = 0.0
+    """When the two became valid. These and the following fields are unset before release 0.3.0."""
+    certificate_serial: str = ""
+    accepts_plaintext: bool = False
+    auth_enabled: bool = False
+    administrators: int = 0
+    """The number of users with the capability ``users``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,3 +134,19 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n1", certificate="ca"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n2", certificate="node"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumCertificateExpiresNow", alertstate="firing", severity="critical", job="kvorum", instance="n2", certificate="node"}', value: 1}
+
+  - name: a 24-hour certificate that is not renewed
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x1440"}
+      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x1440"}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS[17h])', eval_time: 17h, exp_samples: []}
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20h
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n1", certificate="node"}', value: 1}
+      - expr: ALERTS{severity="critical"}
+        eval_time: 22h
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KvorumCertificateExpiresNow", alertstate="firing", severity="critical", job="kvorum", instance="n1", certificate="node"}', value: 1}

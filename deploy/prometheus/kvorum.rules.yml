@@ -94,7 +94,11 @@ groups:
           manual: docs/operate/monitoring.md#agreement
 
       - alert: KvorumCertificateExpires
-        expr: kvorum_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        # A short-lived certificate counts only when its automatic renewal is overdue.
+        expr: |
+          kvorum_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+          unless (kvorum_certificate_lifetime_seconds < 8 * 86400)
+            < 4 * (kvorum_certificate_expiry_timestamp_seconds - time())
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -104,7 +108,10 @@ groups:
             restart; a new CA has to be known to all nodes and clients first.
           manual: docs/operate/security.md#renewal
       - alert: KvorumCertificateExpiresNow
-        expr: kvorum_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        expr: |
+          kvorum_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+          unless (kvorum_certificate_lifetime_seconds < 8 * 86400)
+            < 10 * (kvorum_certificate_expiry_timestamp_seconds - time())
         labels: {severity: critical}
         annotations:
           summary: "A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in {{ $value | humanizeDuration }}"

@@ -34,16 +34,18 @@ class BackupHeader(_message.Message):
     def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ...) -> None: ...
 
 class BackupUsers(_message.Message):
-    __slots__ = ("enabled", "users", "roles", "last_number")
+    __slots__ = ("enabled", "users", "roles", "last_number", "revoked_certificates")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     LAST_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     users: _containers.RepeatedCompositeFieldContainer[_command_pb2.User]
     roles: _containers.RepeatedCompositeFieldContainer[_command_pb2.Role]
     last_number: int
-    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ...) -> None: ...
+    revoked_certificates: _containers.RepeatedCompositeFieldContainer[_command_pb2.RevokedCertificate]
+    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ..., revoked_certificates: _Optional[_Iterable[_Union[_command_pb2.RevokedCertificate, _Mapping]]] = ...) -> None: ...
 
 class BackupGroup(_message.Message):
     __slots__ = ("group", "revision", "compacted_revision", "index", "term", "log_time")

@@ -1,23 +1,93 @@
-"""Whose certificate is whose.
+"""The node or user that a certificate names, and its serial number.
 
-That of a node has a DNS name made of the node's own (:func:`node_host`); no other certificate opens
-a stream between nodes. Any other one is a user's, whose name is its common name.
+A node's certificate has a DNS name derived from the node's name (:func:`node_host`); no other
+certificate opens a stream between nodes. Any other certificate is a client's. Its user name comes
+from a subject alternative name (SAN) that matches a :class:`SanPattern`, or from its common name.
 """
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import field
 from typing import Any
 
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.shorten import shorten
 
 NODE_SUFFIX = ".node.kvorum.internal"
+SAN_KINDS = ("URI", "DNS", "email")
+"""Spelled as OpenSSL prints them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """Whom the certificate of the other side names: one of the two, or nobody."""
+    """The node or user that the other side's certificate names; both may be empty."""
 
     node: str = ""
     user: str = ""
+    serial: str = field(default="", compare=False, repr=False)
+    """The certificate's serial number (see :func:`parse_serial`); empty without a certificate."""
+
+
+@dataclass(frozen=True, slots=True)
+class SanPattern:
+    """Matches a SAN of one ``kind``; the user name is between ``prefix`` and ``suffix``."""
+
+    kind: str
+    prefix: str
+    suffix: str
+
+    def user_in(self, kind: str, value: str) -> str:
+        """Return the user name in a SAN, or an empty string if the SAN does not match."""
+        value = value.lower() if kind == "DNS" else value
+        if kind != self.kind or not value.startswith(self.prefix):
+            return ""
+        rest = value.removeprefix(self.prefix)
+        # A wildcard certificate does not identify one user.
+        return (
+            rest.removesuffix(self.suffix) if rest.endswith(self.suffix) and "*" not in rest else ""
+        )
+
+
+def parse_san_patterns(text: str) -> tuple[SanPattern, ...]:
+    """Parse comma-separated patterns. Raise ValueError for an invalid one.
+
+    >>> parse_san_patterns("DNS:*.apps.example.org")
+    (SanPattern(kind='DNS', prefix='', suffix='.apps.example.org'),)
+    """
+    kinds = {kind.lower(): kind for kind in SAN_KINDS}
+    patterns = []
+    for part in filter(None, map(str.strip, text.split(","))):
+        given, _, pattern = part.partition(":")
+        kind = kinds.get(given.lower())
+        if kind is None or pattern.count("*") != 1:
+            raise ValueError(
+                f"{shorten(part)!r} is not a valid pattern: write URI:, DNS: or email: and a name "
+                "with one * for the user, as in URI:spiffe://example.org/*"
+            )
+        prefix, _, suffix = (pattern.lower() if kind == "DNS" else pattern).partition("*")
+        patterns.append(SanPattern(kind, prefix, suffix))
+    return tuple(patterns)
+
+
+def parse_serial(text: str) -> str:
+    """Return a hexadecimal serial number as OpenSSL prints it. Raise ValueError if it is invalid.
+
+    >>> parse_serial("0a:1b:2c"), parse_serial("0x00a1b2c")
+    ('0A1B2C', '0A1B2C')
+    """
+    digits = text.strip().replace(":", "")
+    if not re.fullmatch(r"-?(0[xX])?[0-9a-fA-F]{1,128}", digits):
+        raise ValueError(
+            f"{shorten(text)!r} is not a serial number: give the hexadecimal digits that "
+            "'kvorum cert show' prints"
+        )
+    return format_serial(int(digits, 16))
+
+
+def format_serial(number: int) -> str:
+    """Return a serial number in uppercase hexadecimal, with an even number of digits."""
+    digits = f"{abs(number):X}"
+    return ("-" if number < 0 else "") + "0" * (len(digits) % 2) + digits
 
 
 def node_host(name: str) -> str:
@@ -29,8 +99,8 @@ def node_host(name: str) -> str:
     return name + NODE_SUFFIX
 
 
-def names_in(certificate: Mapping[str, Any] | None) -> Names:
-    """Whom a certificate names, from what ``getpeercert()`` says.
+def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPattern] = ()) -> Names:
+    """Return the names in the result of ``getpeercert()``; the first matching pattern wins.
 
     >>> names_in({"subjectAltName": (("DNS", "db1"), ("DNS", "n1.node.kvorum.internal"))})
     Names(node='n1', user='')
@@ -39,12 +109,19 @@ def names_in(certificate: Mapping[str, Any] | None) -> Names:
     """
     if not certificate:
         return Names()
-    for kind, value in certificate.get("subjectAltName", ()):
+    serial = format_serial(int(certificate.get("serialNumber", "0"), 16))
+    # The value of a directory name is a tuple.
+    sans = [san for san in certificate.get("subjectAltName", ()) if san[0] in SAN_KINDS]
+    for kind, value in sans:
         if kind == "DNS" and value.endswith(NODE_SUFFIX):
             name = value.removesuffix(NODE_SUFFIX)
-            return Names() if "*" in name else Names(node=name)
+            return Names(node="" if "*" in name else name, serial=serial)
+    for pattern in patterns:
+        for kind, value in sans:
+            if user := pattern.user_in(kind, value):
+                return Names(user=user, serial=serial)
     for part in certificate.get("subject", ()):
         for kind, value in part:
             if kind == "commonName":
-                return Names(user=value)
-    return Names()
+                return Names(user=value, serial=serial)
+    return Names(serial=serial)

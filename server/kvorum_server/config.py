@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT
+from kvorum_proto.certificate_names import parse_san_patterns
 from kvorum_server.types import FEATURE_LEVEL
 
 KIB = 1024
@@ -124,6 +125,12 @@ class Config:
     tls_client_certificates: str = _option(
         "required",
         "Whether clients need a certificate, too: required, or optional. Nodes always do.",
+    )
+    tls_user_san: str = _option(
+        "",
+        "Patterns that take the user name from a client certificate's subject alternative name, "
+        "separated by commas; * is the name, as in URI:spiffe://example.org/* or "
+        "DNS:*.example.org. If none matches, the common name is used.",
     )
     tls_plain: str = _option(
         "refused",
@@ -389,6 +396,11 @@ class Config:
         return self.consensus or PROTOCOL_DEFAULT
 
     @property
+    def accepts_plaintext(self) -> bool:
+        """Whether the node accepts connections without TLS."""
+        return not self.tls_certificate or self.tls_plain == "accepted"
+
+    @property
     def audited_prefixes(self) -> tuple[bytes, ...]:
         """Those of the keys whose writes are noted."""
         return tuple(prefix.encode() for prefix in self.audit_prefixes.split(",") if prefix)
@@ -408,8 +420,16 @@ def _check_tls(config: Config) -> None:
     }
     missing = [name for name, path in files.items() if not path]
     if len(missing) == len(files):
-        for name, default in (("tls_client_certificates", "required"), ("tls_plain", "refused")):
+        for name, default in (
+            ("tls_client_certificates", "required"),
+            ("tls_plain", "refused"),
+            ("tls_user_san", ""),
+        ):
             if getattr(config, name) != default:
                 raise ConfigError(f"{name} is for a node with TLS: give it {', '.join(files)}, too")
     elif missing:
         raise ConfigError(f"TLS needs {', '.join(files)}: give {' and '.join(missing)}, too")
+    try:
+        parse_san_patterns(config.tls_user_san)
+    except ValueError as error:
+        raise ConfigError(f"tls_user_san: {error}") from None

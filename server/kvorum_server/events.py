@@ -40,6 +40,8 @@ class PeerConnected:
     """A stream with a peer stands."""
 
     peer: NodeId
+    accepts_plaintext: bool | None = False
+    """Whether the peer accepts connections without TLS; None if its release does not report it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
-from tests.kit.guarded import PASSWORD, GuardedCluster
+from tests.kit.guarded import CAPABILITIES, PASSWORD, GuardedCluster
 from tests.unit.test_cli_docs import verbs
 
 TXN = b"when\nabsent other\nthen\nput x 1\n"
@@ -73,6 +74,8 @@ OF_CAPABILITIES = (
     ("users", "role revoke reader --from dan"),
     ("users", "role remove reader"),
     ("users", "user remove dan"),
+    ("users", "cert revoke --serial 01"),
+    ("users", "cert revoked"),
     ("users", "auth enable"),
     ("users", "auth disable"),
 )
@@ -159,3 +162,34 @@ def test_a_capability_is_enough_and_has_to_be_there(typed: Typed, user: str, lin
     assert "none of your roles" in said
     said = typed(user, line)[1]
     assert "none of your roles" not in said
+
+
+def documented_commands() -> list[tuple[str, str]]:
+    """Return (command, requirement) for each command in the access table of the manual."""
+    page = Path(__file__).resolve().parents[2] / "docs/operate/security.md"
+    rows = re.findall(r"^\| (`kvorum .*?) \| (.*?) \|$", page.read_text(encoding="utf-8"), re.M)
+    return [
+        (command, takes.partition(";")[0].strip("`"))
+        for commands, takes in rows
+        for command in re.findall(r"`kvorum (.*?)`", commands)
+    ]
+
+
+def test_access_table_lists_certificate_commands() -> None:
+    assert {("cert revoke", "users"), ("cert revoked", "users")} <= set(documented_commands())
+
+
+@pytest.mark.parametrize(("command", "takes"), documented_commands())
+def test_access_table_row_admits_exactly_the_documented_users(
+    typed: Typed, command: str, takes: str
+) -> None:
+    assert typed("root", "auth enable")[0] == 0, "another test disables auth"
+    lines = (*OF_ANYBODY, *(line for _, line in OF_CAPABILITIES))
+    line = next(line for line in lines if f"{line} ".startswith(f"{command} "))
+    implied = ("members", "backup") if takes == "status" else ()
+    for user in ("nothing", "team", *CAPABILITIES):
+        code, said = typed(user, line)
+        if takes in ("any user", user) or user in implied:
+            assert code == 0, (user, said)
+        else:
+            assert (code, "none of your roles" in said) == (Exit.REFUSED, True), (user, said)

@@ -10,6 +10,7 @@ from kvorum_proto.command_pb2 import (
     PasswordHash,
     RemoveRole,
     RemoveUser,
+    RevokeCertificate,
     SetAuth,
     SetPassword,
     SetTokenKey,
@@ -63,6 +64,36 @@ def test_users_have_numbers_that_nobody_else_ever_has(cluster: Cluster) -> None:
     cluster.do(remove_user=RemoveUser(name="bob"))
     cluster.do(add_user=AddUser(name="bob"))
     assert [user.number for user in cluster.accounts.users.values()] == [1, 3]
+
+
+def test_revocation_is_idempotent_normalized_and_reversible(cluster: Cluster) -> None:
+    cluster.do(revoke_certificate=RevokeCertificate(serial="a:bc", name="bob"))
+    cluster.do(revoke_certificate=RevokeCertificate(serial="0ABC"))
+    revoked = cluster.accounts.revoked_certificates
+    assert {serial: one.name for serial, one in revoked.items()} == {"0ABC": "bob"}
+    for _ in range(2):
+        cluster.do(revoke_certificate=RevokeCertificate(serial="abc", undo=True))
+    assert not cluster.accounts.revoked_certificates
+
+
+def test_revocation_beyond_limits_is_rejected(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum_server.auth.accounts.REVOKED_MAX", 1)
+    cluster.refuse("not a serial number", revoke_certificate=RevokeCertificate())
+    long_name = RevokeCertificate(serial="01", name="x" * 257)
+    cluster.refuse("at most 256 bytes", revoke_certificate=long_name)
+    for _ in range(2):
+        cluster.do(revoke_certificate=RevokeCertificate(serial="01"))
+    cluster.refuse("revoked already", revoke_certificate=RevokeCertificate(serial="02"))
+
+
+def test_backup_without_any_user_keeps_revocations() -> None:
+    cluster = Cluster()
+    cluster.do(revoke_certificate=RevokeCertificate(serial="01"))
+    saved = cluster.accounts.to_backup()
+    assert saved is not None
+    assert list(Accounts.from_backup(saved).revoked_certificates) == ["01"]
 
 
 def test_a_command_may_come_twice(cluster: Cluster) -> None:

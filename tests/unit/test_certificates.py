@@ -14,11 +14,13 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from kvorum_cli.certificates import Certificate, make_ca, make_node, make_user, read_certificates
 from kvorum_cli.commands.cert import told
-from kvorum_cli.commands.doctor import DAY_SECONDS, of_own_certificate
+from kvorum_cli.commands.doctor import of_own_certificate
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
+from kvorum_proto.certificate_expiry import DAY_SECONDS
 from kvorum_proto.certificate_names import Names, node_host
 from kvorum_proto.tls import Tls, TlsFiles
+from tests.kit.cluster import NOBODY
 from tests.kit.tls import shake_hands
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -274,6 +276,40 @@ def test_doctor_looks_at_the_certificate_of_who_asks(directory: Path) -> None:
     assert told_before(-1) == [f"critical: your certificate {path} has expired"]
     path.unlink()
     assert "cannot read" in of_own_certificate(path, ends)[0].text
+
+
+def test_doctor_with_24_hour_client_certificate_warns_only_when_overdue(directory: Path) -> None:
+    made = make_user(directory, "ann", days=1)
+    path, ends = made.files.certificate, made.certificate.ends.timestamp()
+    assert of_own_certificate(path, ends - 8 * 3600) == []
+    assert of_own_certificate(path, ends - 5 * 3600)[0].text.endswith("expires in 5 hours")
+
+
+def test_replacing_a_certificate_prints_the_old_serial(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    old = make_user(directory, "ann").certificate.serial
+    assert int(old, 16) == read_certificates(directory / "ann.pem")[0].serial_number
+    assert run(["cert", "client", "ann", "--force", "--directory", str(directory)]) == 0
+    assert f"kvorum cert revoke --serial {old}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "complaint"),
+    [
+        ("", Exit.USAGE, "either FILE or --serial"),
+        ("{}/ca.pem --serial 01", Exit.USAGE, "either FILE or --serial"),
+        ("--serial ann", Exit.USAGE, "'ann' is not a serial number"),
+        ("{}/ca.pem", Exit.REFUSED, "is a CA"),
+        ("{}/ca.key", Exit.REFUSED, "a key and no certificate"),
+    ],
+)
+def test_revoke_with_invalid_arguments_fails_before_connecting(
+    arguments: str, code: Exit, complaint: str, directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = [word.format(directory) for word in arguments.split()]
+    assert run(["--endpoints", NOBODY, "cert", "revoke", *words]) == code
+    assert complaint in capsys.readouterr().err
 
 
 def test_what_was_made_is_told_with_the_next_step(

@@ -87,7 +87,8 @@ def test_the_table_of_who_may_call_what_is_the_one_that_nodes_go_by() -> None:
     ):
         word = re.split("; ", taken)[0].strip("`")
         told.update(dict.fromkeys(re.findall(r"`(.*?)`", calls), words.get(word, word)))
-    assert told == TAKES
+    # `tests/integration/test_cli_rights.py` runs the rows that name commands.
+    assert {call: one for call, one in told.items() if not call.startswith("kvorum ")} == TAKES
 
 
 def test_the_variables_of_the_client_are_explained() -> None:

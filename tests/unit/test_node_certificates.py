@@ -1,39 +1,53 @@
-"""Until when a node says that its certificates are valid."""
+"""The validity that a node reports for its certificates."""
 
 from pathlib import Path
 
-from kvorum_cli.certificates import make_ca, make_node
-from kvorum_server.node.certificates import Validity
+import pytest
+
+from kvorum_cli.certificates import Made, make_ca, make_node
+from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_server.node.certificates import Certificates, Validity
 
 
-def test_certificate_and_ca_end_when_they_say(tmp_path: Path) -> None:
-    ca = make_ca(tmp_path, days=100)
+def certificates(node: Made, ca: Path) -> Certificates:
+    return Certificates(Tls(TlsFiles(str(ca), str(node.files.certificate), str(node.files.key))))
+
+
+def test_validity_is_that_of_certificate_and_ca(tmp_path: Path) -> None:
+    ca = make_ca(tmp_path, days=100).certificate
     made = make_node(tmp_path, "n1", days=10)
-    validity = Validity(str(tmp_path / "n1.pem"), str(tmp_path / "ca.pem"))
-    assert validity.ends() == (made.certificate.ends.timestamp(), ca.certificate.ends.timestamp())
+    times = (made.certificate.begins, made.certificate.ends, ca.begins, ca.ends)
+    expected = Validity(made.certificate.serial, *(time.timestamp() for time in times))
+    assert certificates(made, made.files.ca).validity() == expected
 
 
-def test_a_new_certificate_counts_and_a_broken_file_does_not(tmp_path: Path) -> None:
+def test_validity_during_half_finished_renewal_is_that_of_certificate_in_use(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum_proto.tls.LOOK_SECONDS", 0.0)
     make_ca(tmp_path)
-    make_node(tmp_path, "n1", days=10)
-    validity = Validity(str(tmp_path / "n1.pem"), str(tmp_path / "ca.pem"))
-    made = make_node(tmp_path, "n1", days=20, force=True)
-    assert validity.ends()[0] == made.certificate.ends.timestamp()
-    (tmp_path / "n1.pem").write_text("half")
-    assert validity.ends()[0] == made.certificate.ends.timestamp()
-    (tmp_path / "n1.pem").unlink()
-    assert validity.ends()[0] == made.certificate.ends.timestamp()
+    old = make_node(tmp_path, "n1", days=10)
+    old_key, reported = old.files.key.read_bytes(), certificates(old, old.files.ca)
+    new = make_node(tmp_path, "n1", days=20, force=True)
+    new_key = new.files.key.read_bytes()
+    new.files.key.write_bytes(old_key)
+    assert reported.validity().ends == old.certificate.ends.timestamp()
+    new.files.key.write_bytes(new_key)
+    assert reported.validity().ends == new.certificate.ends.timestamp()
+    new.files.ca.write_text("half")
+    assert reported.validity().ends == new.certificate.ends.timestamp()
+    new.files.ca.unlink()
+    assert reported.validity().ends == new.certificate.ends.timestamp()
 
 
 def test_of_several_cas_the_one_counts_that_has_signed(tmp_path: Path) -> None:
     """While a cluster changes from one CA to the next, the file has both."""
     old, new = make_ca(tmp_path / "old", days=5), make_ca(tmp_path / "new", days=500)
-    make_node(tmp_path / "new", "n1")
     both = tmp_path / "both.pem"
     both.write_bytes(old.files.certificate.read_bytes() + new.files.certificate.read_bytes())
-    validity = Validity(str(tmp_path / "new" / "n1.pem"), str(both))
-    assert validity.ends()[1] == new.certificate.ends.timestamp()
+    validity = certificates(make_node(tmp_path / "new", "n1"), both).validity()
+    assert validity.ca_ends == new.certificate.ends.timestamp()
 
 
 def test_a_node_without_tls_has_none() -> None:
-    assert Validity("", "").ends() == (0.0, 0.0)
+    assert Certificates(None).validity() == Validity()

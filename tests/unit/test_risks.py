@@ -53,6 +53,36 @@ def test_certificates_that_end() -> None:
     )
 
 
+def test_24_hour_certificate_is_reported_only_when_renewal_is_overdue() -> None:
+    def with_hours_left(hours: int) -> list[str]:
+        ends = NOW + hours * 3600
+        return told(sound(1, certificate_begins=ends - DAY_SECONDS, certificate_ends=ends))
+
+    assert with_hours_left(24) == with_hours_left(7) == []
+    assert with_hours_left(5) == ["warning: the certificate of n1 expires in 5 hours"]
+    assert with_hours_left(-1)[0].startswith("critical: the certificate of n1 has expired")
+
+
+def test_plaintext_is_reported_only_with_tls_or_auth() -> None:
+    tls = {"certificate_ends": NOW + 90 * DAY_SECONDS}
+    assert told(sound(1, accepts_plaintext=True)) == []
+    assert told(sound(1, **tls), sound(2, accepts_plaintext=True, **tls)) == [
+        "warning: n2 accepts plaintext connections, which need no certificate"
+    ]
+    (found,) = told(sound(1, accepts_plaintext=True, auth_enabled=True))
+    assert found.startswith("critical: auth is enabled, but n1 has no TLS")
+
+
+def test_single_administrator_is_reported_once_when_auth_is_enabled() -> None:
+    def told_with(**fields: object) -> list[str]:
+        fields["certificate_ends"] = NOW + 90 * DAY_SECONDS
+        return told(sound(1, **fields), sound(2, **fields))
+
+    assert told_with(administrators=1) == told_with(administrators=2, auth_enabled=True) == []
+    (found,) = told_with(administrators=1, auth_enabled=True)
+    assert found.startswith("note: the cluster has a single administrator")
+
+
 def test_clocks_that_are_apart() -> None:
     assert told(sound(1), sound(2, wall_time=NOW + 60)) == [
         "warning: the clocks of n1 and n2 are 60 s apart"

@@ -6,6 +6,7 @@ Each says what to do next with what it has made. How the files are made is told 
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -23,12 +24,15 @@ from kvorum_cli.settings import (
     UserPath,
     Verb,
     Verbs,
+    call,
     settings,
     show_help_without_verb,
+    tls_paths,
 )
-from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
+from kvorum_cli.views.output import as_typed, escape, tell, write_json, write_line, write_note
 
 if TYPE_CHECKING:
+    from kvorum import AsyncClient
     from kvorum_cli.certificates import Certificate, Made
 
 DAYS_MAX = 36_500
@@ -39,7 +43,7 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 @click.group(cls=Verbs)
 @click.pass_context
 def cert(context: click.Context) -> None:
-    """Make certificates for TLS.
+    """Make and revoke certificates for TLS.
 
     First the CA of the cluster, then one for each node and each user.
     """
@@ -190,7 +194,98 @@ def show(file: Path) -> None:
         write_json({"certificates": [_json_certificate(one) for one in found]})
         return
     for one in found:
-        write_line(told(one))
+        write_line(f"{told(one)}; serial {one.serial}")
+
+
+@cert.command(
+    cls=Verb,
+    examples="""
+    kvorum cert revoke kvorum-certs/dan.pem
+    kvorum cert revoke --serial 4F1C09A2
+    kvorum cert revoke --serial 4F1C09A2 --undo
+    """,
+)
+@click.argument("file", required=False, type=UserPath(dir_okay=False, path_type=Path))
+@click.option("--serial", metavar="HEX", help="The serial number, if you do not have the file.")
+@click.option("--undo", is_flag=True, help="Accept the certificate again.")
+def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
+    """Revoke the certificate in FILE.
+
+    Every node closes the certificate's connections within two seconds and rejects new ones. Other
+    certificates of the same user stay valid.
+    """
+    number, name = _to_revoke(file, serial)
+
+    async def change(client: AsyncClient) -> None:
+        if not undo:
+            await _check_not_in_use(client, number)
+        await client.revoke_certificate(number, name=name, undo=undo)
+
+    call(change)
+    if settings().json:
+        write_json({"serial": number, "revoked": not undo})
+    else:
+        tell(f"certificate {number} {'is accepted again' if undo else 'revoked'}\n")
+
+
+def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
+    """Return the serial number and the name of the certificate that the arguments select."""
+    from kvorum_proto.certificate_names import parse_serial
+
+    if file is None and serial is not None:
+        try:
+            return parse_serial(serial), ""
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
+    if file is None or serial is not None:
+        raise click.UsageError("give either FILE or --serial")
+    _require_cryptography()
+    from kvorum_cli.certificates import Certificate, read_certificates
+
+    found = Certificate.of(read_certificates(file)[0])
+    if found.kind == "ca":
+        raise Stop(Exit.REFUSED, f"{file} is a CA, which cannot be revoked: remove it from tls_ca")
+    return found.serial, found.name
+
+
+async def _check_not_in_use(client: AsyncClient, serial: str) -> None:
+    """Raise Stop if the revocation would disconnect the caller or a running node."""
+    from kvorum import PermissionDenied
+
+    path = tls_paths(settings())["tls_certificate"]
+    if path and importlib.util.find_spec("cryptography") is not None:
+        from kvorum_cli.certificates import Certificate, read_certificates
+
+        if Certificate.of(read_certificates(Path(path).expanduser())[0]).serial == serial:
+            raise Stop(
+                Exit.REFUSED,
+                f"this command connects with the certificate {serial}, so revoking it could lock "
+                "you out: connect with another certificate",
+            )
+    with contextlib.suppress(PermissionDenied):  # revoking does not require the capability status
+        for node in (await client.cluster_status()).nodes:
+            if node.certificate_serial == serial:
+                raise Stop(
+                    Exit.REFUSED,
+                    f"node {node.name} uses the certificate {serial}: give it a new one first",
+                )
+
+
+@cert.command(
+    cls=Verb,
+    examples="""
+    kvorum cert revoked
+    kvorum cert revoked --output json
+    """,
+)
+def revoked() -> None:
+    """List the revoked certificates."""
+    found = call(lambda client: client.accounts()).revoked_certificates
+    if settings().json:
+        write_json({"certificates": [{"serial": one.serial, "name": one.name} for one in found]})
+        return
+    for one in found:
+        write_line(f"{one.serial}  {escape(one.name.encode())}".rstrip())
 
 
 def variables(made: Made) -> dict[str, str]:
@@ -207,7 +302,7 @@ def told(certificate: Certificate) -> str:
     from kvorum_cli.certificates import day
 
     now = datetime.now(UTC)
-    kind = {"ca": "CA", "other": "nobody that we know"}.get(certificate.kind, certificate.kind)
+    kind = {"ca": "CA", "other": "no common name"}.get(certificate.kind, certificate.kind)
     who = f"{kind} {certificate.name}".strip()
     if certificate.ends <= now:
         when = f"expired on {day(certificate.ends)}"
@@ -232,6 +327,11 @@ def _tell_made(made: Made, days: int, password: str = "") -> None:
     if password and not settings().json:
         write_line(f"{files.browser}: import it into a browser with the password {password}")
         write_line(f"{files.ca}: import it there as well, as an authority for websites")
+    if made.replaced is not None and made.replaced.ends > datetime.now(UTC):
+        write_note(
+            "the replaced certificate stays valid; if its key is lost, run "
+            f"'kvorum cert revoke --serial {made.replaced.serial}'"
+        )
     if made.certificate.ends < datetime.now(UTC) + timedelta(days=days - 1):
         write_note(f"it ends with {made.files.ca}: make a new CA before that")
 
@@ -254,6 +354,7 @@ def _json_certificate(certificate: Certificate) -> dict[str, object]:
         "issuer": certificate.issuer,
         "begins": certificate.begins.isoformat(),
         "ends": certificate.ends.isoformat(),
+        "serial": certificate.serial,
     }
 
 

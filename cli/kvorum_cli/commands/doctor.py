@@ -13,13 +13,12 @@ import click
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, Verb, call, settings, tls_paths
 from kvorum_cli.views.output import as_typed, write_json, write_line
+from kvorum_proto.certificate_expiry import describe_remaining, is_renewal_due
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient, ClusterStatus, Problem
 
 SEVERITIES = ("critical", "warning", "note")
-DAY_SECONDS = 86_400
-CERTIFICATE_DAYS_MIN = 30
 LOCKS_SECONDS_MAX = 60.0
 """A transaction in doubt for longer does not end by itself."""
 
@@ -91,15 +90,16 @@ def of_own_certificate(path: Path, now: float) -> list[Problem]:
         certificate = Certificate.of(read_certificates(path)[0])
     except Stop as stop:
         return [Problem("critical", str(stop), "make one with 'kvorum cert client NAME'")]
-    days = (certificate.ends.timestamp() - now) / DAY_SECONDS
-    if days > CERTIFICATE_DAYS_MIN:
+    ends = certificate.ends.timestamp()
+    if not is_renewal_due(certificate.begins.timestamp(), ends, now):
         return []
-    when = f"expires in {days:.0f} days" if days > 0 else "has expired"
+    when = f"expires in {describe_remaining(ends - now)}" if ends > now else "has expired"
+    remedy = f"'kvorum cert client {as_typed(certificate.name)} --force' makes a new one"
     return [
         Problem(
-            "warning" if days > 0 else "critical",
+            "warning" if ends > now else "critical",
             f"your certificate {path} {when}",
-            f"'kvorum cert client {as_typed(certificate.name)} --force' makes a new one",
+            remedy if certificate.name else f"get a new one from {certificate.issuer}",
         )
     ]
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from kvorum._types import ClusterStatus, NodeStatus, Problem
+from kvorum_proto.certificate_expiry import describe_remaining, is_renewal_due
 
 CATALOG_GROUP = 0
 FILES_MIN = 4096
@@ -12,7 +13,6 @@ SYNC_PART_MAX = 0.1
 """Of the election timeout: a disk that often takes longer soon costs leaders."""
 CLOCKS_APART_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
-CERTIFICATE_DAYS_MIN = 30
 DAY_SECONDS = 86_400
 
 
@@ -24,6 +24,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
     return (
         *(problem for node in nodes for problem in _of_node(node)),
         *(problem for node in nodes for problem in _of_certificates(node, now)),
+        *_of_security(nodes),
         *_of_clocks(nodes),
         *_of_backups(cluster, now),
     )
@@ -69,28 +70,52 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
 
 
 def _of_certificates(node: NodeStatus, now: float) -> Iterator[Problem]:
-    for whose, ends, remedy in (
+    for whose, begins, ends, remedy in (
         (
             f"the certificate of {node.name}",
+            node.certificate_begins,
             node.certificate_ends,
             f"'kvorum cert node {node.name} --force' makes a new one; the node takes it without a "
             "restart",
         ),
         (
             f"the CA of {node.name}",
+            node.ca_begins,
             node.ca_ends,
             "have all nodes and clients trust a new CA beside it, then give each a certificate of "
             "that: see 'A new CA' in docs/operate/security.md",
         ),
     ):
-        days = (ends - now) / DAY_SECONDS
-        if not ends or days > CERTIFICATE_DAYS_MIN:
+        if not ends or not is_renewal_due(begins, ends, now):
             continue
-        if days > 0:
-            yield Problem("warning", f"{whose} expires in {days:.0f} days", remedy)
+        if ends > now:
+            yield Problem("warning", f"{whose} expires in {describe_remaining(ends - now)}", remedy)
         else:
             text = f"{whose} has expired: nobody who checks it connects any more"
             yield Problem("critical", text, remedy)
+
+
+def _of_security(nodes: list[NodeStatus]) -> Iterator[Problem]:
+    has_tls = any(node.certificate_ends for node in nodes)
+    remedy = "see 'Turning TLS on in a running cluster' in docs/operate/security.md"
+    for node in nodes:
+        if node.auth_enabled and not node.certificate_ends:
+            text = (
+                f"auth is enabled, but {node.name} has no TLS: it accepts any connection as a "
+                "peer, and tokens are not encrypted"
+            )
+            yield Problem("critical", text, remedy)
+        # With auth enabled the node raises an alarm, which `problems_of` reports.
+        elif has_tls and node.accepts_plaintext and not node.auth_enabled:
+            text = f"{node.name} accepts plaintext connections, which need no certificate"
+            yield Problem("warning", text, f"restart it with TLS and without tls_plain; {remedy}")
+    if any(node.auth_enabled and node.administrators == 1 for node in nodes):
+        yield Problem(
+            "note",
+            "the cluster has a single administrator; if that user's credentials are lost, a node "
+            "must be stopped to regain access",
+            "give a second user a role with the capability 'users'",
+        )
 
 
 def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:

@@ -138,6 +138,12 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         clock_steps=message.clock_steps,
         certificate_ends=message.certificate_ends,
         ca_ends=message.ca_ends,
+        certificate_begins=message.certificate_begins,
+        ca_begins=message.ca_begins,
+        certificate_serial=message.certificate_serial,
+        accepts_plaintext=message.accepts_plaintext,
+        auth_enabled=message.auth_enabled,
+        administrators=message.administrators,
     )
 
 

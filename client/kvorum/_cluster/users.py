@@ -15,7 +15,15 @@ from kvorum._errors import InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key, as_text, range_of
 from kvorum._types import Accounts, Bytes
-from kvorum_proto.command_pb2 import ChangeRole, Grant, PasswordHash, Query, Submission
+from kvorum_proto.certificate_names import parse_serial
+from kvorum_proto.command_pb2 import (
+    ChangeRole,
+    Grant,
+    PasswordHash,
+    Query,
+    RevokeCertificate,
+    Submission,
+)
 
 
 async def accounts(self: KeyValue, *, timeout: float | None = None) -> Accounts:
@@ -147,7 +155,8 @@ async def enable_auth(self: KeyValue, *, timeout: float | None = None) -> None:
     """From now on rights count, and whoever has none may do nothing.
 
     Raises InvalidRequest with the reason when that would lock everybody out, or nobody: without
-    TLS, without a user who may change users, or while a member cannot be reached.
+    TLS, without a user who may change users, or while a member accepts plaintext or cannot be
+    reached.
     """
     await _change(self._caller, _set_auth(enabled=True), timeout)
 
@@ -155,6 +164,35 @@ async def enable_auth(self: KeyValue, *, timeout: float | None = None) -> None:
 async def disable_auth(self: KeyValue, *, timeout: float | None = None) -> None:
     """Whoever reaches the cluster may do everything again; users and roles stay."""
     await _change(self._caller, _set_auth(enabled=False), timeout)
+
+
+async def revoke_certificate(
+    self: KeyValue, serial: str, *, name: str = "", undo: bool = False, timeout: float | None = None
+) -> None:
+    """Revoke a certificate; nodes close its connections within two seconds.
+
+    The revocation applies whether or not auth is enabled. :meth:`accounts` lists it.
+
+    Args:
+        serial: The certificate's serial number in hexadecimal, with or without colons.
+        name: A label for the list, usually the name in the certificate.
+        undo: Remove the revocation instead.
+        timeout: The time limit in seconds.
+
+    Raises:
+        InvalidRequest: `serial` is invalid, the cluster is below feature level 5, or `undo` is
+            given for a certificate that is not revoked.
+    """
+    try:
+        serial = parse_serial(as_text(serial, "the serial number"))
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
+    if undo:
+        known = await accounts(self, timeout=timeout)
+        if all(one.serial != serial for one in known.revoked_certificates):
+            raise InvalidRequest(f"the certificate {serial} is not revoked")
+    command = RevokeCertificate(serial=serial, name=as_text(name, "the name"), undo=undo)
+    await _change(self._caller, Submission(revoke_certificate=command), timeout)
 
 
 def _set_auth(*, enabled: bool) -> Submission:

@@ -23,6 +23,7 @@ from kvorum._types import (
     Membership,
     OperationResult,
     PutResult,
+    RevokedCertificate,
     Role,
     ScanResult,
     TxnResult,
@@ -146,6 +147,7 @@ def _accounts(result: wire.Result) -> Accounts:
             )
             for role in found.roles
         ),
+        tuple(RevokedCertificate(one.serial, one.name) for one in found.revoked_certificates),
     )
 
 

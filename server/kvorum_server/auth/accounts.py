@@ -9,12 +9,15 @@ from dataclasses import field
 from typing import Self, TypeVar
 
 from kvorum_proto.backup_pb2 import BackupUsers
+from kvorum_proto.certificate_names import parse_serial
 from kvorum_proto.command_pb2 import (
     AddUser,
     AuthState,
     ChangeRole,
     Grant,
     PasswordHash,
+    RevokeCertificate,
+    RevokedCertificate,
     Role,
     SetPassword,
     Submission,
@@ -27,6 +30,8 @@ M = TypeVar("M", User, Role, AuthState)
 
 FIRST_LEVEL = 4
 """The feature level from which on there are users."""
+REVOCATION_FIRST_LEVEL = 5
+"""The first feature level at which certificates can be revoked."""
 
 CAPABILITIES = ("members", "backup", "users", "status")
 
@@ -35,6 +40,8 @@ ROLES_MAX = 1000
 GRANTS_MAX = 1000
 """Of one role."""
 NAME_BYTES_MAX = 64
+REVOKED_MAX = 10_000
+REVOKED_NAME_BYTES_MAX = 256
 
 COST_MIN, COST_MAX = 1 << 14, 1 << 17
 """Of scrypt: less is soon guessed, more would keep a node busy with one login."""
@@ -52,6 +59,8 @@ class Accounts:
     users: dict[str, User] = field(default_factory=dict)
     roles: dict[str, Role] = field(default_factory=dict)
     state: AuthState = field(default_factory=AuthState)
+    revoked_certificates: dict[str, RevokedCertificate] = field(default_factory=dict)
+    """By serial number. Revocations apply whether or not auth is enabled."""
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
@@ -60,17 +69,19 @@ class Accounts:
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
             AuthState(enabled=saved.enabled, last_number=saved.last_number),
+            {one.serial: one for one in saved.revoked_certificates},
         )
 
     def to_backup(self) -> BackupUsers | None:
         """What a backup has of them; None: there is nothing."""
-        if not (self.users or self.roles):
+        if not (self.users or self.roles or self.revoked_certificates):
             return None
         return BackupUsers(
             enabled=self.enabled,
             users=self.users.values(),
             roles=self.roles.values(),
             last_number=self.state.last_number,
+            revoked_certificates=self.revoked_certificates.values(),
         )
 
     def forget_tokens(self) -> None:
@@ -86,6 +97,11 @@ class Accounts:
     def version(self) -> int:
         """Changes with every change."""
         return self.state.version
+
+    @property
+    def administrators(self) -> int:
+        """The number of users with the capability ``users``."""
+        return len(_administrators(self.users.values(), self.roles))
 
     def roles_of(self, user: User) -> list[Role]:
         """What a user's rights come from."""
@@ -116,6 +132,8 @@ class Accounts:
                 self._change_role(submission.change_role)
             case "set_auth":
                 self._set_enabled(submission.set_auth.enabled)
+            case "revoke_certificate":
+                self._revoke_certificate(submission.revoke_certificate)
             case "set_token_key":
                 self.state = _changed(self.state, token_key=submission.set_token_key.key)
             case arm:
@@ -189,7 +207,7 @@ class Accounts:
         self._replace(users, {**self.roles, role.name: role})
 
     def _set_enabled(self, enabled: bool) -> None:
-        if enabled and not _may_manage(self.users.values(), self.roles):
+        if enabled and not _administrators(self.users.values(), self.roles):
             raise Refused(
                 "nobody could change users any more: give a user a role with the capability "
                 "'users' first"
@@ -198,9 +216,30 @@ class Accounts:
         if not enabled:
             self.forget_tokens()  # they shall not be good again
 
+    def _revoke_certificate(self, command: RevokeCertificate) -> None:
+        try:
+            serial = parse_serial(command.serial)
+        except ValueError as error:
+            raise Refused(str(error)) from None
+        revoked = dict(self.revoked_certificates)
+        if command.undo:
+            revoked.pop(serial, None)
+        elif serial not in revoked:
+            if len(command.name.encode()) > REVOKED_NAME_BYTES_MAX:
+                raise Refused(
+                    f"the name of a certificate has at most {REVOKED_NAME_BYTES_MAX} bytes"
+                )
+            if len(revoked) >= REVOKED_MAX:
+                raise Refused(
+                    f"{REVOKED_MAX} certificates are revoked already; remove expired ones with "
+                    "'kvorum cert revoke --undo'"
+                )
+            revoked[serial] = RevokedCertificate(serial=serial, name=command.name)
+        self.revoked_certificates = revoked
+
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
         """Takes over tables that permit less, unless nobody could ever change them again."""
-        if self.enabled and not _may_manage(users.values(), roles):
+        if self.enabled and not _administrators(users.values(), roles):
             raise Refused(
                 "nobody would be left who may change users; give another one the capability "
                 "'users' first"
@@ -224,7 +263,9 @@ class Accounts:
         assert max(numbers, default=0) <= self.state.last_number, "numbers are never used again"
         for user in self.users.values():
             assert set(user.roles) <= set(self.roles), "users have roles that there are"
-        assert not self.enabled or _may_manage(self.users.values(), self.roles), "somebody rules"
+        assert not self.enabled or _administrators(self.users.values(), self.roles), (
+            "an administrator exists"
+        )
 
 
 def check_name(kind: str, name: str) -> None:
@@ -274,10 +315,10 @@ def _joined(
     ]
 
 
-def _may_manage(users: Iterable[User], roles: dict[str, Role]) -> bool:
-    """Whether anybody may change users."""
+def _administrators(users: Iterable[User], roles: dict[str, Role]) -> list[User]:
+    """Return the users with the capability ``users``."""
     managing = {role.name for role in roles.values() if "users" in role.capabilities}
-    return any(managing.intersection(user.roles) for user in users)
+    return [user for user in users if managing.intersection(user.roles)]
 
 
 def _without(user: User, role: str) -> User:

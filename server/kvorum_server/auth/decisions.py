@@ -70,6 +70,7 @@ def judge_catalog_command(rights: Rights, submission: Submission) -> str:
             | "change_role"
             | "remove_role"
             | "remove_user"
+            | "revoke_certificate"
             | "set_auth"
             | "set_password"
         ):

@@ -154,5 +154,9 @@ async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
             finally:
                 await stream.close()
         return bool(StatusResponse.FromString(answer or b"").cluster_id)
-    except (TimeoutError, StreamBroken, DecodeError):
+    except StreamBroken as broken:
+        # Only a cluster that has removed a node of this name denies it the status. The node must
+        # wait to be added again instead of founding another cluster.
+        return broken.status == "PERMISSION_DENIED"
+    except (TimeoutError, DecodeError):
         return False

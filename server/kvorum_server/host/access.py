@@ -15,6 +15,7 @@ from kvorum_proto.command_pb2 import (
     UNAVAILABLE,
     Error,
     Grant,
+    RevokedCertificate,
     Role,
     User,
 )
@@ -33,6 +34,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 BLIND_MS = 10_000
 """How long a node goes by what it knew of users when it hears nothing new."""
 FRESH_MS = 1000
+NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 
 UNLIMITED = Rights.of(
     [
@@ -129,8 +131,30 @@ class Access:
         if name:
             reason = f"the certificate is of {name!r}, who is no user of this cluster"
         else:
-            reason = "this cluster asks who you are: give a user and its password, or a certificate"
+            reason = (
+                "this cluster asks who you are: give a user and its password, or a certificate "
+                "that names a user"
+            )
         return Error(code=UNAUTHENTICATED, message=reason)
+
+    @property
+    def revoked_certificates(self) -> Mapping[str, RevokedCertificate]:
+        """The revoked certificates by serial number; a change replaces the mapping."""
+        accounts = self._accounts
+        return NONE_REVOKED if accounts is None else accounts.revoked_certificates
+
+    def is_revoked(self, serial: str) -> bool:
+        """Return whether the certificate with this serial number is revoked."""
+        return serial in self.revoked_certificates
+
+    def is_removed_node(self, name: str) -> bool:
+        """Return whether a node was removed and no node of its name was added since."""
+        catalog = self._directory.catalog
+        if catalog is None:
+            return False
+        roster = catalog.roster
+        is_present = roster.named(name) is not None or name in roster.expected
+        return not is_present and any(one.name == name for one in roster.removed.values())
 
     def name_of(self, number: int) -> str:
         """The name of the user of a number; empty when there is none any more."""

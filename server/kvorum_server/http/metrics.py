@@ -114,15 +114,7 @@ def _of_node(status: StatusResponse, checks: Sequence[Check]) -> Iterator[Metric
     for check in checks:
         passes.add_metric((check.name,), not check.failure)
     yield passes
-    expiry = GaugeMetricFamily(
-        "kvorum_certificate_expiry_timestamp_seconds",
-        "When the certificate of this node for TLS is no longer valid, and that of its CA.",
-        labels=("certificate",),
-    )
-    for certificate, ends in (("node", status.certificate_ends), ("ca", status.ca_ends)):
-        if ends:
-            expiry.add_metric((certificate,), ends)
-    yield expiry
+    yield from _certificates(status)
     yield _gauge("kvorum_feature_level", "Feature level of the cluster.", status.level)
     yield _gauge("kvorum_log_bytes", "Write-ahead log on disk.", status.log_bytes)
     yield _gauge("kvorum_state_bytes", "State on disk, with its history.", status.state_bytes)
@@ -224,6 +216,28 @@ def _of_agreement(instruments: Instruments) -> Iterator[Metric]:
         "States that this node got as a whole, because its log was too old or lost.",
         instruments.transitions["snapshot installed"],
     )
+
+
+def _certificates(status: StatusResponse) -> Iterator[Metric]:
+    expiry = GaugeMetricFamily(
+        "kvorum_certificate_expiry_timestamp_seconds",
+        "When the certificate of this node for TLS is no longer valid, and that of its CA.",
+        labels=("certificate",),
+    )
+    lifetime = GaugeMetricFamily(
+        "kvorum_certificate_lifetime_seconds",
+        "Length of the validity period of the node's certificate and of its CA.",
+        labels=("certificate",),
+    )
+    for certificate, begins, ends in (
+        ("node", status.certificate_begins, status.certificate_ends),
+        ("ca", status.ca_begins, status.ca_ends),
+    ):
+        if ends:
+            expiry.add_metric((certificate,), ends)
+            lifetime.add_metric((certificate,), ends - begins)
+    yield expiry
+    yield lifetime
 
 
 def _gauge(name: str, text: str, value: float) -> Metric:

@@ -1,49 +1,70 @@
-"""Until when the certificates of a node are valid, read again when their files change."""
+"""The validity periods of the certificate that a node uses and of its CA."""
 
-import os
 from pathlib import Path
 
-NO_FILES = (0, 0, 0, 0)
+from kvorum_proto.certificate_names import format_serial
+from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.tls import Tls
 
 
+@dataclass(frozen=True, slots=True)
 class Validity:
-    """When the certificate of a node ends, and when the CA does that has signed it, or the first of
-    several above it; in seconds since 1970, 0 = there is none.
+    """Times are in seconds since 1970; 0 means that there is no such certificate.
 
-    Made before the node serves: the first look takes longer than a heartbeat.
+    The CA is the one that expires first among the signer and the CAs above it.
     """
 
-    def __init__(self, certificate: str, ca: str) -> None:
-        self._paths = (certificate, ca)
-        self._seen = NO_FILES
-        self._ends = (0.0, 0.0)
-        self.ends()
+    serial: str = ""
+    begins: float = 0.0
+    ends: float = 0.0
+    ca_begins: float = 0.0
+    ca_ends: float = 0.0
 
-    def ends(self) -> tuple[float, float]:
-        """Of certificate and CA. What cannot be read at the moment counts as it was."""
-        if not all(self._paths):
-            return self._ends
+
+class Certificates:
+    """Describes the certificate in use, which during a renewal may not be the one on disk.
+
+    Create it before the node serves: the first call takes longer than a heartbeat.
+    """
+
+    def __init__(self, tls: Tls | None) -> None:
+        self._tls = tls
+        self._parsed = (b"", b"")
+        self._validity = Validity()
+        self.validity()
+
+    def validity(self) -> Validity:
+        """Return the current validity, or the previous one while the CA file is unreadable."""
+        if self._tls is None:
+            return self._validity
         try:
-            found = [os.stat(path) for path in self._paths]
-            seen = (found[0].st_ino, found[0].st_mtime_ns, found[1].st_ino, found[1].st_mtime_ns)
-            if seen != self._seen:
-                self._ends = read_ends(*map(Path, self._paths))
-                self._seen = seen
-        except (OSError, ValueError):  # somebody is about to replace them; TLS itself tells more
-            return self._ends
-        return self._ends
+            current = self._tls.certificate_and_key()[0], Path(self._tls.files.ca).read_bytes()
+            if current != self._parsed:
+                self._validity, self._parsed = _parse(*current), current
+        except (OSError, ValueError):  # the file is being replaced; `Tls` logs the reason
+            return self._validity
+        return self._validity
 
 
-def read_ends(certificate: Path, ca: Path) -> tuple[float, float]:
-    """The same of two files. Raises OSError, and ValueError for what is no PEM file."""
+def _parse(chain: bytes, ca: bytes) -> Validity:
+    """Raise ValueError for data that is not PEM."""
     from cryptography import x509  # which a node without TLS never loads
 
-    own, *links = x509.load_pem_x509_certificates(certificate.read_bytes())
-    above = {one.subject: one for one in x509.load_pem_x509_certificates(ca.read_bytes())}
-    above |= {one.subject: one for one in links}
-    ends = []
+    own, *links = x509.load_pem_x509_certificates(chain)
+    above = {one.subject: one for one in links}
+    above |= {one.subject: one for one in x509.load_pem_x509_certificates(ca)}
+    periods = []
     signer = above.pop(own.issuer, None)
     while signer is not None:
-        ends.append(signer.not_valid_after_utc.timestamp())
+        periods.append(
+            (signer.not_valid_after_utc.timestamp(), signer.not_valid_before_utc.timestamp())
+        )
         signer = above.pop(signer.issuer, None)
-    return own.not_valid_after_utc.timestamp(), min(ends, default=0.0)
+    ca_ends, ca_begins = min(periods, default=(0.0, 0.0))
+    return Validity(
+        format_serial(own.serial_number),
+        own.not_valid_before_utc.timestamp(),
+        own.not_valid_after_utc.timestamp(),
+        ca_begins,
+        ca_ends,
+    )

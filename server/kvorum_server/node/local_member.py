@@ -108,6 +108,7 @@ class LocalMember:
                 one.name for one in (roster.removed.values() if roster else ())
             ),
             level=directory.level,
+            accepts_plaintext=config.accepts_plaintext,
             initial_level=config.initial_level,
         )
 

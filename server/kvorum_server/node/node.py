@@ -34,7 +34,7 @@ from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.on_demand import HttpOnDemand
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.node.audit_log import AuditLog
-from kvorum_server.node.certificates import Validity
+from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.health import Absences, Health
 from kvorum_server.node.local_member import LocalMember, named_others
 from kvorum_server.node.logs import get_logger
@@ -42,7 +42,7 @@ from kvorum_server.node.machine import ClockSteps, LastBackups
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import leave_note, open_directory
-from kvorum_server.node.status import backup_header, node_status
+from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
 from kvorum_server.node.worker import Worker
 from kvorum_server.rpc.admission import PlainHosts
 from kvorum_server.rpc.backup import Backups
@@ -97,6 +97,8 @@ class Node:
         self._stopped: asyncio.Future[int]
         self._alarm: asyncio.TimerHandle | None = None
         self._health_at = self._directory_at = 0.0
+        self._revoked: object = None
+        self._plaintext_alarm = ""
 
     # --- Life ---
 
@@ -107,9 +109,9 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._stopped = self._loop.create_future()
         self._tls = open_tls(self.config, self._warn_of_tls)
-        self._dialler = NodeDialler(self._tls, may_be_plain=self.config.tls_plain == "accepted")
         with contextlib.ExitStack() as resources:
             opened, engine, host = self._open(resources)
+            self._dialler = self._make_dialler(host)
             member = LocalMember(
                 config=self.config,
                 host=host,
@@ -161,6 +163,9 @@ class Node:
                 await server.stop(0.2)
                 self._log.info("stopped")
 
+    def _make_dialler(self, host: Host) -> NodeDialler:
+        return NodeDialler(self._tls, self.config.accepts_plaintext, host.access.is_revoked)
+
     def _warn_of_tls(self, reason: str) -> None:
         self._log.warning("certificates not renewed", reason=reason)
 
@@ -197,7 +202,7 @@ class Node:
         self.absences = Absences(self._loop.time())
         self.last_backups = LastBackups(self.config.data)
         self.clock_steps = ClockSteps(time.time(), boot_time())
-        self.certificates = Validity(self.config.tls_certificate, self.config.tls_ca)
+        self.certificates = Certificates(self._tls)
         self._activity = ActivityLog(self._instruments, self._loop.time())
         note = self._open_audit_log(resources)
         guard, logins = Guard(host.access, note), Logins(host.access, note)
@@ -232,6 +237,7 @@ class Node:
             guard.refuse,
             self._tls,
             PlainHosts(lambda host: self._log.warning("speaks no TLS yet", address=host)),
+            host.access.is_revoked,
         )
         await self._answer_dns(resources)
         await http.start(self.config.http_listen)
@@ -419,6 +425,15 @@ class Node:
         self._instruments.turned(effects, begun_at, ended_at)
         self._note_acts(effects.acts)
         self._slow_requests.look(effects.served, ended_at)
+        self._close_revoked()
+
+    def _close_revoked(self) -> None:
+        """Close the connections of certificates that were revoked in this turn."""
+        revoked = self.core.host.access.revoked_certificates
+        if revoked is not self._revoked:
+            self._revoked = revoked
+            self._server.close_revoked()
+            self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
         """See ``Driver``."""
@@ -445,6 +460,10 @@ class Node:
         self.absences.look(self.core.host.peers, now)
         if step := self.clock_steps.look(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
+        alarm = plaintext_alarm(self.core.host, self.config)
+        if alarm and not self._plaintext_alarm:
+            self._log.warning("plaintext accepted", reason=alarm)
+        self._plaintext_alarm = alarm
 
     def sync(self, done: Callable[[], None]) -> None:
         """See ``Driver``."""

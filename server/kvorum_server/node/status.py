@@ -19,6 +19,7 @@ from kvorum_proto.cluster_pb2 import (
     StatusResponse,
 )
 from kvorum_server.compilation import is_compiled
+from kvorum_server.config import Config
 from kvorum_server.consensus.core import Status
 from kvorum_server.consensus.quorum import election_quorum, write_quorum
 from kvorum_server.node.machine import open_files
@@ -39,8 +40,7 @@ def node_status(node: "Node", question: StatusRequest | None = None) -> StatusRe
     bootstrap = host.bootstrap
     engine = core.engine.stats()
     files, files_max = open_files()
-    certificate_ends, ca_ends = node.certificates.ends()
-    return StatusResponse(
+    status = StatusResponse(
         cluster_id=bootstrap.cluster_id if bootstrap is not None else b"",
         identity=host.identity,
         name=node.config.name,
@@ -81,10 +81,31 @@ def node_status(node: "Node", question: StatusRequest | None = None) -> StatusRe
         compiled=IS_COMPILED,
         wall_time=time.time(),
         clock_steps=node.clock_steps.count,
-        certificate_ends=certificate_ends,
-        ca_ends=ca_ends,
         activity=node.recent_activity() if question and question.activity else (),
     )
+    _add_security(status, node)
+    return status
+
+
+def _add_security(status: StatusResponse, node: "Node") -> None:
+    validity, catalog = node.certificates.validity(), node.core.host.directory.catalog
+    status.certificate_serial = validity.serial
+    status.certificate_begins, status.certificate_ends = validity.begins, validity.ends
+    status.ca_begins, status.ca_ends = validity.ca_begins, validity.ca_ends
+    status.accepts_plaintext = node.config.accepts_plaintext
+    if catalog is not None:
+        status.auth_enabled = catalog.accounts.enabled
+        status.administrators = catalog.accounts.administrators
+    if alarm := plaintext_alarm(node.core.host, node.config):
+        status.alarms.append(alarm)
+
+
+def plaintext_alarm(host: "Host", config: Config) -> str:
+    """Return an alarm if ``tls_plain`` lets unauthenticated peers bypass auth, else ``""``."""
+    catalog = host.directory.catalog
+    if config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
+        return ""
+    return "accepts plaintext although auth is enabled: restart it without --tls-plain"
 
 
 def member_statuses(node: "Node") -> list[MemberStatus]:

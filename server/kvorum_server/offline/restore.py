@@ -21,7 +21,7 @@ from kvorum_proto.backup_file import (
     BackupError,
     BackupReader,
 )
-from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
@@ -110,9 +110,16 @@ class Restore:
             write_quorum=self.write_quorum,
             initial_cluster_hash=self.cluster.hash,
             settings=with_cluster_settings(Config(), Bootstrap(settings=header.settings)),
-            users=header.users if self.with_users and header.HasField("users") else None,
+            users=self._users(header),
             level=header.level,
         )
+
+    def _users(self, header: BackupHeader) -> BackupUsers | None:
+        if self.with_users:
+            return header.users if header.HasField("users") else None
+        # Without users any valid certificate may do everything, so revocations must stay.
+        revoked = header.users.revoked_certificates
+        return BackupUsers(revoked_certificates=revoked) if revoked else None
 
 
 def main(arguments: Sequence[str]) -> int:

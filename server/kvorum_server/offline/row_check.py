@@ -23,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     Placement,
     Prepare,
     Result,
+    RevokedCertificate,
     Role,
     User,
 )
@@ -81,6 +82,7 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
     Table.USER: User,
     Table.ROLE: Role,
     Table.AUTH: AuthState,
+    Table.REVOKED_CERTIFICATE: RevokedCertificate,
 }
 
 

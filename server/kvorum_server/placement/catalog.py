@@ -24,6 +24,7 @@ from kvorum_proto.command_pb2 import (
     Query,
     RaiseLevel,
     Result,
+    RevokedCertificate,
     Role,
     SetMember,
     Submission,
@@ -31,7 +32,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
-from kvorum_server.auth.accounts import Accounts
+from kvorum_server.auth.accounts import REVOCATION_FIRST_LEVEL, Accounts
 from kvorum_server.config import Config
 from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
 from kvorum_server.state_machine import (
@@ -150,6 +151,12 @@ class CatalogMachine:
     def _judge_users(self, submission: Submission) -> Error | None:
         if submission.HasField("set_token_key"):
             return _invalid("only the nodes of the cluster give this command")
+        if submission.HasField("revoke_certificate") and self._level < REVOCATION_FIRST_LEVEL:
+            return _invalid(
+                f"revoking certificates requires feature level {REVOCATION_FIRST_LEVEL}, but this "
+                f"cluster has {self._level}; upgrade all nodes, then run "
+                f"'kvorum cluster level {REVOCATION_FIRST_LEVEL}'"
+            )
         if self._level < USERS_FIRST_LEVEL:
             return _invalid(
                 f"users need feature level {USERS_FIRST_LEVEL}, this cluster has {self._level}; "
@@ -232,6 +239,9 @@ class CatalogMachine:
         self._write_changed(Table.USER, before.users, after.users)
         self._write_changed(Table.ROLE, before.roles, after.roles)
         self._write_changed(Table.AUTH, {"": before.state}, {"": after.state})
+        self._write_changed(
+            Table.REVOKED_CERTIFICATE, before.revoked_certificates, after.revoked_certificates
+        )
 
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
@@ -318,6 +328,8 @@ class CatalogMachine:
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
             result.users.roles.extend(role for _, role in sorted(self.accounts.roles.items()))
+            revoked = sorted(self.accounts.revoked_certificates.items())
+            result.users.revoked_certificates.extend(one for _, one in revoked)
             for _, user in sorted(self.accounts.users.items()):
                 shown = result.users.users.add()
                 shown.CopyFrom(user)
@@ -457,6 +469,8 @@ class CatalogMachine:
         )
         for row in self._scan(Table.AUTH):
             accounts.state = AuthState.FromString(row)
+        revoked = map(RevokedCertificate.FromString, self._scan(Table.REVOKED_CERTIFICATE))
+        accounts.revoked_certificates = {one.serial: one for one in revoked}
         return meta, level, roster, accounts
 
     def _scan(self, table: Table) -> Iterator[bytes]:

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable
 
+from kvorum_proto.certificate_names import SanPattern
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_server.rpc.caller import NO_NAMES, Caller
+from kvorum_server.rpc.caller import Caller
 
 PEER_SERVICE = "Peer/"
 """How the methods begin that only nodes call."""
@@ -38,6 +39,9 @@ class Admission:
     takes_plain: bool = True
     wants_certificate: bool = False
     plain_hosts: PlainHosts | None = None
+    user_sans: tuple[SanPattern, ...] = ()
+    is_revoked: Callable[[str], bool] = lambda _: False
+    """Whether the certificate with this serial number is revoked."""
 
     def flaw(self, caller: Caller, method: str) -> str:
         """Why a call is refused, in one line; empty when it is not.
@@ -50,9 +54,11 @@ class Admission:
             return "" if self.takes_plain else "this node speaks TLS only: give the CA of its nodes"
         if method.startswith(PROBES):
             return ""
+        if self.is_revoked(caller.names.serial):
+            return f"the certificate {caller.names.serial} is revoked: use a new one"
         if method.startswith(PEER_SERVICE) and not caller.names.node:
             return "only nodes open this stream, and the certificate is not that of a node"
-        if self.wants_certificate and caller.names == NO_NAMES:
+        if self.wants_certificate and not caller.names.serial:
             return "this node wants a certificate: give one of its CA, with its key"
         return ""
 

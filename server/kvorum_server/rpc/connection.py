@@ -32,12 +32,14 @@ class Connection:
         strangers: Strangers,
         admission: Admission,
         drop: Callable[[], object],
+        on_end: Callable[["Connection"], object] = lambda _: None,
     ) -> None:
         self.caller = Caller(written(name))
         """Whom its certificate names is known once it is :meth:`reached`."""
         self._stranger = Stranger(network_of(name[0]), drop)
         self._strangers = strangers
         self._admission = admission
+        self._on_end = on_end
         self._is_settled = False
         self._timeout: asyncio.TimerHandle | None = None
         self.allow(FIRST_WORDS_SECONDS)
@@ -48,9 +50,14 @@ class Connection:
         self.caller = dataclasses.replace(
             self.caller,
             is_encrypted=transport.get_extra_info("cipher") is not None,
-            names=names_in(transport.get_extra_info("peercert")),
+            names=names_in(transport.get_extra_info("peercert"), self._admission.user_sans),
         )
         self._stranger.drop = transport.abort
+
+    def close_if_revoked(self) -> None:
+        """Abort the connection, with all its calls, if its certificate is revoked."""
+        if self._admission.is_revoked(self.caller.names.serial):
+            self._stranger.drop()
 
     def flaw(self, method: str) -> str:
         """Why a call is refused, whoever would answer it; empty when it is not."""
@@ -99,6 +106,7 @@ class Connection:
         """It is gone. Idempotent."""
         self._settle()
         self._strangers.leave(self._stranger)
+        self._on_end(self)
 
 
 class FollowedProtocol(asyncio.Protocol):

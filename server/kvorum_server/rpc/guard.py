@@ -106,11 +106,15 @@ class Guard:
     def refuse(self, method: str, caller: Caller) -> Error | None:
         """Why somebody may not call a method."""
         taken = taken_by(method)
-        looks = taken == "status" and bool(caller.names.node)  # nodes look at each other
-        if isinstance(taken, Anybody) or looks:
+        # A node reads the status of others, also before it joins their cluster.
+        node = caller.names.node if taken == "status" else ""
+        if isinstance(taken, Anybody) or (node and not self._access.is_removed_node(node)):
             return None
         error, identity = None, self._access.identify(caller.names.user, caller.token)
-        if isinstance(identity, Error):
+        if isinstance(identity, Error) and node and not caller.token:
+            reason = f"the certificate is of node {node}, which was removed from this cluster"
+            error, identity = Error(code=PERMISSION_DENIED, message=reason), None
+        elif isinstance(identity, Error):
             error, identity = identity, None
         else:
             error = self._access.refuse(identity, taken)

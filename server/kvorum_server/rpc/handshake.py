@@ -76,6 +76,7 @@ class Self:
     """The feature level of its cluster: whoever joins has to support it."""
     initial_level: int = 0
     """The highest feature level at which a new cluster may start; 0 = no limit."""
+    accepts_plaintext: bool = False
 
     def hello(self) -> PeerHello:
         """The first frame of a stream."""
@@ -96,6 +97,7 @@ class Self:
             zone=self.zone,
             weight=self.weight,
             joining=self.joining,
+            accepts_plaintext=self.accepts_plaintext,
             log_end=LogPosition(segment=self.log_end[0], offset=self.log_end[1]),
             recovered_end=LogPosition(segment=self.recovered_end[0], offset=self.recovered_end[1]),
         )

@@ -88,6 +88,7 @@ class Listener:
         self._fail = fail
         self._tasks: set[asyncio.Task[None]] = set()
         self._ends: set[End] = set()
+        self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
         self._strangers = Strangers(
             files_max=files_for_connections(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
@@ -124,6 +125,11 @@ class Listener:
             for end in list(self._ends):
                 await end.close()
             await asyncio.sleep(0)  # who has gone is forgotten in the next pass of the loop
+
+    def close_revoked(self) -> None:
+        """Abort the connections whose certificates are revoked."""
+        for connection in list(self._connections):
+            connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
         """Remembers who is connected until it is not."""
@@ -174,8 +180,13 @@ class Listener:
         task = asyncio.current_task()
         assert task is not None
         connection = Connection(
-            name, strangers=self._strangers, admission=self._admission, drop=task.cancel
+            name,
+            strangers=self._strangers,
+            admission=self._admission,
+            drop=task.cancel,
+            on_end=self._connections.discard,
         )
+        self._connections.add(connection)
         try:
             detector = await self._connect(accepted, connection)
         except OSError:  # it has left, or does not agree on TLS

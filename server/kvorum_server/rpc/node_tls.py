@@ -7,7 +7,7 @@ from typing import TypeAlias
 from kvorum_proto import grpc_stream, stream
 from kvorum_proto.certificate_names import Names, names_in, node_host
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, SpeaksNoTls, Stream
+from kvorum_proto.stream import MESSAGE_BYTES_MAX, SpeaksNoTls, Stream, StreamBroken
 from kvorum_proto.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_server.config import Config, ConfigError
 
@@ -27,6 +27,8 @@ class NodeDialler:
 
     tls: Tls | None = None
     may_be_plain: bool = False
+    is_revoked: Callable[[str], bool] = lambda _: False
+    """Whether the certificate with this serial number is revoked."""
 
     async def open(
         self,
@@ -45,7 +47,7 @@ class NodeDialler:
         dial = DIALS[transport]
         if self.tls is not None:
             try:
-                return await dial(
+                opened = await dial(
                     address,
                     method,
                     frame_bytes_max=frame_bytes_max,
@@ -56,6 +58,12 @@ class NodeDialler:
             except SpeaksNoTls:
                 if not self.may_be_plain:
                     raise
+            else:
+                serial = opened.names.serial
+                if self.is_revoked(serial):
+                    await opened.close()
+                    raise StreamBroken(f"its certificate {serial} is revoked")
+                return opened
         return await dial(address, method, frame_bytes_max=frame_bytes_max, token=token)
 
 

@@ -527,7 +527,8 @@ class PeerStreams:
             older.close()
         stream = self._streams[identity] = PeerStream(hello, self._receive)
         self._reported.add(identity)
-        self._post(PeerConnected(identity))
+        plaintext = hello.accepts_plaintext if hello.HasField("accepts_plaintext") else None
+        self._post(PeerConnected(identity, plaintext))
         self._pass_on_bootstrap(stream)
         self._found_when_complete()
         return stream

@@ -54,6 +54,14 @@ class Peers:
         }
         return {identity: seconds for identity, seconds in times.items() if seconds is not None}
 
+    def close_revoked(self) -> None:
+        """Close the streams that this node has dialled if the peer's certificate is revoked."""
+        for transport in self._transports.values():
+            if isinstance(transport, AnyStream) and self._dialler.is_revoked(
+                transport.names.serial
+            ):
+                self._spawn(transport.close())
+
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
@@ -162,6 +170,7 @@ class Peers:
         stream = self.streams.begin(peer)
         verdicts: list[Verdict] = []
         self._transports[peer.identity] = transport
+        self.close_revoked()  # a revocation may have arrived during the hellos
         for error in await drive(
             stream, transport, lambda error: verdicts.append(self.streams.end(stream, error))
         ):

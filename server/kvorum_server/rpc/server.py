@@ -16,6 +16,7 @@ from grpc_health.v1._async import HealthServicer
 from grpc_reflection.v1alpha import reflection
 
 from kvorum_proto import auth_pb2, cluster_pb2, kv_pb2, store_pb2
+from kvorum_proto.certificate_names import parse_san_patterns
 from kvorum_proto.tls import Tls
 from kvorum_server.config import Config
 from kvorum_server.rpc.admission import Admission, PlainHosts
@@ -94,6 +95,7 @@ class Server:
         refuse: Refuse,
         tls: Tls | None = None,
         plain_hosts: PlainHosts | None = None,
+        is_revoked: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._config = config
         self._http = http
@@ -113,7 +115,7 @@ class Server:
         self._store = store
         self._exchange = peers.accept
         self._sockets = SocketDirectory()
-        self._listener = self._make_listener(tls, refuse, plain_hosts)
+        self._listener = self._make_listener(tls, refuse, plain_hosts, is_revoked)
         self._grpc = grpc.aio.server(
             options=SERVER_OPTIONS,
             interceptors=[CallerInterceptor(self._listener.connection, refuse)],
@@ -139,7 +141,11 @@ class Server:
         self._telling = asyncio.create_task(self._tell_health())
 
     def _make_listener(
-        self, tls: Tls | None, refuse: Refuse, plain_hosts: PlainHosts | None
+        self,
+        tls: Tls | None,
+        refuse: Refuse,
+        plain_hosts: PlainHosts | None,
+        is_revoked: Callable[[str], bool],
     ) -> Listener:
         handlers: dict[str, Handler] = {
             **self._streams,
@@ -160,8 +166,14 @@ class Server:
                 takes_plain=self._config.tls_plain == "accepted",
                 wants_certificate=self._config.tls_client_certificates == "required",
                 plain_hosts=plain_hosts,
+                user_sans=parse_san_patterns(self._config.tls_user_san),
+                is_revoked=is_revoked,
             ),
         )
+
+    def close_revoked(self) -> None:
+        """Abort the accepted connections whose certificates are revoked."""
+        self._listener.close_revoked()
 
     def set_serving(self, is_serving: bool) -> None:
         """What the health service answers from now on, and tells those who watch it."""

@@ -50,6 +50,7 @@ class Table(enum.IntEnum):
     USER = 21
     ROLE = 22
     AUTH = 23
+    REVOKED_CERTIFICATE = 24
 
 
 class DamagedRows(StorageError):

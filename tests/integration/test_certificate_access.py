@@ -1,0 +1,281 @@
+"""Certificates on a real cluster: SAN users, revocation, removed nodes and plaintext members."""
+
+import asyncio
+import json
+import signal
+import ssl
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import get_args
+
+import grpc
+import pytest
+
+from kvorum import (
+    TLS,
+    AsyncClient,
+    InvalidRequest,
+    KvorumError,
+    PermissionDenied,
+    RevokedCertificate,
+    Transport,
+    Unauthenticated,
+)
+from kvorum_cli.certificates import Certificate, read_certificates
+from kvorum_cli.exits import Exit
+from kvorum_proto import store_pb2 as api
+from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_server.discovery.search import belongs_to_cluster
+from kvorum_server.rpc.node_tls import NodeDialler
+from tests.kit.cluster import (
+    PATIENCE_SECONDS,
+    NodeProcess,
+    eventually,
+    loopback,
+    run_program,
+)
+from tests.kit.fork_server import KVORUM, SERVER
+from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
+
+each_transport = pytest.mark.parametrize("transport", get_args(Transport))
+
+
+def serial_of(path: str | Path) -> str:
+    return Certificate.of(read_certificates(Path(path))[0]).serial
+
+
+def client_with(files: TlsFiles, endpoints: str, transport: Transport = "frames") -> AsyncClient:
+    tls = TLS(files.ca, files.certificate, files.key)
+    return AsyncClient(endpoints, tls=tls, transport=transport, timeout=PATIENCE_SECONDS)
+
+
+async def expect_status_error(files: TlsFiles, node: NodeProcess, text: str) -> KvorumError:
+    """Wait until a node rejects a certificate with an error that contains `text`."""
+    errors: list[KvorumError] = []
+
+    async def is_rejected() -> bool:
+        async with client_with(files, node.address) as client:
+            try:
+                await client.status(node.address)
+            except KvorumError as error:
+                errors.append(error)
+        return bool(errors) and text in str(errors[-1])
+
+    await eventually(is_rejected, f"{node.name} reports {text!r}")
+    return errors[-1]
+
+
+async def stop(node: NodeProcess) -> None:
+    node.signal(signal.SIGTERM)
+    assert await asyncio.to_thread(node.wait) == 0
+
+
+@pytest.fixture
+async def single(tmp_path: Path) -> AsyncIterator[GuardedCluster]:
+    async with guarded_cluster(tmp_path, 1) as cluster:
+        yield cluster
+
+
+async def test_certificate_without_common_name_connects_and_maps_to_a_user(tmp_path: Path) -> None:
+    cluster = GuardedCluster(tmp_path, 1)
+    (node,) = cluster.nodes
+    mapped = cluster.authority.workload("mapped", "spiffe://example.org/sa/team")
+    other = cluster.authority.workload("other", "team.example.org")
+    options = ["--tls-client-certificates", "required"]
+    node.start(*cluster.flags("n1"), *options, "--tls-user-san", "URI:spiffe://example.org/sa/*")
+    try:
+        async with client_with(other, node.address) as client:
+            await client.put("team/a", "auth is disabled")
+        await cluster.ready()
+        for transport in get_args(Transport):
+            async with client_with(mapped, node.address, transport) as client:
+                await client.put("team/a", "mapped")
+                with pytest.raises(PermissionDenied):
+                    await client.get("other")
+        await expect_status_error(other, node, "a certificate that names a user")
+        tls = TLS(other.ca, other.certificate, other.key)
+        async with AsyncClient(node.address, tls=tls, user="team", password=PASSWORD) as client:
+            await client.put("team/a", "by password")
+    finally:
+        cluster.end()
+
+
+@each_transport
+async def test_revocation_ends_watches_on_every_node_and_outlives_the_user(
+    transport: Transport, tmp_path: Path
+) -> None:
+    async with guarded_cluster(tmp_path) as cluster, cluster.client() as root:
+        lost = cluster.authority.user("team")
+        async with client_with(lost, cluster.endpoints, transport) as thief:
+            await thief.put("team/a", "1")
+            async with thief.watch(prefix="team/") as watch:
+                await root.revoke_certificate(serial_of(lost.certificate))
+                with pytest.raises(Unauthenticated, match="is revoked"):
+                    await watch.next(timeout=PATIENCE_SECONDS)
+            await root.remove_user("team")
+            await root.add_user("team", roles=["team"])
+            for node in cluster.nodes:
+                await expect_status_error(lost, node, "is revoked")
+            with pytest.raises(Unauthenticated, match="is revoked"):
+                await thief.put("team/a", "2")
+        async with cluster.certified("team") as team:
+            await team.put("team/a", "with a new certificate")
+
+
+async def test_revocation_closes_http_and_store_connections(single: GuardedCluster) -> None:
+    lost, address = single.authority.user("backup"), single.nodes[0].address
+    host, _, port = address.rpartition(":")
+    context = ssl.create_default_context(cafile=lost.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.load_cert_chain(lost.certificate, lost.key)
+
+    async def fetch() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
+        writer.write(f"GET /api/keys HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
+        return await reader.readline(), reader, writer
+
+    pems = (Path(path).read_bytes() for path in (lost.ca, lost.key, lost.certificate))
+    credentials = grpc.ssl_channel_credentials(*pems)
+    async with single.client() as root, grpc.aio.secure_channel(address, credentials) as channel:
+        request = api.WatchRequest(key=b"ready").SerializeToString()
+        watch = channel.unary_stream("/kvorum.v1.Store/Watch", None, None)(request)
+        await watch.read()
+        status, reader, writer = await fetch()
+        assert b" 200 " in status
+        await root.revoke_certificate(serial_of(lost.certificate))
+        async with asyncio.timeout(10):  # less than the idle timeout of HTTP connections
+            await reader.read()
+            with pytest.raises(grpc.aio.AioRpcError):
+                await drain(watch)
+        writer.close()
+        status, _, writer = await fetch()
+        writer.close()
+        assert b" 401 " in status
+
+
+async def drain(call: "grpc.aio.UnaryStreamCall[bytes, bytes]") -> None:
+    while isinstance(await call.read(), bytes):
+        pass
+
+
+async def test_revoke_command_guards_certificates_in_use_and_can_undo(
+    single: GuardedCluster,
+) -> None:
+    own, lost = single.authority.user("users"), single.authority.user("status")
+
+    async def kvorum(files: TlsFiles, *words: str) -> tuple[int, str]:
+        options = ["--endpoints", single.endpoints, "--tls-ca", files.ca]
+        options += ["--tls-certificate", files.certificate, "--tls-key", files.key]
+        done = await asyncio.to_thread(run_program, KVORUM, *options, *words)
+        return done.returncode, done.stdout + done.stderr
+
+    code, said = await kvorum(own, "cert", "revoke", own.certificate)
+    assert (code, "could lock you out" in said) == (Exit.REFUSED, True), said
+    in_use = str(Path(own.ca).with_name("n1.pem"))
+    code, said = await kvorum(single.authority.user("root"), "cert", "revoke", in_use)
+    assert (code, "node n1 uses the certificate" in said) == (Exit.REFUSED, True), said
+
+    assert (await kvorum(own, "cert", "revoke", lost.certificate))[0] == 0
+    serial = serial_of(lost.certificate)
+    listed = json.loads((await kvorum(own, "cert", "revoked", "-o", "json"))[1])
+    assert listed == {"certificates": [{"serial": serial, "name": "status"}]}
+    code, said = await kvorum(lost, "status")
+    assert (code, f"{serial} is revoked" in said) == (Exit.REFUSED, True), said
+
+    undo = ("cert", "revoke", "--serial", serial.lower(), "--undo")
+    assert (await kvorum(own, *undo))[0] == 0
+    assert (await kvorum(lost, "status"))[0] == 0
+    assert "is not revoked" in (await kvorum(own, *undo))[1]
+
+
+async def test_revocation_below_level_5_is_rejected(tmp_path: Path) -> None:
+    options = ("--initial-level", "4")
+    async with guarded_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as root:
+        with pytest.raises(InvalidRequest, match="requires feature level 5"):
+            await root.revoke_certificate("01")
+
+
+@pytest.mark.parametrize("options", [(), ("--without-users",)], ids=["users", "without-users"])
+async def test_revocation_survives_restart_verify_and_restore(
+    options: tuple[str, ...], single: GuardedCluster, tmp_path: Path
+) -> None:
+    lost, file, (node,) = single.authority.user("team"), tmp_path / "saved.kvb", single.nodes
+    async with single.client() as root:
+        await root.revoke_certificate(serial_of(lost.certificate))
+        with file.open("wb") as saved:
+            await root.backup(saved)
+    await stop(node)
+    verified = await asyncio.to_thread(run_program, SERVER, "verify", "--data", str(node.data))
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    single.start()
+    await expect_status_error(lost, node, "is revoked")
+    await stop(node)
+    node.data = tmp_path / "restored"
+    arguments = ["--data", str(node.data), "--name", "n1", "--token", "once", *options]
+    arguments += ["--initial-cluster", single.initial]
+    restored = await asyncio.to_thread(run_program, SERVER, "restore", str(file), *arguments)
+    assert restored.returncode == 0, restored.stderr
+    single.start()
+    await expect_status_error(lost, node, "is revoked")
+    async with single.certified("root") as root:
+        assert (await root.membership()).level >= 5
+
+
+async def test_revocation_reaches_a_new_member_by_snapshot(
+    single: GuardedCluster, tmp_path: Path
+) -> None:
+    lost = single.authority.user("team")
+    serial = serial_of(lost.certificate)
+    (place,) = loopback(1)
+    joining = NodeProcess("n2", place, tmp_path, ["--join", single.endpoints])
+    single.nodes.append(joining)
+    async with single.client() as root:
+        await root.revoke_certificate(serial, name="team")
+        await root.add_member("n2", place.address)
+        single.start()
+        await expect_status_error(lost, joining, "is revoked")
+        assert (await root.accounts()).revoked_certificates == (RevokedCertificate(serial, "team"),)
+        assert not any(group.differs for group in await root.compare_states())
+
+
+@each_transport
+async def test_revoked_node_certificates_lose_peer_streams_until_renewed(
+    transport: Transport, tmp_path: Path
+) -> None:
+    options = ("--peer-transport", transport)
+    async with guarded_cluster(tmp_path, options=options) as cluster, cluster.client() as root:
+        # The smaller identity dials, so the middle one has a stream in each direction.
+        middle = sorted((await root.cluster_status()).nodes, key=lambda one: one.identity)[1]
+
+        async def has_peers(count: int) -> bool:
+            members = (await root.status(middle.endpoint)).members
+            return sum(one.connected for one in members if one.name != middle.name) == count
+
+        await eventually(lambda: has_peers(2), "all nodes are connected")
+        await root.revoke_certificate(middle.certificate_serial)
+        await eventually(lambda: has_peers(0), "both streams are closed")
+        cluster.authority.node(middle.name)
+        await eventually(lambda: has_peers(2), "the new certificate is accepted")
+
+
+async def test_removed_node_certificate_cannot_read_status_until_added_again(
+    tmp_path: Path,
+) -> None:
+    async with guarded_cluster(tmp_path) as cluster, cluster.client() as root:
+        first, _, removed = cluster.nodes
+        files = cluster.authority.node(removed.name, file="kept")
+        await root.remove_member(removed.name)
+        error = await expect_status_error(files, first, "n3, which was removed")
+        assert isinstance(error, PermissionDenied)
+        assert await belongs_to_cluster(first.address, NodeDialler(Tls(files)))
+        removed.end()
+        await root.add_member(removed.name, removed.address)
+
+        async def is_accepted() -> bool:
+            async with client_with(files, first.address) as client:
+                try:
+                    return bool(await client.status(first.address))
+                except PermissionDenied:
+                    return False
+
+        await eventually(is_accepted, "an expected node may read the status")
