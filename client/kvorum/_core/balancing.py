@@ -83,7 +83,7 @@ class Balancer:
         """Calls of spread routes that have waited for long leave the nodes that are silent."""
         for call in calls:
             for link in call.carriers:
-                if not link.suspect and now - link.heard_at > SILENCE_SECONDS:
+                if not link.suspect and now - link.heard_at > SILENCE_SECONDS + link.round_trip:
                     link.doubt(now)
                     if call.route.target is link:
                         call.route.search(now)

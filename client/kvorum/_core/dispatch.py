@@ -260,6 +260,8 @@ class Dispatcher:
                 call.drop_carrier(link)
                 if self._refused(call, link, result.error, now):
                     again.append(call)
+            if numbers and call is not None and call.carriers == (link,):
+                link.round_trip = min(link.round_trip, now - call.sent_at)
             if again:
                 requeue(again)
             for route in served:
@@ -492,4 +494,6 @@ def _is_optimistic(call: Request) -> bool:
 
 
 def _silence_max(route: Route) -> float:
-    return SILENCE_SECONDS if route.trusted else PROBE_SECONDS
+    round_trip = 0.0 if route.target is None else route.target.round_trip
+    # The first request to a node may wait for a commit, which crosses the network as well.
+    return SILENCE_SECONDS + round_trip if route.trusted else PROBE_SECONDS + 2 * round_trip

@@ -15,6 +15,7 @@ RETRY_MIN, RETRY_MAX = 0.010, 1.0
 SILENCE_SECONDS = 0.5
 """How long a node that owes answers may say nothing: the shortest election timeout of a cluster
 with default options, before which there can be no other leader to ask."""
+ROUND_TRIP_SECONDS_MAX = 1.0
 DEAD_STREAM_SECONDS = 3.0
 """After so long without a frame that was owed another stream is tried: this one may be broken in a
 way that nobody notices, by a process that was forked from this one, for instance."""
@@ -56,6 +57,7 @@ class Link:
         "last_id",
         "reason",
         "retry_at",
+        "round_trip",
         "state",
         "suspect",
         "unwanted",
@@ -68,6 +70,9 @@ class Link:
         self.retry_at = 0.0
         self.failures = 0
         self.heard_at = 0.0
+        self.round_trip = 0.0
+        """An upper bound of the network's round trip to the node, seconds: the shortest time in
+        which it has answered on this stream. It is added to every silence timeout."""
         self.health = NodeHealth()
         self.suspect = False
         self.doubted_until = 0.0
@@ -117,6 +122,7 @@ class Link:
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
         assert not self.in_flight, "nothing travels before the hello"
         self.state = LinkState.READY
+        self.round_trip = min(now - self.changed_at, ROUND_TRIP_SECONDS_MAX)
         self.changed_at = self.heard_at = now
         self.failures = 0
         self.suspect = False
