@@ -79,13 +79,14 @@ UNAUTHENTICATED: ErrorCode
 UNCERTAIN: ErrorCode
 
 class Submission(_message.Message):
-    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate")
+    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_BELOW_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     AUTH_REVISION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    MUST_YIELD_FIELD_NUMBER: _ClassVar[int]
     PRE_COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONFIRM_FIELD_NUMBER: _ClassVar[int]
     DROP_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +136,7 @@ class Submission(_message.Message):
     principal: int
     auth_revision: int
     request: RequestId
+    must_yield: bool
     pre_commit: PreCommit
     confirm: Confirm
     drop: Drop
@@ -178,7 +180,7 @@ class Submission(_message.Message):
     set_auth: SetAuth
     set_token_key: SetTokenKey
     revoke_certificate: RevokeCertificate
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ...) -> None: ...
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ...) -> None: ...
 
 class RequestId(_message.Message):
     __slots__ = ("id", "digest")
@@ -825,7 +827,7 @@ class AuthState(_message.Message):
     def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "members", "users", "consistency", "staleness_ms_max", "asked_at")
+    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "members", "users", "consistency", "staleness_ms_max", "asked_at")
     class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LINEARIZABLE: _ClassVar[Query.Consistency]
@@ -840,6 +842,7 @@ class Query(_message.Message):
     LEASES_FIELD_NUMBER: _ClassVar[int]
     VALIDATE_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    RESERVE_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -851,12 +854,13 @@ class Query(_message.Message):
     leases: LeasesQuery
     validate: Validate
     transactions: TransactionsQuery
+    reserve: Reserve
     members: MembersQuery
     users: UsersQuery
     consistency: Query.Consistency
     staleness_ms_max: int
     asked_at: int
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision")
@@ -907,6 +911,16 @@ class Validate(_message.Message):
     PART_FIELD_NUMBER: _ClassVar[int]
     part: TransactionPart
     def __init__(self, part: _Optional[_Union[TransactionPart, _Mapping]] = ...) -> None: ...
+
+class Reserve(_message.Message):
+    __slots__ = ("ticket", "part", "hold_ms")
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
+    HOLD_MS_FIELD_NUMBER: _ClassVar[int]
+    ticket: bytes
+    part: TransactionPart
+    hold_ms: int
+    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionsQuery(_message.Message):
     __slots__ = ()

@@ -51,7 +51,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ...) -> None: ...
 
 class ServerHello(_message.Message):
-    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal")
+    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -60,6 +60,7 @@ class ServerHello(_message.Message):
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster_id: bytes
     member: int
@@ -68,7 +69,8 @@ class ServerHello(_message.Message):
     addresses: _containers.RepeatedScalarFieldContainer[str]
     address: str
     principal: int
-    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ...) -> None: ...
+    level: int
+    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
 
 class Replies(_message.Message):
     __slots__ = ("group", "ids", "results", "term", "log_time", "revision")

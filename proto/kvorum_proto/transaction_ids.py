@@ -1,6 +1,19 @@
-"""How the id of a transaction is written: in errors of clients, and in the audit log of nodes."""
+"""The id of a transaction: its text form, and the ticket that links it to a reservation."""
 
 from kvorum_proto.command_pb2 import TransactionId
+
+RESERVATION_LEVEL = 5
+"""The first feature level at which groups accept ``Reserve`` and ``Submission.must_yield``."""
+
+RESERVATION_MS_MAX = 10_000
+"""The longest time for which a reservation stays granted."""
+
+TICKET_BYTES = 8
+
+
+def ticket_of(number: bytes) -> bytes:
+    """Return the ticket of the reservation that the transaction with this number may have."""
+    return number[:TICKET_BYTES]
 
 
 def text_of(identity: TransactionId) -> str:

@@ -102,12 +102,17 @@ class StateMachine(Protocol):
     effort: int
     """Keys that range operations of commands have met so far: what they cost beyond a put."""
 
-    def admit(self, submission: Submission, log_time: int = 0) -> Error | None:
+    def admit(self, submission: Submission) -> Error | None:
         """Refuses what must never reach the log: limits, key range, nesting, unknown arms.
 
-        A function of the submission, the feature level and Config alone, but for transactions that
-        begin while the group should stand still at this log time. Unknown *fields* are the caller's
-        to find (one check a frame).
+        A function of the submission, the feature level and Config alone. Unknown *fields* are the
+        caller's to find (one check a frame).
+        """
+        ...
+
+    def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
+        """Return the positions of the commands that would overtake a request that waits for the
+        same keys. The result depends on the leader's memory, so apply must never use it.
         """
         ...
 
@@ -128,17 +133,18 @@ class StateMachine(Protocol):
         """
         ...
 
-    def read(self, query: Query, log_time: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
         """Answers a query from the applied state, after the turn's rows were written.
 
         ``log_time`` (ms) is that of the group as this replica knows it; never less than the stamp
-        of the last applied entry.
+        of the last applied entry. ``last_index`` is the end of this replica's log.
         """
         ...
 
-    def maintenance(self, log_time: int) -> Submission | None:
-        """A command that is due at this log time (ms) and that the leader should propose: automatic
-        compaction, the end of leases.
+    def maintenance(self, log_time: int) -> list[Submission]:
+        """Return the upkeep commands that are due at ``log_time`` (ms), at most one of each kind.
+
+        The leader proposes them. Examples are automatic compaction and lease expiry.
         """
         ...
 

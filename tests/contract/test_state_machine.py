@@ -239,7 +239,7 @@ def test_an_entry_is_never_applied_twice_or_out_of_order(kind: Kind) -> None:
 def test_a_machine_that_keeps_still_needs_nothing(kind: Kind) -> None:
     overlay = Overlay(MemoryEngine())
     machine = kind.make(overlay)
-    assert machine.maintenance(0) is None
+    assert machine.maintenance(0) == []
     while machine.collect_garbage():
         overlay.flush()
     assert not machine.collect_garbage()

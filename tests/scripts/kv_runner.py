@@ -138,7 +138,7 @@ class Runner:
                 return [f"clear -> {'more' if more else 'nothing left'}"]
             case "due":
                 due = self.harness.machine.maintenance(self.harness.stamp)
-                return [f"due -> {'nothing' if due is None else due.compact.revision}"]
+                return [f"due -> {due[0].compact.revision if due else 'nothing'}"]
             case "tick":
                 return [f"tick -> {self.tick()}"]
             case "status":
@@ -155,7 +155,8 @@ class Runner:
 
     def tick(self) -> str:
         """Applies what is due at this log time, as the next entry and with the same stamp."""
-        due = self.harness.machine.maintenance(self.harness.stamp)
+        commands = self.harness.machine.maintenance(self.harness.stamp)
+        due = next((one for one in commands if one.HasField("lease_expire")), None)
         if due is None:
             return "nothing is due"
         result = self.harness.do(due, stamp=self.harness.stamp)

@@ -28,6 +28,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_server.kv.decisions import Decisions
+from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.locks import LockTable
 from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.scan import Budget
@@ -175,13 +176,13 @@ def commit_without_asking(patch: Patch) -> None:
     original = Phases.deferred_requests
 
     def deferred_requests(
-        self: Phases, log_time: int, under_way: Container[bytes], level: int
+        self: Phases, log_time: int, under_way: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
         for number, phase in self._phases.items():
             if phase.confirmed and log_time - phase.since >= self._patience_ms:
                 last = Confirm(transaction=phase.transaction, participant=self._group)
                 yield DeferredRequest(number, self._group, Submission(confirm=last), lambda _: None)
-        yield from original(self, log_time, under_way, level)
+        yield from original(self, log_time, under_way, level, queue)
 
     patch.setattr(Phases, "deferred_requests", deferred_requests)
     patch.setattr(Phases, "confirm", lambda *_: True)

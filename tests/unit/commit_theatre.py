@@ -218,8 +218,7 @@ class Theatre:
     def _run_errands(self, group: int) -> None:
         """What the leader of a group does at a tick."""
         harness, under_way = self.groups[group], self.under_way[group]
-        forget = harness.machine.maintenance(harness.stamp)
-        if forget is not None:
+        for forget in harness.machine.maintenance(harness.stamp):
             harness.do(forget)
         for deferred in harness.machine.deferred_requests(harness.stamp, under_way):
             under_way.add(deferred.name)

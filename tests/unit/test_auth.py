@@ -236,7 +236,7 @@ OF_NODES = {
 FOR_ALL_KNOWN = {
     *("pre_commit", "recover", "prepare", "decide", "session_open", "session_close"),
     *("lease_keep_alive", "lease_revoke", "txn"),
-    *("lease", "validate"),
+    *("lease", "reserve", "validate"),
 }
 """Those that ask for nothing as long as they name no keys."""
 

@@ -213,8 +213,7 @@ def test_restored_leases_have_their_whole_time_again_and_keep_their_keys() -> No
         (0, 2, True, False),
         (2000, 1, False, True),
     ]
-    due = new.machine.maintenance(new.stamp)
-    assert due is not None
+    (due,) = new.machine.maintenance(new.stamp)
     assert list(due.lease_expire.leases) == [6]
 
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed
-from kvorum_server.host.group_requests import CALL_TIMEOUT_TICKS
+from kvorum_server.host.group_requests import RETRY_TICKS_MIN
 from kvorum_server.host.leadership import hand_over
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.types import AppendRequest, GroupAnswer, GroupCall, GroupId
@@ -102,7 +102,7 @@ def test_what_is_lost_is_asked_again(lost: type) -> None:
     cluster.tick()
     assert (other_value(cluster) is None) == (lost is GroupCall)
     cluster.fate = lambda sent: sent
-    cluster.tick(CALL_TIMEOUT_TICKS + 2)
+    cluster.tick(RETRY_TICKS_MIN + 2)
     assert other_value(cluster) == b"2"
     assert (
         list(leader_of(cluster, PRIMARY).host.replicas[PRIMARY].machine.deferred_requests(0, ()))
@@ -157,9 +157,9 @@ def test_what_was_found_out_waits_for_room_in_the_log() -> None:
     commit(cluster, identity)
     leader, lost = leader_of(cluster, PRIMARY), (PRIMARY, AppendRequest)
     leader.turn(Proposed(CLIENT, PRIMARY, leader.request(), encoded(put(b"a"))))
-    cluster.tick(CALL_TIMEOUT_TICKS + 2)
+    cluster.tick(RETRY_TICKS_MIN + 2)
     assert finishes == 1
-    cluster.tick(3 * CALL_TIMEOUT_TICKS)
+    cluster.tick(3 * RETRY_TICKS_MIN)
     lost = (PRIMARY, GroupCall)
     cluster.tick(2)
     assert other_value(cluster) == b"2"
@@ -183,10 +183,10 @@ def test_a_new_leader_goes_on_with_what_was_decided() -> None:
 def test_locks_of_a_dead_client_go_when_its_time_is_over() -> None:
     cluster = two_leaders()
     transfer(cluster)
-    cluster.tick(CONFIG.transaction_patience_ms // CONFIG.tick_ms + CALL_TIMEOUT_TICKS)
+    cluster.tick(CONFIG.transaction_patience_ms // CONFIG.tick_ms + RETRY_TICKS_MIN)
     assert other_value(cluster) is None
     log_time = leader_of(cluster, PRIMARY).host.replicas[PRIMARY].log_time
-    cluster.tick((5000 - log_time) // CONFIG.tick_ms + 2 * CALL_TIMEOUT_TICKS)
+    cluster.tick((5000 - log_time) // CONFIG.tick_ms + 2 * RETRY_TICKS_MIN)
     tell(cluster, OTHER, put(b"b", b"free"))
     assert other_value(cluster) == b"free"
 

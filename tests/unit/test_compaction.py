@@ -107,27 +107,25 @@ def test_nothing_to_clear_costs_nothing() -> None:
 def test_compaction_by_count_is_due_with_some_slack() -> None:
     harness = Harness(Config(history_revisions_max=20))
     for n in range(21):
-        assert harness.machine.maintenance(harness.stamp) is None
+        assert harness.machine.maintenance(harness.stamp) == []
         harness.put(b"a", b"%d" % n)
     harness.put(b"a", b"last")
-    due = harness.machine.maintenance(harness.stamp)
+    (due,) = harness.machine.maintenance(harness.stamp)
     assert due == Submission(compact=Compact(revision=3))
     assert harness.do(due).HasField("compact")
-    assert harness.machine.maintenance(harness.stamp) is None
+    assert harness.machine.maintenance(harness.stamp) == []
 
 
 def test_compaction_by_age_follows_log_time() -> None:
     harness = Harness(Config(history_age_ms=1600, history_revisions_max=0))
     for n in range(40):
         harness.do(Submission(put=Put(key=b"a", value=b"%d" % n)), stamp=1000 + n * 100)
-    due = harness.machine.maintenance(harness.stamp)
-    assert due is not None
+    (due,) = harness.machine.maintenance(harness.stamp)
     kept = range(due.compact.revision, harness.machine.status().revision + 1)
     age_ms = (len(kept) - 1) * 100
     assert 1600 <= age_ms <= 1600 + 2 * 1600 // SAMPLES
     harness.restart()
-    again = harness.machine.maintenance(harness.stamp)
-    assert again is not None
+    (again,) = harness.machine.maintenance(harness.stamp)
     assert 0 < again.compact.revision <= due.compact.revision, "coarser, never too early"
 
 
@@ -135,7 +133,7 @@ def test_without_limits_nothing_is_ever_due() -> None:
     harness = Harness(Config(history_age_ms=0, history_revisions_max=0))
     for n in range(50):
         harness.do(Submission(put=Put(key=b"a", value=b"%d" % n)), stamp=n * 1_000_000)
-    assert harness.machine.maintenance(harness.stamp) is None
+    assert harness.machine.maintenance(harness.stamp) == []
 
 
 def test_samples_stay_few_however_many_entries_there_are() -> None:

@@ -15,7 +15,13 @@ from kvorum import (
     UnknownOutcome,
 )
 from kvorum._errors import from_wire
-from kvorum._transactions.coordinator import Coordinator, Phase, identity_of, primary_of
+from kvorum._transactions.coordinator import (
+    Coordinator,
+    MaybePrepared,
+    Phase,
+    identity_of,
+    primary_of,
+)
 from kvorum_proto.command_pb2 import (
     ABORTED,
     PENDING,
@@ -178,9 +184,9 @@ def test_a_decision_may_be_settled_too_late_to_know(
     primary.level = level
     primary.stamp = IDENTITY.not_after + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
     forget = primary.machine.maintenance(primary.stamp)
-    assert (forget is not None) == arrived
-    if forget is not None:
-        primary.do(forget)
+    assert bool(forget) == arrived
+    if forget:
+        primary.apply(*forget)
     groups.coordinator.answered({group: LOST})
     if level == 1:
         groups.round()  # It says "aborted", as it has to.
@@ -243,3 +249,13 @@ def test_an_id_survives_being_written_down() -> None:
     for text in ("", "t", "00-1-2", "-1--2", f"{text_of(IDENTITY)}-1"):
         with pytest.raises(InvalidRequest, match="not the id"):
             identity_of(text)
+
+
+def test_abort_reaches_group_whose_retried_prepare_was_rejected_as_locked():
+    groups = Groups()
+    groups.send(OTHER, groups.coordinator.messages()[OTHER])  # the response is lost
+    with pytest.raises(Locked):
+        groups.coordinator.answered({OTHER: MaybePrepared("a reader is waiting")})
+    groups.send_last_message()
+    assert groups.values() == [None, None]
+    assert groups.is_free()

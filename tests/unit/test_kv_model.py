@@ -224,8 +224,7 @@ def test_every_story_reads_like_the_model(story: list[list[Submission] | str], l
     busy.level = level
     for step in story:
         if step == "tick":
-            due = busy.machine.maintenance(busy.stamp)
-            step = [] if due is None else [due]
+            step = busy.machine.maintenance(busy.stamp)
         if step == "clear":
             busy.machine.collect_garbage()
         elif step == "restart":

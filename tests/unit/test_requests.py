@@ -23,7 +23,7 @@ def test_commands_of_the_node_itself_are_limited_and_nobody_is_answered() -> Non
     machine = alone()
     before = machine.replica.applied[0]
     for _ in range(5):
-        requests(machine).submit_own(compact(), 2)
+        requests(machine).submit_own(compact())
     effects = machine.turn(Ticked(machine.free_bytes))
     machine.settle()
     assert machine.replica.applied[0] == before + 1

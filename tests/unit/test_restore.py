@@ -351,8 +351,7 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
     restore(wanted(tmp_path), quiet)
     _, host, items = opened(tmp_path / "n1")
     assert items == leased
-    due = host.replicas[1].machine.maintenance(GROUP.log_time + 1000)
-    assert due is not None
+    (due,) = host.replicas[1].machine.maintenance(GROUP.log_time + 1000)
     assert list(due.lease_expire.leases) == [5]
 
 

@@ -29,7 +29,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import FORGET_STEP_MS
-from kvorum_server.kv.locks import AWAITED_MS
+from kvorum_server.kv.lock_queue import WAIT_MS_MIN
 from tests.unit.kv_harness import Harness
 
 PRIMARY, OTHER = 1, 2
@@ -333,9 +333,8 @@ def test_an_outcome_is_remembered_for_a_while(primary: Harness, other: Harness) 
     primary.do(decide(puts(a="2"), "lone", participants=()))
     after = DEADLINE + CONFIG.transaction_outcome_retention_ms
     later = after + FORGET_STEP_MS
-    assert primary.machine.maintenance(after) is None
-    forget = primary.machine.maintenance(later)
-    assert forget is not None
+    assert primary.machine.maintenance(after) == []
+    (forget,) = primary.machine.maintenance(later)
     primary.do(forget, stamp=after)
     assert primary.do(recover("lone")).recover.outcome == COMMITTED, "it is not time yet"
     primary.do(forget, stamp=later)
@@ -345,7 +344,7 @@ def test_an_outcome_is_remembered_for_a_while(primary: Harness, other: Harness) 
     assert run_errands(primary, other, 0) == 1
     primary.do(forget)
     assert primary.do(recover()).recover.outcome == FORGOTTEN
-    assert primary.machine.maintenance(later + 1) is None
+    assert primary.machine.maintenance(later + 1) == []
 
 
 @pytest.mark.parametrize("commit", [True, False])
@@ -355,8 +354,7 @@ def test_who_decides_when_outcomes_are_forgotten_is_not_told_that_it_was_aborted
     primary.do(decide(puts(a="1"), participants=()))
     primary.put(b"a", b"2")
     late = DEADLINE + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
-    forget = primary.machine.maintenance(late)
-    assert forget is not None
+    (forget,) = primary.machine.maintenance(late)
     primary.do(forget, stamp=late)
     primary.level = 1
     old = primary.do(decide(puts(a="1"), commit=commit))
@@ -438,14 +436,12 @@ def test_writers_wait_for_who_reads_a_range_until_it_has_got_through(other: Harn
     other.do(prepare(puts(a="one"), "one"))
     query = Query(range=Range(key=b"a", range_end=b"z"))
     query.asked_at = other.read(query).error.log_time
-    assert other.machine.admit(later, other.stamp) is None, "it may be lucky the next time"
+    assert not other.machine.must_yield([later], other.stamp), "it may be lucky the next time"
     assert other.read(query).error.code == LOCKED
-    refused = other.machine.admit(later, other.stamp)
-    assert refused is not None
-    assert refused.code == LOCKED
+    assert other.machine.must_yield([later], other.stamp) == [0]
     other.do(finish("one"))
     assert other.read(query).HasField("range")
-    assert other.machine.admit(later, other.stamp) is None
+    assert not other.machine.must_yield([later], other.stamp)
 
 
 def test_nobody_waits_for_the_sake_of_who_waits_for_a_dead_client(other: Harness) -> None:
@@ -455,7 +451,7 @@ def test_nobody_waits_for_the_sake_of_who_waits_for_a_dead_client(other: Harness
     assert other.read(query).error.code == LOCKED
     later = prepare(puts(b="two"), "two")
     later.session = later.sequence = 1
-    assert other.machine.admit(later, other.stamp) is None
+    assert not other.machine.must_yield([later], other.stamp)
 
 
 def test_nobody_begins_to_write_where_somebody_waits_to_read(other: Harness) -> None:
@@ -464,7 +460,20 @@ def test_nobody_begins_to_write_where_somebody_waits_to_read(other: Harness) -> 
     assert other.do(prepare(everything, "backup")).error.code == LOCKED
     later = prepare(puts(b="two"), "two")
     later.session = later.sequence = 1
-    refused = other.machine.admit(later, other.stamp + AWAITED_MS)
-    assert refused is not None
-    assert refused.code == LOCKED
-    assert other.machine.admit(later, other.stamp + AWAITED_MS + 1) is None, "nobody asks any more"
+    assert other.machine.must_yield([later], other.stamp + WAIT_MS_MIN) == [0]
+    assert not other.machine.must_yield([later], other.stamp + WAIT_MS_MIN + 1), (
+        "nobody asks any more"
+    )
+
+
+@pytest.mark.parametrize(("level", "outcome"), [(4, COMMITTED), (5, FORGOTTEN)])
+def test_forget_passes_unsettled_records_from_level_5(level, outcome):
+    primary = Harness(Config(range_keys_max=2, transaction_outcome_retention_ms=1000))
+    primary.level = level
+    for name in "ab":
+        primary.do(decide(puts(key=name), name))
+    primary.do(decide(puts(key="c"), "c", participants=()))
+    late = DEADLINE + 1000 + FORGET_STEP_MS
+    primary.apply(*primary.machine.maintenance(late), stamp=late)
+    assert primary.do(recover("c")).recover.outcome == outcome
+    assert primary.do(recover("a")).recover.outcome == COMMITTED

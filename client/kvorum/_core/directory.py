@@ -41,6 +41,8 @@ class Directory:
         self._jitter = jitter
         self._leaders: dict[int, str] = {}
         self._holders: dict[int, tuple[str, ...]] = {}
+        self.level = 0
+        """The highest feature level that any node has reported."""
         self._catalog_index = -1
 
     # --- What the cluster says ---
@@ -49,6 +51,7 @@ class Directory:
         """Takes in what a node knows: all nodes, who holds which group, who leads it. The leaders
         that it names.
         """
+        self.level = max(self.level, hello.level)
         table = hello.table
         if table.catalog_index > self._catalog_index:
             self._catalog_index = table.catalog_index

@@ -94,6 +94,8 @@ class Namespace:
                 self._send_range(sent.range)
             case "validate":
                 self._send_part(sent.validate.part)
+            case "reserve":
+                self._send_part(sent.reserve.part)
             case _:  # a page of a lease begins where the last answer said, see ``answer``
                 pass
         return sent

@@ -5,6 +5,7 @@ the next command.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, TypeAlias, TypeVar
 
@@ -194,9 +195,17 @@ class Caller:
             _, future = self.start_idempotent(route, batch, decoder, None)
         except KvorumError:  # a closed or overfull client
             return None
+        self._keep_in_background(future)
+        return future
+
+    def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
+        """Send a query like ``send_and_forget``, ignoring its result."""
+        with contextlib.suppress(KvorumError):  # a closed or overfull client
+            self._keep_in_background(self.start_query(route, query, decoder, None)[1])
+
+    def _keep_in_background(self, future: "asyncio.Future[Any]") -> None:
         self.connections.background_calls.add(future)
         future.add_done_callback(self._heard)
-        return future
 
     def _heard(self, future: "asyncio.Future[Any]") -> None:
         self.connections.background_calls.discard(future)

@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from kvorum._blocking import Blocking, attribute, blocking
 from kvorum._errors import Conflict, DeadlineExceeded, InvalidRequest
+from kvorum._io.commit_budget import CommitBudget
 from kvorum._io.loop_thread import current_owner
 from kvorum._kv.key_value import exchange, is_still
 from kvorum._operations import as_bytes, as_key
@@ -63,28 +64,28 @@ class Optimistic:
 
     async def update(self, function: Change, *, timeout: float | None = None) -> Item | None:
         """Changes the value to what ``function`` makes of it; see :meth:`AsyncClient.update`."""
-        timeout = self._client.caller.seconds(timeout)
         began = asyncio.get_running_loop().time()
-        deadline = began + timeout
+        budget = CommitBudget(self._client.caller.seconds(timeout))
         turn = self._client.turns.setdefault(self._key, Turn())
         owner = current_owner()
         if turn.owner is owner:
             raise InvalidRequest(f"{self._key!r} is being updated by the same thread or task")
         try:
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout_at(budget.deadline):
                 await turn.lock.acquire()
         except TimeoutError:
             raise self._late() from None
         turn.owner = owner
         try:
-            return await self._update(turn, function, began, deadline)
+            return await self._update(turn, function, began, budget)
         finally:
             turn.owner = None
             turn.lock.release()
 
     async def _update(
-        self, turn: Turn, function: Change, began: float, deadline: float
+        self, turn: Turn, function: Change, began: float, budget: CommitBudget
     ) -> Item | None:
+        loop, deadline = asyncio.get_running_loop(), budget.deadline
         for attempt in range(self._attempts_max):
             if attempt:
                 await self._client.caller.back_off(attempt, self._rest(deadline))
@@ -94,9 +95,13 @@ class Optimistic:
             value = await answer if inspect.isawaitable(answer) else answer
             if value is None:
                 return turn.item
+            if budget.is_exhausted:
+                raise self._late()
+            sent_at = loop.time()
             try:
                 return await self._write(turn, as_bytes(value, "the new value"), deadline)
             except Conflict as conflict:
+                budget.record_failure(loop.time() - sent_at)
                 last = conflict
         raise Conflict(
             f"others changed {self._key!r} during each of {self._attempts_max} attempts",

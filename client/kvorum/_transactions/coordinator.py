@@ -42,6 +42,13 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 """By group. Who is missing has not answered, and may yet do what it was told."""
 
 
+class MaybePrepared(Locked):
+    """A retried prepare was rejected as LOCKED, but an earlier copy may have taken the locks.
+
+    Below feature level 5 a leader rejects a prepare at admission, without consulting the session.
+    """
+
+
 def identity_of(text: str) -> TransactionId:
     """The opposite of :func:`text_of`; raises InvalidRequest.
 
@@ -151,7 +158,9 @@ class Coordinator:
     def _prepared(self, answers: Answers) -> None:
         errors = {group: one for group, one in answers.items() if isinstance(one, KvorumError)}
         self._locked -= {
-            group for group, error in errors.items() if not isinstance(error, UnknownOutcome)
+            group
+            for group, error in errors.items()
+            if not isinstance(error, (UnknownOutcome, MaybePrepared))
         }
         for group, error in errors.items():
             if isinstance(error, (UnknownOutcome, DeadlineExceeded)):

@@ -11,15 +11,18 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from kvorum._core.results import LEASE_KEEP_ALIVE
 from kvorum._errors import KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller
-from kvorum._transactions.coordinator import Answers
+from kvorum._transactions.coordinator import Answers, MaybePrepared
+from kvorum._transactions.reservation import HOLD_SECONDS_MIN, Reservation, hold_seconds_for
 from kvorum._transactions.round import new_identity, send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
-from kvorum_proto.command_pb2 import Submission, TransactionOutcome, TransactionPart
+from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcome, TransactionPart
 
-HOLD_SECONDS = 0.2
-"""How long those that are locked may have to wait for the others: less than they are ready to."""
+HOLD_ROUNDS = 16
+"""How long the groups are asked to stay locked, in round trips of a command. This covers waiting
+for running transactions, locking, and opening a TLS connection and a view for each group."""
 
 PAUSE_SECONDS = 0.002
 """Before a group is asked again in which a transaction is about to end."""
@@ -34,32 +37,61 @@ async def global_read_lock(
     Raises Locked when other transactions are always in the way, and TransactionAborted *after* the
     body when that took too long for a group: what was seen is worth nothing then. Try again.
     """
-    primary = groups[0]
+    # Two samples, because the first may include opening connections and sessions.
+    round_seconds = min([await _round_trip(caller, groups, timeout) for _ in range(2)])
+    hold_seconds = hold_seconds_for(HOLD_ROUNDS * round_seconds)
+    primary, lifetime = groups[0], max(timeout, hold_seconds)
     clock = caller.environment.clock
-    deadline, until = asyncio.get_running_loop().time() + timeout, clock() + timeout
-    identity = await new_identity(caller, primary, deadline)
+    deadline, until = asyncio.get_running_loop().time() + lifetime, clock() + lifetime
     parts = {group: TransactionPart(everything=True) for group in groups}
+    # A group does not drop a prepared transaction while its reservation is in force.
+    reservation = Reservation(caller, parts)
+    identity = await new_identity(caller, primary, deadline, reservation.ticket)
     coordinator = ThreePhaseCoordinator(identity, parts)
     try:
-        coordinator.answered(await lock(caller, coordinator.messages(), timeout))
+        reservation.announce(hold_seconds)
+        coordinator.answered(await lock(caller, coordinator.messages(), timeout, hold_seconds))
         yield
         if clock() >= until:
             raise TransactionAborted("the groups have waited too long and gone on")
         coordinator.answered(await send_round(caller, coordinator.messages(), timeout))
     finally:
+        reservation.release()
         send_last_message(caller, primary, coordinator.last_message())
 
 
-async def lock(caller: Caller, messages: dict[int, Submission], timeout: float) -> Answers:
-    """Asks those again that have refused for a lock, while the others hold theirs."""
+async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:
+    """Commit a command without effect in every group, and return the seconds that it took."""
     loop = asyncio.get_running_loop()
-    give_up_at = loop.time() + HOLD_SECONDS
+    started_at, calls = loop.time(), []
+    for group in groups:
+        batch = CommandBatch()
+        batch.submissions.add().lease_keep_alive.SetInParent()
+        route = caller.dispatcher.route(group)
+        calls.append(caller.start_command(route, batch, LEASE_KEEP_ALIVE, timeout))
+    await caller.finish_all(calls)
+    return loop.time() - started_at
+
+
+async def lock(
+    caller: Caller,
+    messages: dict[int, Submission],
+    timeout: float,
+    hold_seconds: float = HOLD_SECONDS_MIN,
+) -> Answers:
+    """Send the prepares, and retry those that are rejected as LOCKED.
+
+    The other groups keep their locks for ``hold_seconds``; retries use less than half of that.
+    """
+    loop = asyncio.get_running_loop()
+    give_up_at = loop.time() + 0.4 * hold_seconds
 
     async def lock(group: int) -> "TransactionOutcome | KvorumError":
         while True:
-            answers = await send_round(caller, {group: messages[group]}, timeout)
-            if not isinstance(answers[group], Locked) or loop.time() >= give_up_at:
-                return answers[group]
+            answer = (await send_round(caller, {group: messages[group]}, timeout))[group]
+            may_retry = isinstance(answer, Locked) and not isinstance(answer, MaybePrepared)
+            if not may_retry or loop.time() >= give_up_at:
+                return answer
             await asyncio.sleep(PAUSE_SECONDS)
 
     return dict(zip(messages, await asyncio.gather(*map(lock, messages)), strict=True))

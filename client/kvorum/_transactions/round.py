@@ -9,9 +9,9 @@ from collections.abc import Mapping
 
 from kvorum._core.call import CommandCall, Request, answer_lost
 from kvorum._core.results import DECIDED, PREPARED, RECOVERED
-from kvorum._errors import InvalidRequest, KvorumError, TransactionAborted
+from kvorum._errors import InvalidRequest, KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller, Pending
-from kvorum._transactions.coordinator import NUMBER_BYTES, Answers
+from kvorum._transactions.coordinator import NUMBER_BYTES, Answers, MaybePrepared
 from kvorum_proto.command_pb2 import (
     CommandBatch,
     Submission,
@@ -25,15 +25,19 @@ longer than this if it dies; and the cluster gives nobody more than ``transactio
 """
 
 
-async def new_identity(caller: Caller, primary: int, deadline: float) -> TransactionId:
+async def new_identity(
+    caller: Caller, primary: int, deadline: float, ticket: bytes = b""
+) -> TransactionId:
     """The id of a transaction that has until ``deadline``, a time of the loop, to be decided, and
     at most ``LIFETIME_SECONDS_MAX``; none at all if that has passed while the cluster was asked.
+
+    Its number starts with ``ticket``, which links it to a reservation.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
     lifetime = max(0.0, min(deadline - loop.time(), LIFETIME_SECONDS_MAX))
     return TransactionId(
-        number=caller.environment.randomness.randbytes(NUMBER_BYTES),
+        number=ticket + caller.environment.randomness.randbytes(NUMBER_BYTES - len(ticket)),
         primary=primary,
         not_after=log_time + int(lifetime * 1000),
     )
@@ -72,14 +76,15 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _judged(call: Request, failure: KvorumError) -> KvorumError:
-    """A decision that was sent twice and comes too late may have been in time, and forgotten."""
-    if (
-        isinstance(failure, TransactionAborted)
-        and isinstance(call, CommandCall)
-        and call.batch.submissions[0].HasField("decide")
-        and call.maybe_applied
-    ):
+    """Return the error that holds for all copies of a message that was sent more than once."""
+    if not (isinstance(call, CommandCall) and call.maybe_applied):
+        return failure
+    message = call.batch.submissions[0]
+    if isinstance(failure, TransactionAborted) and message.HasField("decide"):
+        # An earlier copy may have been in time, and its record may have been deleted since.
         return answer_lost(call, str(failure))
+    if isinstance(failure, Locked) and message.HasField("prepare"):
+        return MaybePrepared(str(failure))
     return failure
 
 

@@ -11,6 +11,7 @@ import asyncio
 import functools
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import closing
 from types import TracebackType
 from typing import Literal, Self, TypeAlias, TypeVar, cast
 
@@ -47,6 +48,7 @@ from kvorum._transactions.coordinator import (
 )
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.parts import Parts, Scanned, Write, written_item
+from kvorum._transactions.retries import Retries
 from kvorum._transactions.round import new_identity, send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum._types import Bytes, Item, ScanResult, TransactionInfo
@@ -67,7 +69,7 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX = 100
 LATE_READS_MAX = 3
-"""Attempts of one who only reads, after which it locks before it reads."""
+"""Failed attempts after which a read-only transaction without a reservation takes early locks."""
 PAGE_ITEMS = 1000
 
 Protocol: TypeAlias = Literal["2pc", "3pc"]
@@ -99,7 +101,7 @@ class Transaction:
         protocol: Protocol,
         timeout: float,
         *,
-        until: float = math.inf,
+        retries: Retries | None = None,
         is_repeated: bool = False,
     ) -> None:
         if protocol not in COORDINATORS:
@@ -107,11 +109,11 @@ class Transaction:
         self._protocol = protocol
         self._caller = caller
         self._timeout_max = timeout
-        self._until = until
-        """The time of the loop at which all is over."""
+        self._retries = retries
+        """Those of ``run_transaction``; None for a transaction that is run once."""
         self._parts = Parts()
-        self._read_in_vain: dict[int, TransactionPart] = {}
-        """When a transaction that has only read was refused: all that it has read, by group."""
+        self._attempted: dict[int, TransactionPart] = {}
+        """What the transaction has tried to commit or validate, by group."""
         self._is_repeated = is_repeated
         """Whether its caller will begin again when others are in the way."""
         self._is_over = False
@@ -132,7 +134,9 @@ class Transaction:
     @property
     def _timeout(self) -> float:
         """What is left for the next step."""
-        return max(0.0, min(self._timeout_max, self._until - asyncio.get_running_loop().time()))
+        if self._retries is None:
+            return self._timeout_max
+        return max(0.0, self._retries.budget.deadline - asyncio.get_running_loop().time())
 
     # --- Reading ---
 
@@ -260,23 +264,36 @@ class Transaction:
         self._is_over = True
         if kind is not None or self._parts.is_empty:
             return
-        loop, conflicts = asyncio.get_running_loop(), 0
-        deadline = loop.time() + self._timeout
+        retries = self._retries or Retries(self._caller, self._timeout)
+        try:
+            await self._end(retries)
+        finally:
+            if self._retries is None:
+                retries.close()
+
+    async def _end(self, retries: Retries) -> None:
+        """Commit or validate, and retry while other transactions hold locks."""
+        loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))
         _check_sizes(parts)
-        if not self._parts.writes:
-            self._read_in_vain = parts
+        self._attempted = parts
+        if self._parts.writes and budget.is_exhausted:
+            raise DeadlineExceeded("no time is left to commit the transaction; nothing was written")
         while True:
+            started_at = loop.time()
             try:
-                end = self._commit if self._parts.writes else self._validate
-                await end(parts, deadline)
-                return
-            except Locked:
-                if self._is_repeated and self._parts.writes and self._parts.has_reads:
-                    raise  # Who has the lock is about to change what was read.
-                conflicts += 1
-                await self._caller.back_off(conflicts, deadline - loop.time())
-                if loop.time() >= deadline:
+                if self._parts.writes:
+                    return await self._commit(parts, retries)
+                return await self._validate(parts, budget.deadline)
+            except (Conflict, Locked, TransactionAborted) as error:
+                budget.record_failure(loop.time() - started_at)
+                # The holder of the lock is probably about to change what was read.
+                must_read_again = self._is_repeated and self._parts.writes and self._parts.has_reads
+                if (
+                    not isinstance(error, Locked)
+                    or must_read_again
+                    or not await retries.wait(parts)
+                ):
                     raise
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
@@ -289,11 +306,12 @@ class Transaction:
             calls.append(self._caller.start_query(route, query, VALIDATED, seconds))
         await self._caller.finish_all(calls)
 
-    async def _commit(self, parts: dict[int, TransactionPart], deadline: float) -> None:
+    async def _commit(self, parts: dict[int, TransactionPart], retries: Retries) -> None:
         """One attempt, under an id of its own."""
+        deadline = retries.budget.deadline
         clock, primary = self._caller.environment.clock, primary_of(parts)
         until = clock() + deadline - asyncio.get_running_loop().time()
-        self._identity = await new_identity(self._caller, primary, deadline)
+        self._identity = await new_identity(self._caller, primary, deadline, retries.ticket)
         # Where there is nobody else to agree with, one step is enough.
         protocol: Protocol = self._protocol if len(parts) > 1 else "2pc"
         coordinator = COORDINATORS[protocol](self._identity, parts)
@@ -368,11 +386,12 @@ async def run_transaction(
     answers.
 
     The function gets the transaction and may be called many times, so it should do nothing else.
-    Between the attempts is a random pause that grows.
+    The first retries follow a random pause. Later ones queue for their keys, so that every
+    client makes progress on a contended key.
 
     Raises the last Conflict, Locked or TransactionAborted after ``attempts_max`` attempts or when
-    ``timeout`` is over, and UnknownOutcome at once: the transaction may be committed. What the
-    function raises ends it, and nothing is written.
+    ``timeout`` leaves no time for another commit, and UnknownOutcome at once: the transaction may
+    be committed. What the function raises ends it, and nothing is written.
 
     Example::
 
@@ -389,33 +408,31 @@ async def run_transaction(
     """
     if attempts_max < 1:
         raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-    caller, loop, attempts, late_reads = self._caller, asyncio.get_running_loop(), 1, 0
-    deadline, refusal = loop.time() + caller.seconds(timeout), None
-    read_in_vain: dict[int, TransactionPart] = {}
-    while True:
-        may_repeat = attempts < attempts_max
-        t = Transaction(caller, protocol, math.inf, until=deadline, is_repeated=may_repeat)
-        try:
-            if late_reads < LATE_READS_MAX:
-                async with t:
-                    return await function(t)
-            async with early_locks(caller, read_in_vain, t._timeout) as release, t:
-                answer = await function(t)
-                if t._parts.writes:
-                    release()
-                return answer
-        except (Conflict, Locked, TransactionAborted) as error:
-            refusal, read_in_vain = error, t._read_in_vain
-            late_reads = late_reads + 1 if read_in_vain else 0
-            if may_repeat:
-                await caller.back_off(attempts, deadline - loop.time())
-            if loop.time() >= deadline or not may_repeat:
+    caller, attempts, late_reads, refusal = self._caller, 1, 0, None
+    attempted: dict[int, TransactionPart] = {}
+    with closing(Retries(caller, caller.seconds(timeout))) as retries:
+        while True:
+            may_repeat = attempts < attempts_max
+            t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
+            try:
+                if late_reads < LATE_READS_MAX or retries.ticket:
+                    async with t:
+                        return await function(t)
+                async with early_locks(caller, attempted, t._timeout) as release, t:
+                    answer = await function(t)
+                    if t._parts.writes:
+                        release()
+                    return answer
+            except (Conflict, Locked, TransactionAborted) as error:
+                refusal, attempted = error, t._attempted
+                late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
+                if not may_repeat or not await retries.wait(attempted):
+                    raise
+                attempts += 1
+            except DeadlineExceeded as error:
+                if refusal is not None and retries.budget.is_exhausted:
+                    raise refusal from error  # it says what was in the way
                 raise
-            attempts += 1
-        except DeadlineExceeded as error:
-            if refusal is not None and loop.time() >= deadline:
-                raise refusal from error  # it says what was in the way
-            raise
 
 
 _run_transaction = blocking(run_transaction)

@@ -90,6 +90,8 @@ def judge_query(rights: Rights, query: Query, lease_keys: LeaseKeys) -> str:
             return _read(rights, query.range.key, query.range.range_end)
         case "validate":
             return _judge_part(rights, query.validate.part)
+        case "reserve":
+            return _judge_part(rights, query.reserve.part)
         case "lease":
             if query.lease.limit and not _has_all(rights.may_read, query.lease.lease, lease_keys):
                 return "none of your roles may read all keys of this lease"

@@ -33,11 +33,16 @@ if TYPE_CHECKING:
 HOPS_MAX = 3
 """Nodes that one call asks."""
 
-CALL_TIMEOUT_TICKS = 20
-"""A call without an answer is forgotten after so many ticks, and a deferred request run again."""
+RETRY_TICKS_MIN = 20
+"""The shortest interval at which a deferred request is repeated. Where responses are slow, the
+interval is twice their latest delay."""
+
+CALL_TIMEOUT_TICKS = 120
+"""How long a response is accepted. This is longer than the retry interval, because a call that
+crosses a slow network and waits for a commit takes four one-way delays."""
 
 CONCLUSIONS_MAX = 1024
-"""Commands of one group that deferred requests have proposed and that are not applied yet."""
+"""Unapplied commands of one kind that the deferred requests of one group may propose."""
 
 Conclude = Callable[[Result], None]
 
@@ -54,6 +59,7 @@ class Call:
     deferred: bytes = b""
     """Its name, if it is one."""
     hops: int = 0
+    is_overdue: bool = False
 
 
 class Calls:
@@ -86,15 +92,22 @@ class Calls:
         """Whose calls are being answered here: node and its number, by ours."""
         self._own: list[Envelope] = []
         self._deferred_requests: dict[bytes, int] = {}
-        """When each was run last."""
+        """The tick at which each may be repeated."""
+        self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:
         """Forgets what was not answered: whoever wants it asks again."""
         self._ticks += 1
-        oldest = self._ticks - CALL_TIMEOUT_TICKS
-        for number in [n for n, call in self._calls.items() if call.begun_at <= oldest]:
-            self._leaders.pop(self._calls.pop(number).group, None)
-        for name in [name for name, at in self._deferred_requests.items() if at <= oldest]:
+        for number, call in list(self._calls.items()):
+            age = self._ticks - call.begun_at
+            if age < self._retry_ticks:
+                break  # calls are ordered by age
+            if not call.is_overdue:
+                call.is_overdue = True
+                self._leaders.pop(call.group, None)
+            if age >= CALL_TIMEOUT_TICKS:
+                del self._calls[number]
+        for name in [name for name, at in self._deferred_requests.items() if at <= self._ticks]:
             del self._deferred_requests[name]
 
     # --- Asking ---
@@ -125,10 +138,12 @@ class Calls:
         """
 
         under_way, conclusions = self._deferred_requests, replica.requests.conclusions
+        retry_at = self._ticks + self._retry_ticks
         if conclusions:
-            under_way.update(dict.fromkeys(conclusions, self._ticks))
-        level = self._directory.level
-        wanted = replica.machine.deferred_requests(replica.log_time, under_way, level)
+            under_way.update(dict.fromkeys(conclusions, retry_at))
+        # A client learns of its lock only when the entry is committed: count its silence from then.
+        log_time = replica.log_time - replica.commit_delay_ms
+        wanted = replica.machine.deferred_requests(log_time, under_way, self._directory.level)
         if not wanted:
             return
 
@@ -142,7 +157,7 @@ class Calls:
                     self._activate(replica)
 
         for deferred in wanted:
-            under_way[deferred.name] = self._ticks
+            under_way[deferred.name] = retry_at
             self.ask(
                 deferred.group,
                 deferred.question,
@@ -165,8 +180,8 @@ class Calls:
     def _send(self, number: int, call: Call, target: NodeId | None, outbox: Outbox) -> None:
         if target is None:
             del self._calls[number]
-            if call.deferred in self._deferred_requests:
-                self._deferred_requests[call.deferred] = self._ticks - CALL_TIMEOUT_TICKS + 1
+            if call.deferred in self._deferred_requests and not call.is_overdue:
+                self._deferred_requests[call.deferred] = self._ticks + 1
             return
         call.hops += 1
         self._deliver(target, call.group, GroupCall(number, call.commands), outbox)
@@ -189,6 +204,7 @@ class Calls:
         if error.code < NOT_LEADER and error.code != WRONG_GROUP:
             self._leaders[call.group] = peer
             del self._calls[answer.number]
+            self._adapt_retry_interval(self._ticks - call.begun_at)
             if call.conclude is not None:
                 call.conclude(result)
             return
@@ -198,6 +214,11 @@ class Calls:
             if error.code != UNCERTAIN and call.hops < HOPS_MAX:
                 target = self._directory.at(error.leader) or self._holder(call.group, peer)
         self._send(answer.number, call, target, outbox)
+
+    def _adapt_retry_interval(self, delay_ticks: int) -> None:
+        """Follow a slow response immediately, and fast responses one tick at a time."""
+        wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
+        self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
 
     # --- Being asked ---
 

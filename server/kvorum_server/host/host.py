@@ -43,6 +43,7 @@ from kvorum_server.host.registry import Replicas
 from kvorum_server.host.watching import Watching
 from kvorum_server.host.writes import Writes
 from kvorum_server.kv.backup import GroupView
+from kvorum_server.kv.lease import timestamp_command
 from kvorum_server.placement.bootstrap import initial_configurations
 from kvorum_server.replica.batching import error_result
 from kvorum_server.replica.outbox import Outbox, TurnBudget
@@ -89,6 +90,7 @@ class Host:
         self.stopping = False
         self.peers: set[NodeId] = set()
         self._now = 0
+        self._log_time_at_stop: dict[GroupId, int] = {}
         self._last_collected: GroupId = 0
         self._engine_is_behind = False
         self._is_calm = False
@@ -415,6 +417,7 @@ class Host:
                     replica.comparison.ask()
             case Stopping():
                 self.stopping = True
+                self._save_log_time(outbox)
                 self._hand_over()
 
     def _find(
@@ -570,6 +573,23 @@ class Host:
         if replica is not None:
             hand_over(self._activate(replica), self.peers, target)
 
+    def _save_log_time(self, outbox: Outbox) -> None:
+        """Have an entry appended in every group with leases, because the node is about to stop.
+
+        If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
+        leases regain the time since that entry.
+        """
+        for replica in self._activate_all():
+            if replica.consensus.rebuilding or not replica.machine.status().leases:
+                continue
+            self._log_time_at_stop[replica.group] = replica.log_time
+            if replica.is_leader:
+                replica.requests.submit_own(timestamp_command())
+                # The entry must be appended now: a transfer of leadership blocks proposals.
+                replica.requests.propose(replica, self._level, outbox)
+            elif replica.consensus.leader is not None:
+                self._calls.ask(replica.group, timestamp_command(), outbox)
+
     def _hand_over(self) -> None:
         """The node is about to stop: other nodes should lead."""
         for replica in self._activate_all():
@@ -610,6 +630,15 @@ class Host:
     def leads(self) -> bool:
         """Whether any replica of this node is a leader."""
         return any(replica.is_leader for replica in self.replicas.values())
+
+    @property
+    def has_saved_log_time(self) -> bool:
+        """Whether the log time at ``Stopping`` is durable for every group with leases."""
+        return not (self._log_time_at_stop and self._writes) and all(
+            self.replicas[group].consensus.log.last_stamp >= log_time
+            for group, log_time in self._log_time_at_stop.items()
+            if group in self.replicas
+        )
 
     def check_invariants(self) -> None:
         """Raises AssertionError when the node contradicts itself; between turns."""

@@ -30,6 +30,8 @@ from kvorum_server.types import GroupId
 FORGET_STEP_MS = 1000
 """Marks are forgotten this much at a time, not one by one, or less where they are kept for less."""
 
+SKIP_UNSETTLED_LEVEL = 5
+
 
 class Decision(NamedTuple):
     """``since`` is the log time of the decision, milliseconds."""
@@ -80,6 +82,7 @@ class Decisions:
             self.unsettled[identity.number] = Decision(identity, outcome, since, participants)
         else:
             self.unsettled.pop(identity.number, None)
+            self._oldest_mark = min(self._oldest_mark, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
         """Some participants have finished."""
@@ -111,16 +114,20 @@ class Decisions:
                 break
         return Forget(before=before) if before > self._oldest_mark else None
 
-    def forget(self, forget: Forget, stamp: int, budget: Budget) -> None:
+    def forget(self, forget: Forget, stamp: int, budget: Budget, level: int) -> None:
         """Removes the marks that are old enough at the stamp of this entry, some at a time."""
         before = max(0, min(forget.before, stamp - self._retention_ms))
         old = []
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):
             if budget.keys_left == 0:
                 break
-            budget.keys_left -= 1
             if len(row) == DECIDED_ROW.size:
                 old.append(key)
+            elif level >= SKIP_UNSETTLED_LEVEL:
+                # While a participant is down, its unsettled records (at most transactions_max)
+                # would use up the budget before the scan reaches a mark.
+                continue
+            budget.keys_left -= 1
         for key in old:
             self._overlay.delete(key)
 

@@ -5,6 +5,7 @@ happens meanwhile, because its key is locked: nobody else may write it.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
+from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import TO_THE_END, LockTable
 from kvorum_server.kv.mvcc import Versions, lease_of
 from kvorum_server.kv.operations import Operations
@@ -16,9 +17,12 @@ from kvorum_server.kv.scan import Budget
 class Intents:
     """Judges parts of transactions by the versions and locks of a group."""
 
-    __slots__ = ("_locks", "_operations", "_versions")
+    __slots__ = ("_leases", "_locks", "_operations", "_versions")
 
-    def __init__(self, versions: Versions, operations: Operations, locks: LockTable) -> None:
+    def __init__(
+        self, versions: Versions, operations: Operations, locks: LockTable, leases: LeaseTable
+    ) -> None:
+        self._leases = leases
         self._versions = versions
         self._operations = operations
         self._locks = locks
@@ -52,6 +56,25 @@ class Intents:
         """The writes of a part, as puts and deletes that nothing can refuse any more."""
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]
+
+    def check_leases(self, part: TransactionPart) -> None:
+        """Reject a validated part that depends on a key whose lease has expired or was revoked.
+
+        Such a key is deleted as soon as it is unlocked, so a new lock would keep it alive.
+        """
+        if not self._leases:
+            return
+        keys = [read.key for read in part.reads]
+        keys += [write.increment.key for write in part.writes if write.HasField("increment")]
+        versions = [version for version in map(self._versions.get, keys) if version is not None]
+        for scan in part.scans:
+            versions += [version for _, version in self._versions.scan(scan.key, scan.range_end)]
+        for version in versions:
+            lease = self._leases.find(lease_of(version))
+            if lease is not None and lease.is_ending:
+                raise Refusal(
+                    ErrorCode.LOCKED, "the lease of a key has ended and the key is being deleted"
+                )
 
     def _intent(self, operation: Operation) -> Operation:
         match operation.WhichOneof("operation"):

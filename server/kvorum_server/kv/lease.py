@@ -11,7 +11,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import NamedTuple
 
-from kvorum_proto.command_pb2 import ErrorCode
+from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, encoded_owner, owner_in
@@ -31,6 +31,15 @@ LOOKS_MAX = 4096
 
 HEAP_SLACK = 64
 """Entries of leases that are gone are not worth a clean-up while they are so few."""
+
+TIMESTAMP_INTERVAL_MS = 3000
+"""The longest gap between the entries of a group with leases. Log time resumes at the last entry
+when all nodes restart, so this bounds the time that a lease can regain."""
+
+
+def timestamp_command() -> Submission:
+    """Return a command without effect, whose entry records the log time. Every release knows it."""
+    return Submission(lease_keep_alive=LeaseKeepAlive())
 
 
 class Lease(NamedTuple):

@@ -6,17 +6,13 @@ another transaction, and also a plain put, the end of a lease, a plain get. Whoe
 refused as LOCKED, and nobody waits here, so nobody can wait in a circle.
 """
 
+from collections.abc import Iterator
+
 from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.refusal import Refusal
 
 NOW = 1 << 64
 """Later than every log time: who asks now meets all locks."""
-
-AWAITED_MS = 500
-"""Who waits for locks asks again within milliseconds; whoever has not for so long has given up."""
-
-AWAITED_MAX = 8
-"""So many are waited for; who comes later takes the place of the first."""
 
 TO_THE_END = b"\x00"
 """The range end that stands for the end of the key space."""
@@ -46,7 +42,7 @@ class LockTable:
         self.held: dict[bytes, TransactionPart] = {}
         """What each transaction has locked; empty: there are no locks at all."""
         self._since: dict[bytes, int] = {}
-        """Log time at which each transaction has prepared."""
+        """The log time at which each transaction prepared, oldest first."""
         self._writers: dict[bytes, bytes] = {}
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []
@@ -116,7 +112,7 @@ class LockTable:
 
         No lock is passed here: next to a key that is still locked the reader could find another one
         that was written after that transaction was acknowledged. So writers wait for it
-        (``Awaited``).
+        (``lock_queue.py``).
         """
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
@@ -124,6 +120,13 @@ class LockTable:
         """Log time at which the first of those has prepared who are about to write in a range."""
         writers = self._writers.items()
         return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
+
+    def prepared_until(self, log_time: int) -> Iterator[TransactionPart]:
+        """Yield the locks of the transactions that prepared at or before ``log_time``."""
+        for number, since in self._since.items():
+            if since > log_time:
+                return
+            yield self.held[number]
 
     def may_write_range(self, start: bytes, range_end: bytes) -> bool:
         """As ``may_write``, for all keys of a range."""
@@ -157,63 +160,6 @@ class LockTable:
         """Refuses what ``may_write_range`` denies."""
         if not self.may_write_range(start, range_end):
             raise locked()
-
-
-class Awaited:
-    """What those wait for who only want to read, and have met the locks of writers.
-
-    Each time they come again they would meet newer ones. So no transaction begins to write there
-    until they have got through, or have not asked again for AWAITED_MS. Admission looks here, and
-    apply does not: nothing of it is in the log or in rows.
-
-    >>> from kvorum_proto.command_pb2 import Put
-    >>> awaited = Awaited()
-    >>> awaited.add(TransactionPart(everything=True), 500)
-    >>> writer = TransactionPart(writes=[Operation(put=Put(key=b"a"))])
-    >>> awaited.check(writer, 500 + AWAITED_MS + 1)
-    >>> awaited.check(writer, 500)
-    Traceback (most recent call last):
-    ...
-    kvorum_server.kv.refusal.Refusal: a transaction that is about to end has a lock; try again
-    >>> awaited.remove(TransactionPart(everything=True))
-    >>> awaited.check(writer, 500)
-    """
-
-    __slots__ = ("_parts", "until")
-
-    def __init__(self) -> None:
-        self._parts: dict[bytes, tuple[int, TransactionPart]] = {}
-        """Encoded; and until when each is waited for, log time."""
-        self.until = -1
-        """The last of these times: after that there is nothing to check."""
-
-    def add(self, part: TransactionPart, log_time: int) -> None:
-        """Somebody who writes nothing has met a lock."""
-        self.until = log_time + AWAITED_MS
-        name = part.SerializeToString(deterministic=True)
-        self._parts.pop(name, None)
-        self._parts[name] = (self.until, part)
-        if len(self._parts) > AWAITED_MAX:
-            del self._parts[next(iter(self._parts))]
-
-    def remove(self, part: TransactionPart) -> None:
-        """It has got through."""
-        self._parts.pop(part.SerializeToString(deterministic=True), None)
-
-    def check(self, part: TransactionPart, log_time: int) -> None:
-        """Refuses what would write where somebody waits."""
-        keys = [key_of(operation) for operation in part.writes]
-        for until, awaited in self._parts.values():
-            if log_time <= until and any(_is_read(key, awaited) for key in keys):
-                raise locked()
-
-
-def _is_read(key: bytes, part: TransactionPart) -> bool:
-    return (
-        part.everything
-        or any(read.key == key for read in part.reads)
-        or any(is_in_range(key, scan.key, scan.range_end) for scan in part.scans)
-    )
 
 
 def locked() -> Refusal:

@@ -19,6 +19,7 @@ from kvorum_proto.command_pb2 import (
     LeaseExpire,
     Put,
     Query,
+    Reserve,
     Result,
     SessionClose,
     SessionOpen,
@@ -27,14 +28,16 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.tokens import TokenRange
+from kvorum_proto.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import Admission
 from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
+from kvorum_server.kv.footprint import PLAIN_WRITES, footprint_of_write
 from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.locks import LockTable
+from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS, LeaseTable, timestamp_command
+from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
 from kvorum_server.kv.put_answers import PutAnswers
@@ -130,7 +133,7 @@ class KvMachine:
         self._locked = locks.held
         self._operations = Operations(self._versions, self._leases, history, overlay, locks)
         self._transactions = transactions = Transactions(
-            group, space, overlay, self._versions, self._operations, locks, config
+            group, space, overlay, self._versions, self._operations, self._leases, locks, config
         )
         self._queries = Queries(
             self._versions, self._leases, history, engine, config, transactions, tokens
@@ -182,15 +185,16 @@ class KvMachine:
             handlers[arm] = partial(self._run, operation)
         return handlers
 
-    def admit(self, submission: Submission, log_time: int = 0) -> Error | None:
+    def admit(self, submission: Submission) -> Error | None:
         """Refuses what must never reach the log."""
-        awaited = self._transactions.awaited
-        if log_time <= awaited.until and submission.HasField("prepare"):
-            try:
-                awaited.check(submission.prepare.part, log_time)
-            except Refusal as refusal:
-                return refusal.error
         return self._admission.admit(submission)
+
+    def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
+        """Return the positions of the commands that would overtake an entry of the lock queue."""
+        queue = self._transactions.queue
+        if not queue:
+            return []
+        return [index for index, one in enumerate(submissions) if queue.must_yield(one, log_time)]
 
     def lease_keys(self, lease: int) -> int:
         """How many keys end with a lease."""
@@ -236,6 +240,8 @@ class KvMachine:
         versions.begin_entry(entry.stamp)
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
         is_signed = entry.level >= USERS_LEVEL
+        if self._transactions.queue:
+            self._transactions.queue.prune(entry.stamp)
         results = []
         for position, submission in enumerate(submissions):
             if is_signed and submission.principal != leases.user:
@@ -284,11 +290,30 @@ class KvMachine:
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
             return NO_COMMAND
+        transactions = self._transactions
+        must_yield = submission.must_yield and transactions.level >= RESERVATION_LEVEL
+        transactions.must_yield = must_yield
+        is_locked = False
         try:
-            return handler(getattr(submission, arm))
+            # A prepare or decide yields inside its handler, after it is known not to be a retry.
+            if must_yield and arm in PLAIN_WRITES:
+                raise locked()
+            result = handler(getattr(submission, arm))
         except Refusal as refusal:
             self._refused_range |= refusal.error.code == ErrorCode.RANGE_TOO_LARGE
-            return refusal.result().SerializeToString()
+            is_locked = refusal.error.code == ErrorCode.LOCKED
+            result = refusal.result().SerializeToString()
+        if (is_locked or transactions.queue.has_waiters) and arm in PLAIN_WRITES:
+            self._queue_write(submission, is_locked=is_locked)
+        return result
+
+    def _queue_write(self, submission: Submission, *, is_locked: bool) -> None:
+        """Make a plain write a waiter if it has met a lock, and remove that waiter otherwise."""
+        transactions = self._transactions
+        if not is_locked:
+            transactions.queue.leave(footprint_of_write(submission))
+        elif transactions.level >= RESERVATION_LEVEL:
+            transactions.queue.wait(footprint_of_write(submission), transactions.stamp)
 
     def _execute_once(self, arm: str | None, submission: Submission) -> bytes:
         """One command under a request id, or what it was answered before."""
@@ -386,30 +411,43 @@ class KvMachine:
 
     # --- Read ---
 
-    def read(self, query: Query, log_time: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
         """Answers from the applied state; a Scan when that takes more than a slice."""
+        log_time = max(log_time, self._stamp)
         try:
-            return self._queries.answer(query, max(log_time, self._stamp))
+            if query.HasField("reserve"):
+                return self._reserve(query.reserve, log_time, last_index)
+            return self._queries.answer(query, log_time)
         except Refusal as refusal:
             return self._named(refusal.result())
 
+    def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
+        """Raise LOCKED until the reservation is granted, so that it waits like a blocked read."""
+        if len(request.ticket) != TICKET_BYTES:
+            raise Refusal(ErrorCode.INVALID_REQUEST, f"a ticket must have {TICKET_BYTES} bytes")
+        if not self._transactions.queue.reserve(request, log_time, self._index, last_index):
+            raise locked()
+        result = Result()
+        result.done.SetInParent()
+        return result
+
     # --- Upkeep ---
 
-    def maintenance(self, log_time: int) -> Submission | None:
-        """The compaction that is due by count or age, else the leases whose time is over, else the
-        transactions to forget.
-
-        In this order, because a compaction is seldom due and leases may be at every tick.
-        """
-        versions = self._versions
+    def maintenance(self, log_time: int) -> list[Submission]:
+        """Return the compaction, lease expiry and deletion of transaction records that are due."""
+        versions, due = self._versions, []
         revision = self._retention.due(log_time, versions.revision, versions.compacted_revision)
         if revision is not None:
-            return Submission(compact=Compact(revision=revision))
+            due.append(Submission(compact=Compact(revision=revision)))
         leases = self._leases.due(log_time)
         if leases:
-            return Submission(lease_expire=LeaseExpire(leases=leases))
+            due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
+        elif self._leases and log_time - self._stamp >= TIMESTAMP_INTERVAL_MS:
+            due.append(timestamp_command())
         forget = self._transactions.forgettable(log_time)
-        return None if forget is None else Submission(forget=forget)
+        if forget is not None:
+            due.append(Submission(forget=forget))
+        return due
 
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL

@@ -19,13 +19,12 @@ from kvorum_proto.command_pb2 import (
     LeasesQuery,
     Query,
     Range,
-    RangeRead,
     Result,
-    TransactionPart,
     Validate,
 )
 from kvorum_proto.tokens import TokenRange
 from kvorum_server.config import Config
+from kvorum_server.kv.footprint import footprint_of_range
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import Lease, LeaseTable
 from kvorum_server.kv.locks import NOW, TO_THE_END, locked
@@ -139,15 +138,11 @@ class Queries:
         if not query.asked_at:
             self._locks.check_read_range(start, range_end)
             return
-        part = TransactionPart(scans=[RangeRead(key=start, range_end=range_end)])
-        awaited = self._transactions.awaited
+        footprint, queue = footprint_of_range(start, range_end), self._transactions.queue
         if self._locks.may_read_range(start, range_end):
-            awaited.remove(part)
+            queue.leave(footprint)
             return
-        # Nobody else has to wait for the sake of one who waits for a dead client.
-        age_ms = log_time - self._locks.written_since(start, range_end)
-        if age_ms < self._config.transaction_patience_ms:
-            awaited.add(part, log_time)
+        queue.wait(footprint, log_time)
         raise locked()
 
     def _validate(self, query: Validate) -> Result:

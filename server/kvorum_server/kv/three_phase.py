@@ -24,7 +24,9 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
+from kvorum_proto.transaction_ids import ticket_of
 from kvorum_server.config import Config
+from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.rows import PARTICIPANT
 from kvorum_server.state_machine import DeferredRequest
@@ -124,14 +126,14 @@ class Phases:
         return set(phase.confirmed) == set(phase.participants)
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int
+        self, log_time: int, under_way: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
         """What brings those to their end whose client says nothing any more."""
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
             if not phase.confirmed:
-                if number not in under_way:
+                if number not in under_way and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))
                     yield DeferredRequest(number, self._group, drop, _nothing)
                 continue

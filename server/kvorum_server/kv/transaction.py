@@ -20,6 +20,7 @@ from kvorum_proto.command_pb2 import (
     ErrorCode,
     Finish,
     Forget,
+    Operation,
     PreCommit,
     Prepare,
     Recover,
@@ -32,10 +33,14 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsResult,
 )
+from kvorum_proto.transaction_ids import RESERVATION_LEVEL, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import Decisions
+from kvorum_server.kv.footprint import footprint_of_part
 from kvorum_server.kv.intents import Intents
-from kvorum_server.kv.locks import Awaited, LockTable
+from kvorum_server.kv.lease import LeaseTable
+from kvorum_server.kv.lock_queue import LockQueue
+from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.refusal import Refusal
@@ -68,10 +73,11 @@ class Transactions:
         "_prepared_prefix",
         "_space",
         "_versions",
-        "awaited",
         "intents",
         "level",
         "locks",
+        "must_yield",
+        "queue",
         "stamp",
     )
 
@@ -82,6 +88,7 @@ class Transactions:
         overlay: Overlay,
         versions: Versions,
         operations: Operations,
+        leases: LeaseTable,
         locks: LockTable,
         config: Config,
     ) -> None:
@@ -90,18 +97,22 @@ class Transactions:
         self._overlay = overlay
         self._versions = versions
         self.locks = locks
-        self.intents = Intents(versions, operations, locks)
+        self.intents = Intents(versions, operations, locks, leases)
         self._config = config
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
-        self.awaited = Awaited()
+        self.queue = LockQueue(locks, config)
+        self.must_yield = False
+        """The field of this name in the submission that is being applied."""
         self.stamp = 0
         """Log time of the entry being applied, milliseconds."""
         self.level = 0
         """Its feature level."""
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
-        for number, prepared, part in self._load_prepared():
+        loaded = list(self._load_prepared())
+        for number, prepared, _ in loaded:
             self._prepared[number] = prepared
+        for number, prepared, part in sorted(loaded, key=lambda row: row[1].since):
             locks.add(number, part, prepared.since)
         self._decisions = Decisions(
             space=space,
@@ -136,12 +147,17 @@ class Transactions:
         kept.part.everything = prepare.part.everything
         kept.part.reads.extend(prepare.part.reads)
         kept.part.scans.extend(prepare.part.scans)
+        is_locked = False
         try:
-            kept.part.writes.extend(self.intents.make(prepare.part, budget))
+            kept.part.writes.extend(self._make_intents(prepare.part, budget))
         except Refusal as refusal:
-            if refusal.error.code == ErrorCode.LOCKED and not prepare.part.writes:
-                self.awaited.add(prepare.part, self.stamp)
+            is_locked = refusal.error.code == ErrorCode.LOCKED
             raise
+        finally:
+            if is_locked and not prepare.part.writes:
+                self.queue.wait(footprint_of_part(prepare.part), self.stamp)
+            elif self.queue.has_waiters and not prepare.part.writes:
+                self.queue.leave(footprint_of_part(prepare.part))
         if prepare.participants:
             self._phases.begin(prepare, self.stamp)
         self._prepared[identity.number] = Prepared(identity, self.stamp)
@@ -149,6 +165,17 @@ class Transactions:
         row = PREPARED_ROW.pack(self.stamp) + kept.SerializeToString(deterministic=True)
         self._overlay.put(self._prepared_prefix + identity.number, row)
         result.done.SetInParent()
+
+    def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
+        """Validate ``part`` and return its intents, unless it must yield to a waiting request or
+        to an expired lease.
+        """
+        if self.must_yield:
+            raise locked()
+        intents = self.intents.make(part, budget)
+        if self.level >= RESERVATION_LEVEL:
+            self.intents.check_leases(part)
+        return intents
 
     def finish(self, finish: Finish, result: Result, _: Budget) -> None:
         """Applies or drops the intents. Who has none has finished already, or never began.
@@ -167,12 +194,14 @@ class Transactions:
     def _end(self, identity: TransactionId, committed: bool) -> bool:
         """Frees the locks and does what was intended, or does not; whether it had three phases."""
         number = identity.number
-        del self._prepared[number]
+        since = self._prepared.pop(number).since
         part = self.locks.held[number]
         self.locks.remove(number)
         self._overlay.delete(self._prepared_prefix + number)
         if committed:
             self.intents.write(part)
+            self.queue.record_lock_duration(self.stamp - since)
+            self.queue.release(ticket_of(number))
         return self._phases.end(number)
 
     # --- In three phases ---
@@ -266,11 +295,12 @@ class Transactions:
                 )
             if participants:
                 self._check_room()
-            part = TransactionPart(writes=self.intents.make(decide.part, budget))
+            part = TransactionPart(writes=self._make_intents(decide.part, budget))
         except Refusal:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             raise
         self.intents.write(part)
+        self.queue.release(ticket_of(identity.number))
         self._decisions.record(identity, COMMITTED, self.stamp, participants)
         return COMMITTED
 
@@ -314,7 +344,7 @@ class Transactions:
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
         """Marks that nobody asks for any more go."""
-        self._decisions.forget(forget, self.stamp, budget)
+        self._decisions.forget(forget, self.stamp, budget, self.level)
         result.done.SetInParent()
 
     def _check_primary(self, identity: TransactionId) -> None:
@@ -352,7 +382,7 @@ class Transactions:
             is_old = log_time - prepared.since >= patience_ms
             if is_old and number not in self._phases and number not in under_way:
                 yield _ask_primary(number, prepared.identity)
-        yield from self._phases.deferred_requests(log_time, under_way, level)
+        yield from self._phases.deferred_requests(log_time, under_way, level, self.queue)
 
     def forgettable(self, log_time: int) -> Forget | None:
         """The command that is due when marks have been kept for long enough."""

@@ -364,7 +364,11 @@ class Node:
     def _stop_when_led_elsewhere(self, deadline: float) -> None:
         if self._stopped.done():
             return
-        if not self.core.host.leads or self._loop.time() >= deadline:
+        host, remaining = self.core.host, deadline - self._loop.time()
+        # Without a leader no entry can arrive, so log time gets only a short part of the wait.
+        waited = self.config.shutdown_grace_ms / 2000 - remaining
+        has_log_time = host.has_saved_log_time or waited >= self.config.election_timeout_ms / 1000
+        if (has_log_time and not host.leads) or remaining <= 0:
             self._stopped.set_result(0)
         else:
             self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_when_led_elsewhere, deadline)

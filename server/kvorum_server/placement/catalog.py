@@ -111,6 +111,10 @@ class CatalogMachine:
         """Whether the entry that was applied last asks for a hash of the state."""
         self._meta, self._level, self.roster, self.accounts = self._load()
 
+    def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
+        """Return no positions, because the catalog has no locks."""
+        return []
+
     def lease_keys(self, _: int) -> int:
         """The catalog knows no leases."""
         return 0
@@ -119,7 +123,7 @@ class CatalogMachine:
         """Nor their keys."""
         return ()
 
-    def admit(self, submission: Submission, log_time: int = 0) -> Error | None:
+    def admit(self, submission: Submission) -> Error | None:
         """Refuses everything that is no command of the catalog, values that are too long, and the
         removal of a node without which no quorum would be left at present.
         """
@@ -322,7 +326,7 @@ class CatalogMachine:
 
     # --- Read ---
 
-    def read(self, query: Query, log_time: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
         """The members and the level, or the users and their roles."""
         result = Result()
         if query.HasField("users"):
@@ -365,15 +369,15 @@ class CatalogMachine:
 
     # --- Upkeep ---
 
-    def maintenance(self, log_time: int) -> Submission | None:
+    def maintenance(self, log_time: int) -> list[Submission]:
         """Where rights count, now and then a command that changes nothing.
 
         Tokens end at a log time, and a disk has only that of the last entry: from there a cluster
         goes on that was stopped, and from there counts ``kvorum-server token``.
         """
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
-            return Submission(raise_level=RaiseLevel(level=self._level))
-        return None
+            return [Submission(raise_level=RaiseLevel(level=self._level))]
+        return []
 
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL

@@ -25,9 +25,11 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.transaction_ids import RESERVATION_LEVEL
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.judge import Judge
 from kvorum_server.config import Config
+from kvorum_server.kv.locks import locked
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.state_machine import StateMachine
 
@@ -158,23 +160,40 @@ def admit(
                 )
         if not refusals:
             return _all_malformed(ids, "the batch has fields that are not defined")
+    yielding = machine.must_yield(submissions, log_time)
+    if yielding and level >= RESERVATION_LEVEL:
+        commands = _mark_yielding(submissions, yielding)
+    elif yielding:
+        refusals = _reject_prepares(submissions, yielding) | refusals
     for position, submission in enumerate(submissions):
         error = None if judge is None else judge.command(submission)
         if error is None and not (of_node and submission.WhichOneof("command") in NODE_COMMANDS):
-            error = machine.admit(submission, log_time) or _refuse_request_id(submission, level)
+            error = machine.admit(submission) or _refuse_request_id(submission, level)
         if error is not None:
             refusals.setdefault(position, Result(error=error).SerializeToString())
         elif shortage and submission.WhichOneof("command") not in FREEING_COMMANDS:
-            refusals.setdefault(
-                position,
-                error_result(
-                    DISK_FULL,
-                    f"{shortage}; delete keys or compact, or add disk space",
-                ),
-            )
+            remedy = "delete keys or compact, or add disk space"
+            refusals.setdefault(position, error_result(DISK_FULL, f"{shortage}; {remedy}"))
     if not refusals:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, refusals)
+
+
+def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
+    """Set ``must_yield`` at ``positions``, and return the encoded batch.
+
+    The commands are rejected at apply and not here, because only apply knows whether a command is a
+    retry of one that has already taken effect.
+    """
+    for position in positions:
+        submissions[position].must_yield = True
+    return CommandBatch(submissions=submissions).SerializeToString()
+
+
+def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
+    """Return LOCKED for each prepare at ``positions``. Below level 5 nothing else can yield."""
+    result = locked().result().SerializeToString()
+    return {index: result for index in positions if submissions[index].HasField("prepare")}
 
 
 def _sign(submissions: Iterable[Submission], judge: Judge | None) -> bool:

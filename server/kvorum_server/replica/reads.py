@@ -262,7 +262,8 @@ class Readers:
             scan = reading.scan
             if scan is None:
                 budget.rows -= self._rows_at_first(reading.query)
-                outcome = replica.machine.read(reading.query, replica.log_time)
+                last_index, _ = replica.consensus.last
+                outcome = replica.machine.read(reading.query, replica.log_time, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
@@ -281,6 +282,8 @@ class Readers:
     def _rows_at_first(self, query: Query) -> int:
         """About how many rows the first slice of a range reads."""
         slice_rows = self._config.scan_slice_rows
+        if query.HasField("reserve"):
+            return RANGE_ROWS_MIN
         asked = query.range
         if asked.count_only or asked.revision:
             return slice_rows

@@ -119,6 +119,8 @@ class Replica:
         """The last change of role that was logged."""
         self.disk_full = False
         self.free_bytes = 0
+        self.commit_delay_ms = 0
+        """On the leader: the log time between appending and applying its latest commands."""
 
     # --- Time ---
 
@@ -149,10 +151,9 @@ class Replica:
         self._backlog_is_due = self.has_backlog
         is_due = self.consensus.tick()
         self.transfers.tick(self, outbox)
-        if self.is_leader:
-            due = None if self.requests.stopping else self.machine.maintenance(self.log_time)
-            if due is not None:
-                self.requests.submit_own(due)
+        if self.is_leader and not self.requests.stopping:
+            for command in self.machine.maintenance(self.log_time):
+                self.requests.submit_own(command)
         self.requests.tick()
         self.requests.readers.look_again()
         self.comparison.tick(self, peers, outbox)
@@ -416,6 +417,7 @@ class Replica:
         else:
             results = self.machine.apply(entry, batch.submissions)
             self.requests.answer_batch(self, batch, results, outbox)
+            self.commit_delay_ms = self.log_time - entry.stamp
         if entry.kind is EntryKind.CONFIGURATION:
             self.applied_configuration = Configuration.decode(entry.payload)
             self.applied_configuration_index = entry.index

@@ -6,6 +6,7 @@ Queries wait in ``reads.Readers`` for their read round, or, when they may be sta
 the turn. Every request is answered once, or its leader is gone.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
@@ -75,11 +76,14 @@ class Requests:
         self._batcher = Batcher(config, lease_keys)
         self._pending: dict[int, Pending] = {}
         self._pending_commands = 0
-        self._own = 0
+        self._own: Counter[int] = Counter()
+        """The number of the node's own commands in flight, by kind (see ``_own_command``)."""
         self._own_new: list[Admitted] = []
         self.conclusions: dict[bytes, Admitted] = {}
-        """What deferred requests have found out and is not in the log yet, by their names."""
+        """Own commands that wait for a log entry, by name: the results of deferred requests, and
+        upkeep that found the log full."""
         self._conclusions_are_due = False
+        self._log_was_full = False
         self._postponed: list[tuple[int, Admitted]] = []
         """What ends transactions that nobody waits for here: it shares the next entry, and has one
         of its own only if there is none until the next tick."""
@@ -178,24 +182,30 @@ class Requests:
                 )
                 replica.answer(connection, [request], [unknown], outbox)
 
-    def submit_own(self, submission: Submission, at_once: int = 1) -> None:
-        """A command of the node itself: no session, nobody waits. Let go when ``at_once`` of them
-        are under way: whoever wants it asks again.
+    def submit_own(self, submission: Submission) -> None:
+        """Queue an upkeep command, unless one of the same kind is in flight.
+
+        Each kind has its own slot, so that no kind can starve another. The caller submits the
+        command again at a later tick if it is still due.
         """
-        if self._own < at_once:
-            self._own += 1
+        admitted = _own_command(submission)
+        if not self._own[admitted.ids[0]]:
+            self._own.update(admitted.ids)
             self._pending_commands += 1
-            self._own_new.append(_own_command(submission))
+            self._own_new.append(admitted)
 
     def conclude(
-        self, deferred: bytes, submission: Submission, at_once: int, *, is_urgent: bool
+        self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """What a deferred request has found out, to be written here: at once or at the next tick.
-        It waits for room in the log: let go, it would have to be found out again, and full logs
-        would fill those of other groups.
+        """Queue the result of a deferred request for this turn if urgent, else for the next tick.
+
+        At most ``in_flight_max`` commands of each kind are queued or in flight. A queued command
+        waits for log capacity: dropping it would repeat the request and fill other groups' logs.
         """
-        if self._own + len(self.conclusions) < at_once:
-            self.conclusions[deferred] = _own_command(submission)
+        admitted = _own_command(submission)
+        if deferred not in self.conclusions and self._own[admitted.ids[0]] < in_flight_max:
+            self._own.update(admitted.ids)
+            self.conclusions[deferred] = admitted
             self._conclusions_are_due |= is_urgent
 
     def hurry(self) -> None:
@@ -226,8 +236,8 @@ class Requests:
     ) -> None:
         """Answers commands; those of the node itself are over, and nobody waits."""
         if connection == NOBODY:
-            self._own -= len(ids)
-            assert self._own >= 0, "nothing is answered twice"
+            self._own.subtract(ids)
+            assert min(self._own.values()) >= 0, "nothing is answered twice"
         else:
             replica.answer(connection, ids, results, outbox)
 
@@ -281,7 +291,7 @@ class Requests:
         self._own_new.clear()
         for batch in self._urgent.take():
             self._propose_batch(replica, level, batch, outbox)
-        if self._conclusions_are_due:
+        if self._conclusions_are_due or self._log_was_full:
             self._conclusions_are_due = False
             self._propose_conclusions(replica, level)
         for batch in self._batcher.take():
@@ -306,12 +316,14 @@ class Requests:
 
     def _propose_conclusions(self, replica: "Replica", level: int) -> None:
         """As many as the log has room for, before new work; the rest waits."""
+        self._log_was_full = False
         for admitted in self.conclusions.values():
             self._urgent.add(NOBODY, admitted)
         for batch in self._urgent.take():
             if self._append(replica, level, batch) is not None:
+                # Try again before every client batch, or clients would take all freed capacity.
+                self._log_was_full = True
                 return
-            self._own += len(batch.submissions)
             self._pending_commands += len(batch.submissions)
             for name in list(islice(self.conclusions, len(batch.submissions))):
                 del self.conclusions[name]
@@ -325,8 +337,14 @@ class Requests:
         else:
             backlog = self._pending_commands / self._config.pending_commands_max
             result = busy_result(retry_after_ms(backlog))
+        position = 0
         for connection, ids in batch.takers:
-            self._answer(replica, connection, ids, [result] * len(ids), outbox)
+            if connection == NOBODY and refusal is ProposeRefusal.LOG_FULL:
+                self.conclusions[b"upkeep %d" % ids[0]] = _own_command(batch.submissions[position])
+                self._log_was_full = True
+            else:
+                self._answer(replica, connection, ids, [result] * len(ids), outbox)
+            position += len(ids)
 
     # --- Being answered ---
 
@@ -382,6 +400,8 @@ class Requests:
         self._postponed.clear()
         self._pending.clear()
         self._pending_commands = 0
+        for admitted in self.conclusions.values():
+            self._own.subtract(admitted.ids)
         self.conclusions.clear()
         replica.log_moments.forget()
 
@@ -417,9 +437,12 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """A command of the node itself, which nobody judges."""
+    """Wrap a command of the node itself. Its request id is its kind: the field number of the
+    command in ``Submission``.
+    """
+    kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
     encoded = CommandBatch(submissions=[submission]).SerializeToString()
-    return Admitted([submission], [0], encoded)
+    return Admitted([submission], [kind], encoded)
 
 
 def _not_leader(replica: "Replica") -> bytes:

@@ -43,7 +43,11 @@ class HelloCache:
             for number in range(bootstrap.partitions)
         ]
         present = self.hello
-        if partitions != present.table.partitions or [*addresses.values()] != present.addresses:
+        if (
+            partitions != present.table.partitions
+            or [*addresses.values()] != present.addresses
+            or host.directory.level != present.level
+        ):
             self.hello = ServerHello(
                 wire_version=WIRE_VERSION,
                 cluster_id=bootstrap.cluster_id,
@@ -56,6 +60,7 @@ class HelloCache:
                 ),
                 addresses=addresses.values(),
                 address=addresses.get(host.identity, ""),
+                level=host.directory.level,
             )
         return True
 

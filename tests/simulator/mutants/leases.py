@@ -68,13 +68,13 @@ def propose_each_end_once(patch: pytest.MonkeyPatch) -> None:
     original = Requests.submit_own
     said: WeakKeyDictionary[Requests, set[int]] = WeakKeyDictionary()
 
-    def submit_own(self: Requests, submission: Submission, at_once: int = 1) -> None:
+    def submit_own(self: Requests, submission: Submission) -> None:
         known = said.setdefault(self, set())
         leases = [one for one in submission.lease_expire.leases if one not in known]
         known.update(leases)
         if leases:
             submission = Submission(lease_expire=LeaseExpire(leases=leases))
         if leases or not submission.HasField("lease_expire"):
-            original(self, submission, at_once)
+            original(self, submission)
 
     patch.setattr(Requests, "submit_own", submit_own)

@@ -1,0 +1,37 @@
+"""The time that a read-modify-write loop must have left before it sends another commit."""
+
+import asyncio
+
+COMMIT_SHARE_MIN, COMMIT_SHARE_MAX = 0.05, 0.25
+"""Bounds of the share of the timeout that must remain for a retry to be committed."""
+
+
+class CommitBudget:
+    """Decides whether enough time remains to commit a retry.
+
+    A commit that is sent just before the deadline ends in UnknownOutcome, although the cluster is
+    healthy. It is better to report the previous, definite failure.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        self.deadline = asyncio.get_running_loop().time() + timeout
+        self._timeout = timeout
+        self._commit_seconds: float | None = None
+
+    def record_failure(self, commit_seconds: float) -> None:
+        """Record the duration of a commit that was rejected."""
+        self._commit_seconds = min(commit_seconds, self._commit_seconds or commit_seconds)
+
+    @property
+    def last_start(self) -> float:
+        """The latest time of the event loop at which a commit may start."""
+        if self._commit_seconds is None:
+            return self.deadline
+        # A rejected commit may have ended after the first of its two rounds.
+        needed = max(3 * self._commit_seconds, COMMIT_SHARE_MIN * self._timeout)
+        return self.deadline - min(needed, COMMIT_SHARE_MAX * self._timeout)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether it is too late to start a commit."""
+        return asyncio.get_running_loop().time() >= self.last_start

@@ -1,0 +1,119 @@
+"""Reservations: a place in the lock queues of the groups whose keys a transaction needs.
+
+While a reservation is granted, later transactions and writes on its keys are rejected as LOCKED. It
+only affects the order: validation at commit still decides whether the transaction is serializable,
+so a reservation may expire or be lost with its leader at any time.
+"""
+
+import asyncio
+from collections.abc import Mapping
+
+from kvorum._core.results import VALIDATED
+from kvorum._errors import KvorumError, Locked
+from kvorum._io.caller import Caller
+from kvorum_proto.command_pb2 import Query, TransactionPart
+from kvorum_proto.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, TICKET_BYTES
+
+HOLD_SECONDS_MIN = 0.5
+HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
+
+
+class Reservation:
+    """The keys of ``parts``, by group. Call ``release`` when the transaction has ended."""
+
+    def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
+        self._caller = caller
+        self._parts = _keys_only(parts)
+        self._requested: set[int] = set()
+        self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
+        """A transaction uses the reservation by starting its number with this."""
+
+    def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
+        """Return whether ``parts`` has exactly the keys of this reservation."""
+        return self._parts == _keys_only(parts)
+
+    async def acquire(self, hold_seconds: float, deadline: float) -> bool:
+        """Wait until every group has granted the reservation, and return whether that happened.
+
+        Each group keeps it for ``hold_seconds``. ``deadline`` is a time of the event loop.
+        """
+        if not self._is_supported:
+            return False
+        loop = asyncio.get_running_loop()
+        granted: list[int] = []
+        renewed_at = loop.time()
+        # All clients queue in ascending order of groups, so reservations cannot deadlock.
+        for group in self._parts:
+            while loop.time() < deadline:
+                if loop.time() - renewed_at > hold_seconds / 4:
+                    renewed_at = loop.time()
+                    self._send(granted, hold_seconds)
+                self._requested.add(group)
+                route, query = (
+                    self._caller.dispatcher.route(group),
+                    self._query(group, hold_seconds),
+                )
+                try:
+                    await self._caller.query(route, query, VALIDATED, deadline - loop.time())
+                except Locked:
+                    continue  # the leader has already delayed its response; the place is kept
+                except KvorumError:
+                    return False
+                granted.append(group)
+                break
+            else:
+                return False
+        self._send(granted[:-1], hold_seconds)
+        return True
+
+    def announce(self, hold_seconds: float) -> None:
+        """Request the reservation from all groups without waiting for the responses."""
+        if self._is_supported:
+            self._requested.update(self._parts)
+            self._send(list(self._parts), hold_seconds)
+
+    def release(self) -> None:
+        """Give up the reservation without waiting for the responses."""
+        self._send(sorted(self._requested), 0.0)
+        self._requested.clear()
+
+    @property
+    def _is_supported(self) -> bool:
+        return self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
+
+    def _send(self, groups: list[int], hold_seconds: float) -> None:
+        for group in groups:
+            route = self._caller.dispatcher.route(group)
+            self._caller.query_and_forget(route, self._query(group, hold_seconds), VALIDATED)
+
+    def _query(self, group: int, hold_seconds: float) -> Query:
+        query = Query(consistency=Query.OPTIMISTIC)
+        query.reserve.ticket = self.ticket
+        if hold_seconds:
+            query.reserve.hold_ms = int(hold_seconds * 1000)
+            query.reserve.part.CopyFrom(self._parts[group])
+        return query
+
+
+def hold_seconds_for(expected_seconds: float) -> float:
+    """Return the duration of a reservation for work that may take ``expected_seconds``.
+
+    >>> [hold_seconds_for(seconds) for seconds in (0.01, 2.0, 60.0)]
+    [0.5, 2.0, 10.0]
+    """
+    return min(max(expected_seconds, HOLD_SECONDS_MIN), HOLD_SECONDS_MAX)
+
+
+def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
+    """Return the parts without values and revisions, ordered by group."""
+    stripped = {}
+    for group, part in sorted(parts.items()):
+        keys = stripped[group] = TransactionPart(everything=part.everything)
+        for key in sorted(read.key for read in part.reads):
+            keys.reads.add(key=key)
+        for scan in part.scans:
+            keys.scans.add(key=scan.key, range_end=scan.range_end)
+        written = (getattr(write, write.WhichOneof("operation") or "") for write in part.writes)
+        for key in sorted(write.key for write in written):
+            keys.writes.add().delete.key = key
+    return stripped

@@ -1,0 +1,66 @@
+"""When a transaction that lost to others makes its next attempt."""
+
+import asyncio
+from collections.abc import Mapping
+
+from kvorum._io.caller import Caller
+from kvorum._io.commit_budget import CommitBudget
+from kvorum._transactions.reservation import Reservation, hold_seconds_for
+from kvorum_proto.command_pb2 import TransactionPart
+
+RANDOM_RETRIES = 2
+"""Retries that follow a random pause. Later ones reserve their keys, which costs round trips."""
+
+OVERRUNS_MAX = 2
+"""Attempts that may outlast their reservation before the transaction stops reserving. Such a
+transaction delays others for nothing, for example because its function writes the same keys."""
+
+
+class Retries:
+    """The attempts of one transaction. Call ``close`` after the last one."""
+
+    def __init__(self, caller: Caller, timeout: float) -> None:
+        self.budget = CommitBudget(timeout)
+        self._caller = caller
+        self._failures = 0
+        self._overruns = 0
+        self._started_at = asyncio.get_running_loop().time()
+        self._reservation: Reservation | None = None
+        self._hold_seconds = 0.0
+
+    @property
+    def ticket(self) -> bytes:
+        """The ticket of the current attempt's reservation; empty if it has none."""
+        return b"" if self._reservation is None else self._reservation.ticket
+
+    async def wait(self, parts: Mapping[int, TransactionPart]) -> bool:
+        """Wait for the next attempt, and return whether there is time for it.
+
+        ``parts`` is what the failed attempt has read and written, if it got as far as the commit.
+        """
+        loop = asyncio.get_running_loop()
+        elapsed = loop.time() - self._started_at
+        self._failures += 1
+        self._overruns += self._reservation is not None and elapsed > self._hold_seconds
+        if not await self._reserve(parts, elapsed):
+            self.close()
+            await self._caller.back_off(self._failures, self.budget.last_start - loop.time())
+        self._started_at = loop.time()
+        return not self.budget.is_exhausted
+
+    async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
+        if not parts or self._failures <= RANDOM_RETRIES or self._overruns >= OVERRUNS_MAX:
+            return False
+        # A reservation for the same keys keeps its place. One for other keys starts again, because
+        # places that were taken at different times could form a cycle.
+        if self._reservation is None or not self._reservation.is_for(parts):
+            self.close()
+            self._reservation = Reservation(self._caller, parts)
+        self._hold_seconds = hold_seconds_for(2 * elapsed)
+        return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
+
+    def close(self) -> None:
+        """Release the reservation, if there is one."""
+        if self._reservation is not None:
+            self._reservation.release()
+            self._reservation = None

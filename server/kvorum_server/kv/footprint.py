@@ -1,0 +1,124 @@
+"""The keys that a request reads and writes, for deciding whether two requests conflict."""
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
+from kvorum_server.kv.locks import TO_THE_END, is_in_range, key_of
+
+Span = tuple[bytes, bytes]
+"""A key and a range end as commands name them; an empty range end means the key alone."""
+
+
+class KeySet(NamedTuple):
+    """Single keys and ranges of keys."""
+
+    keys: frozenset[bytes]
+    ranges: frozenset[Span]
+
+    def overlaps(self, other: "KeySet") -> bool:
+        """Return whether any key belongs to both sets.
+
+        >>> [key_set([(b"a", b"c")]).overlaps(key_set([(key, b"")])) for key in (b"b", b"c")]
+        [True, False]
+        """
+        return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
+
+    def _covers(self, other: "KeySet") -> bool:
+        """Return whether a range of this set contains a key, or a range start, of ``other``."""
+        return any(
+            any(is_in_range(key, start, end) for key in other.keys)
+            or any(is_in_range(first, start, end) for first, _ in other.ranges)
+            for start, end in self.ranges
+        )
+
+
+def key_set(spans: Iterable[Span]) -> KeySet:
+    """Return the set of all keys in ``spans``."""
+    unique = frozenset(spans)
+    keys = frozenset(key for key, end in unique if not end)
+    return KeySet(keys, frozenset(span for span in unique if span[1]))
+
+
+class Footprint(NamedTuple):
+    """The keys that a request reads, and those that it writes."""
+
+    reads: KeySet
+    writes: KeySet
+
+    def conflicts_with(self, other: "Footprint") -> bool:
+        """Return whether either request writes a key that the other reads or writes."""
+        return (
+            self.writes.overlaps(other.reads)
+            or self.writes.overlaps(other.writes)
+            or other.writes.overlaps(self.reads)
+        )
+
+    def size_bytes(self) -> int:
+        """Return the total length of all keys and range ends."""
+        return sum(
+            sum(map(len, side.keys)) + sum(len(start) + len(end) for start, end in side.ranges)
+            for side in (self.reads, self.writes)
+        )
+
+
+def footprint_of_range(start: bytes, range_end: bytes) -> Footprint:
+    """Return the footprint of a range query."""
+    return Footprint(key_set([(start, range_end)]), key_set(()))
+
+
+WHOLE_GROUP = footprint_of_range(b"", TO_THE_END)
+"""The footprint of a backup."""
+
+
+def footprint_of_part(part: TransactionPart) -> Footprint:
+    """Return the footprint of a transaction in one group."""
+    reads = [(read.key, b"") for read in part.reads]
+    reads += [(scan.key, scan.range_end) for scan in part.scans]
+    if part.everything:
+        reads.append((b"", TO_THE_END))
+    writes = [(key_of(write), b"") for write in part.writes if _is_point_write(write)]
+    return Footprint(key_set(reads), key_set(writes))
+
+
+def _is_point_write(write: Operation) -> bool:
+    """Admission rejects other operations, but it runs after the footprint is computed."""
+    return write.WhichOneof("operation") in ("put", "delete", "increment")
+
+
+PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
+"""The commands that write keys in one step, without taking locks."""
+
+
+def footprint_of_write(submission: Submission) -> Footprint:
+    """Return the footprint of one of the ``PLAIN_WRITES``; that of a txn covers both branches."""
+    accesses = list(_accesses(submission, submission.WhichOneof("command")))
+    return Footprint(
+        key_set(span for span, is_write in accesses if not is_write),
+        key_set(span for span, is_write in accesses if is_write),
+    )
+
+
+def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:
+    match arm:
+        case "put" if step.put.sequential:
+            yield (step.put.key + b"0", step.put.key + b"g"), True  # any hexadecimal suffix
+        case "put":
+            yield (step.put.key, b""), True
+        case "delete":
+            yield (step.delete.key, b""), True
+        case "increment":
+            yield (step.increment.key, b""), True
+        case "delete_range":
+            yield (step.delete_range.key, step.delete_range.range_end), True
+        case "txn":
+            for compare in step.txn.compares:
+                yield (compare.key, compare.range_end), False
+            for branch in (step.txn.success, step.txn.failure):
+                for operation in branch:
+                    if operation.HasField("range"):
+                        yield (operation.range.key, operation.range.range_end), False
+                    else:
+                        yield from _accesses(operation, operation.WhichOneof("operation"))
+        case _:
+            pass

@@ -1,0 +1,156 @@
+"""Retries of transactions on contended keys: priority, deadlines and old feature levels."""
+
+import asyncio
+
+import pytest
+
+from kvorum import Conflict, DeadlineExceeded, Locked
+from kvorum._transactions.coordinator import MaybePrepared
+from kvorum._transactions.reservation import Reservation
+from kvorum._transactions.round import new_identity, send_round
+from kvorum_proto.command_pb2 import Prepare, Submission, TransactionPart
+from kvorum_server.config import Config
+from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes
+
+LAN = {"nodes": 3, "replicas": 3, "config": Config(), "encode_frames": 0.0}
+
+
+async def add_one(t):
+    item = await t.get("hot")
+    t.put("hot", str(1 + (0 if item is None else int(item.value))))
+
+
+@pytest.mark.parametrize("namespace", [None, "team"])
+def test_every_client_on_one_key_commits_within_two_queue_lengths(namespace):
+    clients, waits = 24, []
+
+    async def program(process):
+        async with process.client(namespace=namespace) as kv:
+
+            async def client():
+                for _ in range(5):
+                    before = len(waits)
+                    await kv.run_transaction(add_one)
+                    waits.append(len(waits) - before)
+
+            await asyncio.gather(*(client() for _ in range(clients)))
+            assert (await kv.get("hot")).value == b"%d" % (5 * clients)
+
+    run_processes(program, **LAN)
+    assert max(waits) <= 2 * clients
+
+
+def test_function_that_writes_its_own_key_delays_itself_only_twice():
+    async def program(process):
+        async with process.client() as kv:
+
+            async def defeat_itself(t):
+                await add_one(t)
+                await kv.increment("hot")
+
+            started_at = process.loop.time()
+            with pytest.raises(Conflict):
+                await kv.run_transaction(defeat_itself, attempts_max=7, timeout=30)
+            assert process.loop.time() - started_at < 6
+            assert (await kv.get("hot")).value == b"7"
+
+    run_processes(program, **LAN)
+
+
+def test_cancelled_transaction_releases_its_reservation():
+    async def program(process):
+        async with process.client() as kv:
+            attempts, reserved = 0, asyncio.Event()
+
+            async def stall_at_fourth_attempt(t):
+                nonlocal attempts
+                attempts += 1
+                await add_one(t)
+                if attempts == 4:
+                    reserved.set()
+                    await asyncio.Event().wait()
+                await kv.increment("hot")
+
+            task = asyncio.create_task(kv.run_transaction(stall_at_fourth_attempt))
+            await reserved.wait()
+            with pytest.raises(Locked):
+                await kv.put("hot", "blocked", timeout=0.05)
+            task.cancel()
+            await kv.put("hot", "free", timeout=0.2)
+
+    run_processes(program, **LAN)
+
+
+@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("method", ["run_transaction", "update"])
+def test_retry_near_deadline_fails_with_a_definite_error(level, method):
+    """Whatever the timeout, the last commit is not cut off by it, which would be UnknownOutcome."""
+
+    async def program(process):
+        async with process.client() as kv:
+
+            async def overtake(_):
+                await kv.increment("hot")
+                return b"0"
+
+            async def overtaken(t):
+                await add_one(t)
+                await overtake(None)
+
+            await kv.put("hot", "0")
+            for step in range(12):
+                timeout = 0.5 + step * 0.01
+                if method == "update":
+                    with pytest.raises(DeadlineExceeded):
+                        await kv.update("hot", overtake, timeout=timeout)
+                else:
+                    with pytest.raises(Conflict):
+                        await kv.run_transaction(overtaken, timeout=timeout)
+
+    run_processes(program, **{**LAN, "config": Config(initial_level=level), "delay_min": 10_000})
+
+
+def test_retried_prepare_rejected_at_admission_is_reported_as_maybe_prepared():
+    """Below level 5: the first copy takes its lock, and a scan starts waiting before the second."""
+    with quiet_cluster(partitions=2, config=Config(initial_level=4)) as setup:
+
+        async def program(process):
+            async with process.client() as kv:
+                await kv.put("k", "opens the session")
+                group = (await kv.partition_of("k")).group
+                identity = await new_identity(kv._caller, 3 - group, process.loop.time() + 1)
+                part = TransactionPart()
+                part.writes.add().put.key = b"k"
+                prepare = Submission(prepare=Prepare(transaction=identity, part=part))
+                (node,) = setup.cluster.members
+                setup.cluster.network.clog(node.number, process.endpoint)
+                answers = asyncio.create_task(send_round(kv._caller, {group: prepare}, 5.0))
+                await asyncio.sleep(0.05)
+                setup.enter(scan).start()
+                await asyncio.sleep(0.1)
+                for stream in list(process._streams.values()):
+                    stream._break("the connection was reset")
+                setup.cluster.network.unclog(node.number, process.endpoint)
+                assert isinstance((await answers)[group], MaybePrepared)
+
+        async def scan(process):
+            async with process.client() as kv:
+                await kv.count(prefix="k")
+
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize(("level", "is_granted"), [(4, False), (5, True)])
+def test_client_reserves_keys_only_from_level_5(level, is_granted):
+    async def program(process):
+        async with process.client() as kv:
+            await kv.put("hot", "0")
+            part = TransactionPart()
+            part.reads.add(key=b"hot")
+            reservation = Reservation(kv._caller, {1: part})
+            assert await reservation.acquire(0.5, process.loop.time() + 1) is is_granted
+            started_at = process.loop.time()
+            await kv.put("hot", "1")
+            assert (process.loop.time() - started_at > 0.4) is is_granted
+
+    run_processes(program, **{**LAN, "config": Config(initial_level=level)})
