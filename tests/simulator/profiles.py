@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import fields, replace
 from typing import Any
 
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.options import SMALL_MESSAGES, Options, let_rights_change, with_large_values
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
@@ -488,6 +488,42 @@ def lonely_catalogs(options: Options) -> Options:
     return with_large_values(quiet)
 
 
+def regional_network(options: Options) -> Options:
+    """No faults, default timing options, and 20 ms from one machine to another."""
+    return _slow_network(options, 20 * MILLISECOND)
+
+
+def continental_network(options: Options) -> Options:
+    """No faults, default timing options, and 70 ms from one machine to another."""
+    return _slow_network(options, 70 * MILLISECOND)
+
+
+def global_network(options: Options) -> Options:
+    """No faults, default timing options, and 150 ms from one machine to another."""
+    return _slow_network(options, 150 * MILLISECOND)
+
+
+def _slow_network(options: Options, delay: int) -> Options:
+    default = Config()
+    config = replace(
+        options.config,
+        tick_ms=default.tick_ms,
+        heartbeat_ticks=default.heartbeat_ticks,
+        election_ticks_min=default.election_ticks_min,
+        election_ticks_max=default.election_ticks_max,
+    )
+    return replace(
+        calm(options),
+        nodes=3,
+        config=config,
+        delay_min=delay,
+        delay_mean=delay // 50,
+        loss=0.0,
+        timeout=max(options.timeout, 20 * delay),
+        liveness=max(options.liveness, 2000 * delay),
+    )
+
+
 def paxos(options: Options) -> Options:
     """ConsensusCore by Multi-Paxos, with the write quorum that the seed has drawn for it."""
     voters = options.nodes
@@ -532,6 +568,9 @@ PROFILES = (
     slow_watchers,
     old_disks,
     two_keep_a_write,
+    regional_network,
+    continental_network,
+    global_network,
     paxos,
 )
 """All of them, for the command line and for the test that no sound cluster fails under any."""

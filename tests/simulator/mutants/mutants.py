@@ -23,6 +23,7 @@ from tests.simulator.mutants import (
     paxos,
     recipes,
     shell,
+    starvation,
     state,
     transactions,
     watches,
@@ -325,6 +326,51 @@ MUTANTS = (
         profiles.slow_decisions,
         hint=2,
         scenario="accounts",
+    ),
+    # Starvation
+    Mutant(
+        starvation.share_one_upkeep_slot,
+        "kvorum 0.2.0",
+        profiles.regional_network,
+        scenario="upkeep under load",
+    ),
+    Mutant(
+        starvation.propose_only_the_first_upkeep,
+        "kvorum 0.2.0",
+        profiles.regional_network,
+        scenario="upkeep under load",
+    ),
+    Mutant(
+        starvation.discard_slow_responses,
+        "kvorum 0.2.0",
+        profiles.global_network,
+        hint=2,
+        scenario="upkeep under load",
+    ),
+    Mutant(
+        starvation.lock_expired_keys,
+        "kvorum 0.2.0",
+        profiles.regional_network,
+        scenario="writers under load",
+    ),
+    Mutant(
+        starvation.overtake_waiting_requests,
+        "kvorum 0.2.0",
+        profiles.regional_network,
+        scenario="writers under load",
+    ),
+    Mutant(
+        starvation.retry_without_priority,
+        "kvorum 0.2.0",
+        profiles.regional_network,
+        hint=2,
+        scenario="contention under load",
+    ),
+    Mutant(
+        starvation.lock_for_a_fixed_time,
+        "kvorum 0.2.0",
+        profiles.continental_network,
+        scenario="readers under load",
     ),
 )
 """Systems are named as in their issue trackers."""

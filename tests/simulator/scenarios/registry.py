@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from tests.simulator.profiles import Profile, general_swarm
+from tests.simulator.scenarios import sustained_loads
 from tests.simulator.scenarios.banking import Banking
 from tests.simulator.scenarios.booking import Booking
 from tests.simulator.scenarios.counters import Counters
@@ -16,11 +17,12 @@ from tests.simulator.scenarios.publishing import Publishing
 from tests.simulator.scenarios.repeating import Repeating
 from tests.simulator.scenarios.run import Scenario, ScenarioRun, report_of
 from tests.simulator.scenarios.sharing import Sharing
+from tests.simulator.scenarios.sustained import report_of_load
 from tests.simulator.scenarios.watching import Watching
 from tests.simulator.scenarios.working import Working
 from tests.simulator.simulation import Report
 
-SCENARIOS: dict[str, Callable[[ScenarioRun], Scenario]] = {
+WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "accounts": Banking,
     "counters": Counters,
     "counting": Counting,
@@ -36,10 +38,19 @@ SCENARIOS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "shared locks": Sharing,
     "watching": Watching,
 }
+UNDER_LOAD = {
+    "contention under load": sustained_loads.contention,
+    "readers under load": sustained_loads.readers,
+    "upkeep under load": sustained_loads.upkeep,
+    "writers under load": sustained_loads.writers,
+}
+SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD)
 
 
 def run_scenario(
     name: str, seed: int, *, profile: Profile = general_swarm, print_lines: bool = False
 ) -> Report:
     """Runs the scenario of this name as a seed has it; never raises for what goes wrong."""
-    return report_of(seed, SCENARIOS[name], profile=profile, print_lines=print_lines)
+    if name in UNDER_LOAD:
+        return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
+    return report_of(seed, WITH_FAULTS[name], profile=profile, print_lines=print_lines)

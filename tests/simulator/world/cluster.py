@@ -57,6 +57,9 @@ LIMITS_EVERY = 4
 class Cluster:
     """Everything of one run but its faults."""
 
+    check_interval_factor = 1
+    """Makes the checks that read all rows less frequent."""
+
     def __init__(self, seed: int, options: Options, scheduler: Scheduler, trace: Trace) -> None:
         self.options = options
         self.scheduler = scheduler
@@ -405,7 +408,7 @@ class Cluster:
                 self.checkers.promised(node.identity, envelope)
         if node.stopping and self.options.graceful == 1:
             _check_handover(node, effects)
-        if self.turns % INVARIANTS_EVERY == 0:
+        if self.turns % (INVARIANTS_EVERY * self.check_interval_factor) == 0:
             node.host.check_invariants()
         for transition in effects.transitions:
             # The product compares states, too, and may only find what a fault has put there.
@@ -428,7 +431,8 @@ class Cluster:
             machine = replica.machine.status()
             self.checkers.looked(node.identity, group, status, machine)
             place = (replica.space, machine.applied_index)
-            is_due = machine.applied_index and machine.applied_index % ROWS_EVERY == 0
+            rows_every = ROWS_EVERY * self.check_interval_factor
+            is_due = machine.applied_index and machine.applied_index % rows_every == 0
             if is_due and self._compared.get((node.number, group)) != place:
                 self._compared[node.number, group] = place
                 self.compare_rows(node, group)

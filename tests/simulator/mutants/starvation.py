@@ -1,0 +1,50 @@
+"""Mutants that keep every result correct but starve a request or a kind of upkeep under load."""
+
+from kvorum._transactions import global_read_lock, retries
+from kvorum_server.host import group_requests
+from kvorum_server.kv.intents import Intents
+from kvorum_server.kv.lock_queue import LockQueue
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.replica.requests import Requests
+
+
+def share_one_upkeep_slot(patch):
+    """A leader proposes upkeep only while no settle or other own command is in flight."""
+    original = Requests.submit_own
+
+    def submit_own(self, submission):
+        if not self._own.total():
+            original(self, submission)
+
+    patch.setattr(Requests, "submit_own", submit_own)
+
+
+def propose_only_the_first_upkeep(patch):
+    """A leader deletes old transaction records only at a tick at which no lease is due."""
+    original = KvMachine.maintenance
+    patch.setattr(KvMachine, "maintenance", lambda self, log_time: original(self, log_time)[:1])
+
+
+def discard_slow_responses(patch):
+    """A node discards the response of another group if it takes longer than half a second."""
+    patch.setattr(group_requests, "CALL_TIMEOUT_TICKS", group_requests.RETRY_TICKS_MIN)
+
+
+def lock_expired_keys(patch):
+    """Transactions can take new shared locks on a key whose lease has expired."""
+    patch.setattr(Intents, "check_leases", lambda self, part: None)
+
+
+def overtake_waiting_requests(patch):
+    """Transactions can take new locks on a key for which a write or a scan is waiting."""
+    patch.setattr(LockQueue, "wait", lambda self, footprint, log_time: None)
+
+
+def retry_without_priority(patch):
+    """A transaction that has failed many times competes with new ones on equal terms."""
+    patch.setattr(retries, "RANDOM_RETRIES", 1_000_000)
+
+
+def lock_for_a_fixed_time(patch):
+    """A backup keeps the partitions locked for half a second, whatever a round trip takes."""
+    patch.setattr(global_read_lock, "HOLD_ROUNDS", 0)
