@@ -267,7 +267,11 @@ class Config:
     )
 
     # Log, checkpoints, snapshots
-    log_bytes_max: int = _option(64 * MIB, "Uncut log in memory; beyond: checkpoint and cut.", 1)
+    log_bytes_max: int = _option(
+        64 * MIB,
+        "Log kept in memory, shared by all partitions of a node; beyond: checkpoint and cut.",
+        1,
+    )
     log_inflight_bytes_max: int = _option(
         16 * MIB,
         "Log bytes that a leader appends before they are committed, and bytes of requests in "
@@ -344,7 +348,9 @@ class Config:
     )
     state_hash_slice_rows: int = _option(1000, "Rows that a comparison reads in one tick.", 1)
     memtable_bytes: int = _option(32 * MIB, "RocksDB write buffer.", 64 * KIB)
-    row_cache_bytes: int = _option(64 * MIB, "Current rows of a partition kept in memory.", 0)
+    row_cache_bytes: int = _option(
+        64 * MIB, "Cache of current rows, shared by all partitions of a node.", 0
+    )
     block_cache_bytes: int = _option(64 * MIB, "RocksDB block cache.", 0)
 
     # Shell

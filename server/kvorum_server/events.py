@@ -25,6 +25,8 @@ class Ticked:
     free_bytes: int
     engine_is_behind: bool = False
     """Whether the engine has more rows in memory than it should before they are on disk."""
+    volume_bytes: int = 0
+    """The size of the volume; 0 = unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,3 +42,24 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
             group = status.groups[1]
             assert group.compacted_revision > group.revision // 2
             assert group.log_last - group.log_first < group.log_last // 2, "the log was cut"
+
+
+@pytest.mark.parametrize("partitions", [1, 64])
+async def test_memory_stays_within_the_documented_bound(partitions: int, tmp_path: Path) -> None:
+    """The formula is that of the section "Memory" in ``docs/operate/configuration.md``."""
+    cache, blocks, memtable, log, checkpoint = 8 * MIB, 4 * MIB, 4 * MIB, 8 * MIB, 4 * MIB
+    options = ["--partitions", partitions, "--row-cache-bytes", cache]
+    options += ["--block-cache-bytes", blocks, "--memtable-bytes", memtable]
+    options += ["--log-bytes-max", log, "--checkpoint-bytes", checkpoint]
+    bound = 128 * MIB + partitions * MIB // 2
+    bound += cache + blocks + 7 * memtable + 2 * (log + checkpoint)
+    value = bytes(20_000)
+
+    async with (
+        running_cluster(tmp_path, 1, options=list(map(str, options))) as cluster,
+        cluster.client() as kv,
+    ):
+        for step in range(bound // (100 * len(value))):
+            await kv.put_many({f"{step}/{number}": value for number in range(100)})
+            status = await kv.status(cluster.endpoints)
+            assert 0 < status.resident_bytes < bound

@@ -89,7 +89,7 @@ class Machine:
         self.disk = SimulatedDisk(Random(1))
         self.engine = SimulatedEngine(Random(1))
         self.now = 1000
-        self.free_bytes = PLENTY
+        self.free_bytes = self.volume_bytes = PLENTY
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
@@ -181,7 +181,7 @@ class Machine:
         """So many ticks, a turn each; everything local is done in between."""
         for _ in range(count):
             self.now += self.config.tick_ms
-            again = self.turn(Ticked(self.free_bytes)).again
+            again = self.turn(Ticked(self.free_bytes, volume_bytes=self.volume_bytes)).again
             if again:
                 self.turn()
             self.settle()

@@ -220,3 +220,18 @@ def test_a_node_without_room_takes_no_snapshot_before_it_has_some() -> None:
     behind.free_bytes = PLENTY
     cluster.tick(RESERVED.snapshot_timeout_ticks + 20)
     assert behind.value(b"29") == b"v"
+
+
+def test_small_volume_accepts_writes_again_below_twice_the_reserve() -> None:
+    machine = alone(RESERVED)
+    machine.volume_bytes = 2000
+    for free_bytes in (999, 1124):
+        machine.free_bytes = free_bytes
+        machine.tick()
+        (request,) = machine.propose(put(b"k"))
+        assert "writes go on when 1,125 bytes are free" in machine.error(request).message
+    machine.free_bytes = 1125
+    machine.tick()
+    (request,) = machine.propose(put(b"k"))
+    machine.settle()
+    assert machine.answers[request].HasField("put")

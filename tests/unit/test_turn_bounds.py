@@ -157,7 +157,7 @@ def test_no_turn_does_more_than_its_share_whatever_is_asked_for_at_once() -> Non
     leader, follower, behind = cluster.machines
     assert isinstance(leader, Measured)
     assert isinstance(follower, Measured)
-    leader.replica.cut(leader.replica.applied[0], Outbox())
+    leader.replica.cut(leader.replica.applied[0], leader.config.log_bytes_max, Outbox())
     cluster.cut_off = set()
     leader.costs.clear()
     follower.costs.clear()

@@ -6,7 +6,7 @@ installed. One flush runs at a time, in a thread of the shell; what was asked fo
 shares it.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from kvorum_server.config import Config
@@ -22,6 +22,21 @@ FULL_DISK_MS = 1000
 
 Action = Callable[[Outbox], None]
 """What to do in the turn that learns of a finished flush."""
+
+
+def fair_share(sizes: Sequence[int], budget: int) -> int:
+    """Return the largest cap on each of `sizes` that keeps their sum within `budget`.
+
+    >>> fair_share([10, 20], 100), fair_share([10, 200], 100), fair_share([10, 200, 300], 100)
+    (100, 90, 45)
+    """
+    left = budget
+    for position, size in enumerate(sorted(sizes)):
+        share = left // (len(sizes) - position)
+        if size > share:
+            return share
+        left -= size
+    return budget
 
 
 class Checkpoints:
@@ -122,8 +137,10 @@ class Checkpoints:
         ]
         applied = tuple((replica.group, index) for replica, index in saved)
         outbox.records.append(CheckpointTaken(applied))
+        sizes = [replica.consensus.log_bytes for replica in self._replicas.values()]
+        bytes_max = fair_share(sizes, self._config.log_bytes_max)
         for replica, index in saved:
-            replica.cut(index, outbox)
+            replica.cut(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
         """The number of a flush for the shell to start now, if one is wanted and none runs."""

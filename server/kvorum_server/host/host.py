@@ -53,6 +53,7 @@ from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import BootstrapRecord
 from kvorum_server.storage.recovery import Recovered
+from kvorum_server.storage.room import resume_bytes
 from kvorum_server.types import (
     CATALOG_GROUP,
     Envelope,
@@ -517,9 +518,10 @@ class Host:
     def _tick(self, tick: Ticked, outbox: Outbox) -> None:
         self._engine_is_behind, free_bytes = tick.engine_is_behind, tick.free_bytes
         reserve = self.config.disk_reserve_bytes
+        resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
         if free_bytes < max(1, reserve):
             self.disk_full = True
-        elif free_bytes >= 2 * reserve:
+        elif free_bytes >= resume:
             self.disk_full = False
         self._replicas.ticks += 1
         self.access.tick(self._now)
@@ -532,7 +534,7 @@ class Host:
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
             replica.consensus.watched = self._watching.is_watched(replica.group)
-            replica.free_bytes = free_bytes
+            replica.free_bytes, replica.resume_bytes = free_bytes, resume
             replica.consensus.rest_until(ticks - 1)
             if replica.tick(self._now, self.disk_full, self.peers, outbox):
                 self._activate(replica)

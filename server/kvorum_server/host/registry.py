@@ -14,6 +14,7 @@ from kvorum_proto.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
 from kvorum_server.consensus.core import Randomness
+from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.placement.bootstrap import with_cluster_settings
 from kvorum_server.placement.catalog import CatalogMachine
@@ -68,6 +69,7 @@ class Replicas:
         self.bootstrap: Bootstrap | None = None
         self.ticks = 0
         self._overlay = overlay
+        self._cache = RowCache(config.row_cache_bytes)
         self._boot = recovered.boot
         self._log_end = recovered.end
         self._randomness = randomness
@@ -238,6 +240,7 @@ class Replicas:
             config=self.config,
             group=group,
             tokens=TokenRange.of_partition(group - 1, partitions) if partitions > 1 else None,
+            cache=self._cache,
         )
 
     def take_unwritten(self) -> list[Record]:

@@ -1,8 +1,9 @@
 """Current rows that were used lately, so that most puts and gets of warm keys ask no engine.
 
-The cache belongs to one state machine, which alone writes its rows: every change goes through
-``put`` or ``forget`` before anybody can look, so what is here is what the overlay, or after the
-turn the engine, would answer.
+All partitions of a node share one cache. A row key starts with its space, and only one state
+machine writes a space: every change goes through ``put`` or ``forget`` before the next read, so the
+cache returns what the overlay or the engine would. The rows of a dropped space age out, because a
+running node never reuses a space.
 """
 
 ROW_OVERHEAD_BYTES = 160

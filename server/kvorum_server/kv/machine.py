@@ -32,6 +32,7 @@ from kvorum_proto.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import Admission
+from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
 from kvorum_server.kv.footprint import PLAIN_WRITES, footprint_of_write
@@ -105,8 +106,11 @@ class KvMachine:
         config: Config,
         group: GroupId,
         tokens: TokenRange | None = None,
+        cache: RowCache | None = None,
     ) -> None:
         """Rebuilds what is in memory from the rows of the space; none = an empty group.
+
+        ``cache`` is shared with the other partitions of the node.
 
         Raises NewerFormat or DamagedRows when the rows cannot be used.
         """
@@ -125,7 +129,7 @@ class KvMachine:
             self._leases,
             revision=meta.revision,
             compacted_revision=meta.compacted_revision,
-            cache_bytes_max=config.row_cache_bytes,
+            cache=RowCache(config.row_cache_bytes) if cache is None else cache,
         )
         history, engine = History(space), overlay.engine
         self.changes = Changes(self._versions, history, engine)

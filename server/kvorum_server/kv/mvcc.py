@@ -90,7 +90,7 @@ class Versions:
         *,
         revision: int,
         compacted_revision: int,
-        cache_bytes_max: int = 0,
+        cache: RowCache | None = None,
     ) -> None:
         assert revision >= FIRST_REVISION, "revisions start at 1"
         self.space = space
@@ -98,7 +98,7 @@ class Versions:
         self.compacted_revision = compacted_revision
         self._overlay = overlay
         self._leases = leases
-        self._cache = RowCache(cache_bytes_max)
+        self._cache = RowCache(0) if cache is None else cache
         self._current_prefix = table_prefix(space, Table.CURRENT)
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._event_prefix = table_prefix(space, Table.EVENT)

@@ -125,7 +125,7 @@ class NodeCore:
         self._told_log_end = Position(0, 0)
         self.free_bytes = 0
         """Free disk space, as last seen."""
-        self._room_bytes = 0
+        self._room_bytes = self._volume_bytes = 0
         self._flush: int | None = None
         """A flush that waits for room on the disk."""
         self._hello = HelloCache(host, config.name)
@@ -298,7 +298,7 @@ class NodeCore:
         self._look_around(now)
         if counts:
             free_bytes = self._room_bytes if self.log_writer.has_reserve else 0
-            self.post(Ticked(free_bytes, self.sessions.engine_is_behind))
+            self.post(Ticked(free_bytes, self.sessions.engine_is_behind, self._volume_bytes))
         else:
             self._log.warning("stood still", seconds=round(self.tick_clock.lag_seconds, 3))
         self._wake_when_due()
@@ -338,6 +338,7 @@ class NodeCore:
         is_short = self._room_bytes < SHORTAGE_BYTES
         if self._is_due(SHORTAGE_TICKS if is_short else SECOND_TICKS):
             self.free_bytes = self._disk.free_bytes()
+            self._volume_bytes = self._disk.total_bytes()
             self._room_bytes = self.engine.take_room(self.free_bytes)
 
     def _look_for_members(self) -> None:

@@ -118,7 +118,7 @@ class Replica:
         self._told_role: dict[str, str | int] = {}
         """The last change of role that was logged."""
         self.disk_full = False
-        self.free_bytes = 0
+        self.free_bytes = self.resume_bytes = 0
         self.commit_delay_ms = 0
         """On the leader: the log time between appending and applying its latest commands."""
 
@@ -298,7 +298,7 @@ class Replica:
         """Why writes are refused for want of disk space; empty when they are not."""
         if not self.quorum_is_full():
             return ""
-        needed = f"writes go on when {2 * self._config.disk_reserve_bytes:,} bytes are free"
+        needed = f"writes go on when {self.resume_bytes:,} bytes are free"
         if self.disk_full:
             return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
         status = self.consensus.status()
@@ -482,14 +482,15 @@ class Replica:
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
-    def cut(self, checkpoint_index: int, outbox: Outbox) -> None:
+    def cut(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """A checkpoint is durable: cuts the log below it, with a tail left for slow followers, and
         with all that one needs who is being sent a snapshot, unless the log gets too long.
+        ``log_bytes_max`` is this replica's share of the node's limit.
 
         What the checkpoint before covered goes in any case: the few entries of a quiet group would
         otherwise keep every later segment of the write-ahead log on disk.
         """
-        tail, log_bytes_max = self._config.log_tail_entries, self._config.log_bytes_max
+        tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
         if self.consensus.log_bytes > log_bytes_max // 2:
             tail = 0

@@ -82,3 +82,7 @@ class Disk(Protocol):
     def free_bytes(self) -> int:
         """Space that new files could take."""
         ...
+
+    def total_bytes(self) -> int:
+        """Return the size of the volume."""
+        ...

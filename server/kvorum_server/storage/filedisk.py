@@ -154,6 +154,11 @@ class FileDisk:
         figures = os.fstatvfs(self._directory)
         return figures.f_bavail * figures.f_frsize
 
+    def total_bytes(self) -> int:
+        """Return the size of the volume."""
+        figures = os.fstatvfs(self._directory)
+        return figures.f_blocks * figures.f_frsize
+
     def close(self) -> None:
         """Gives the lock back."""
         os.close(self._lock)

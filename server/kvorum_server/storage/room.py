@@ -48,5 +48,17 @@ def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int
     return largest
 
 
+def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:
+    """Return the free space at which a full node accepts writes again.
+
+    The margin above the reserve keeps the node from switching back and forth. It is at most an
+    eighth of the space outside the reserve, so that a small volume can reach it.
+
+    >>> [resume_bytes(256, volume) for volume in (100_000, 1024, 512, 200)]
+    [512, 352, 288, 256]
+    """
+    return reserve_bytes + max(0, min(reserve_bytes, (volume_bytes - reserve_bytes) // 8))
+
+
 def _size(files: Iterable[TableFile]) -> int:
     return sum(file.size_bytes for file in files)

@@ -204,6 +204,10 @@ class SimulatedDisk:
         """Capacity minus the visible files."""
         return self.capacity_bytes - sum(len(node.content) for node in self._names.values())
 
+    def total_bytes(self) -> int:
+        """Return the capacity."""
+        return self.capacity_bytes
+
     def crash(self) -> None:
         """The power fails and comes back: unsynced changes survive, vanish or tear, at random."""
         survivors = dict(self._durable_names)
