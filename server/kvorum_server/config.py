@@ -409,7 +409,11 @@ class Config:
     @property
     def audited_prefixes(self) -> tuple[bytes, ...]:
         """Those of the keys whose writes are noted."""
-        return tuple(prefix.encode() for prefix in self.audit_prefixes.split(",") if prefix)
+        written = self.audit_prefixes.split(",")
+        # Spaces around a comma separate. The form as written counts too, because keys may have
+        # spaces and an audit must not skip any.
+        prefixes = dict.fromkeys(form for one in written for form in (one.strip(), one) if form)
+        return tuple(prefix.encode() for prefix in prefixes)
 
     @property
     def election_timeout_ms(self) -> int:

@@ -157,6 +157,8 @@ def load(
         _check_place(config)
     except ConfigError as error:
         raise ConfigError(_with_origins(str(error), given)) from None
+    if config.audit_prefixes and not config.audit_log:
+        warn("audit_prefixes has no effect without audit_log; set audit_log to a file")
     return config
 
 

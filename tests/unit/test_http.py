@@ -70,7 +70,7 @@ async def serving(address: str) -> bool:
         return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
 
 
-async def test_a_crowd_and_nonsense_are_sent_away_without_a_word_in_the_log(
+async def test_idle_keep_alive_connections_do_not_keep_probes_out(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     async def story(node: Node) -> None:
@@ -83,16 +83,11 @@ async def test_a_crowd_and_nonsense_are_sent_away_without_a_word_in_the_log(
             writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
             assert b"200" in await reader.readline()
             crowd.append(writer)
-        assert (await ask(address, "GET /livez HTTP/1.1"))[0] == 503
+        assert (await ask(address, "GET /livez HTTP/1.1"))[0] == 200
         async with AsyncClient(address) as kv:
             await kv.put("a", "1")
         for writer in crowd:
             writer.close()
-
-        async def has_room() -> bool:
-            return (await ask(address, "GET /livez HTTP/1.1"))[0] == 200
-
-        await eventually(has_room, "who has left makes room")
 
     assert await running(config_of(tmp_path), story) == 0
     assert "Traceback" not in "".join(capfd.readouterr())

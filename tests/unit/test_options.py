@@ -268,3 +268,15 @@ def test_a_number_says_its_unit_in_its_name() -> None:
     assert units["heartbeat_ticks"] == "ticks"
     assert units["log_bytes_max"] == "bytes"
     assert units["sessions_max"] == "number"
+
+
+def test_audit_prefixes_with_spaces_after_commas_are_all_audited() -> None:
+    config = load(["--audit-log", "a.log", "--audit-prefixes", "billing/, payroll/ ,"], {})
+    assert config.audited_prefixes == (b"billing/", b"payroll/", b" payroll/ ")
+
+
+@pytest.mark.parametrize(("more", "count"), [([], 1), (["--audit-log", "a.log"], 0)])
+def test_audit_prefixes_without_audit_log_logs_a_warning(more: list[str], count: int) -> None:
+    warnings: list[str] = []
+    load(["--audit-prefixes", "billing/", *more], {}, warnings.append)
+    assert sum("without audit_log" in warning for warning in warnings) == count

@@ -69,3 +69,15 @@ def test_files_are_kept_for_the_log(known: int) -> None:
     assert crowd.enter("new", "10.0.0.2") == ["new"] * (known == 4)
     assert crowd.names(crowd.books.hold(crowd.people["new"], 3)) == ["new"] * (known == 3)
     assert crowd.books.files == known
+
+
+def test_clients_beyond_the_reserve_of_files_are_dropped_for_a_newcomer() -> None:
+    crowd = Crowd(files_max=8)
+    for number in range(8):
+        assert crowd.enter(f"client {number}", "10.0.0.2") == []
+        if crowd.books.may_settle(client := crowd.people[f"client {number}"]):
+            crowd.books.settle(client)
+    assert crowd.enter("probe", "10.0.0.1") == ["client 6"]
+    assert not crowd.books.may_settle(crowd.people["client 7"])
+    crowd.books.leave(crowd.people["client 0"])
+    assert crowd.books.may_settle(crowd.people["client 7"])

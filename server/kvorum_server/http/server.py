@@ -17,6 +17,7 @@ from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.rpc.guard import Refuse
 from kvorum_server.rpc.logins import LoginRefused, Logins
+from kvorum_server.rpc.strangers import STRANGERS_MAX
 from kvorum_server.types import OperatorLog
 
 CLOSE_SECONDS = 0.2
@@ -90,7 +91,15 @@ class HttpServer:
         """Makes the protocols of connections for these routes, up to a limit."""
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
-        application.on_response_prepare.append(_hide_version)
+
+        async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
+            # Idle keep-alive connections must not take the places of probes.
+            assert runner.server is not None
+            if len(runner.server.connections) > CONNECTIONS_MAX - STRANGERS_MAX:
+                response.force_close()
+                response.headers["Connection"] = "close"
+
+        application.on_response_prepare.extend((_hide_version, close_when_crowded))
         runner = web.AppRunner(
             application,
             access_log=None,

@@ -93,7 +93,11 @@ class Connection:
         """
         self.heard()
         self._admission.served(self.caller)
-        if taken_by(method) is not Anybody.AT_ALL:
+        taken = taken_by(method)
+        if taken is Anybody.AT_ALL or self._is_settled:
+            return
+        # When files run short, further clients are served but can be dropped for a newcomer.
+        if taken is Anybody.WITH_NODE_CERTIFICATE or self._strangers.may_settle(self._stranger):
             self._settle()
 
     def _settle(self) -> None:

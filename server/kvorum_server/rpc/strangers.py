@@ -41,6 +41,9 @@ class Strangers:
         bytes_max: int = STRANGERS_BYTES_MAX,
     ) -> None:
         self._files_max = files_max
+        self._client_files_max = files_max - min(strangers_max, files_max // 4)
+        """The rest is reserved for newcomers, such as peers, probes and administrators."""
+        self._settled_files = 0
         self._strangers_max = strangers_max
         self._bytes_max = bytes_max
         self._networks: dict[str, dict[Stranger, None]] = {}
@@ -59,7 +62,7 @@ class Strangers:
 
     def buffer(self, stranger: Stranger, size: int) -> list[Stranger]:
         """So much of its first request is here; who makes room."""
-        if stranger in self._networks.get(stranger.network, {}):
+        if self._is_stranger(stranger):
             self.buffered_bytes += size - stranger.buffered_bytes
             stranger.buffered_bytes = size
         return self._make_room()
@@ -68,13 +71,20 @@ class Strangers:
         """It takes so many files from now on; who makes room."""
         if stranger.files:  # else it has gone
             self.files += files - stranger.files
+            if not self._is_stranger(stranger):
+                self._settled_files += files - stranger.files
             stranger.files = files
         return self._make_room()
+
+    def may_settle(self, stranger: Stranger) -> bool:
+        """Return whether a client can settle without taking the files reserved for newcomers."""
+        return self._settled_files + stranger.files <= self._client_files_max
 
     def settle(self, stranger: Stranger) -> None:
         """A handler has taken a request of it: it is no stranger any more. Idempotent."""
         group = self._networks.get(stranger.network, {})
         if stranger in group:
+            self._settled_files += stranger.files
             del group[stranger]
             if not group:
                 del self._networks[stranger.network]
@@ -86,7 +96,11 @@ class Strangers:
         """The connection is gone. Idempotent."""
         self.settle(stranger)
         self.files -= stranger.files
+        self._settled_files -= stranger.files
         stranger.files = 0
+
+    def _is_stranger(self, stranger: Stranger) -> bool:
+        return stranger in self._networks.get(stranger.network, {})
 
     def _make_room(self) -> list[Stranger]:
         leaving = []
