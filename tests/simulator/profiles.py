@@ -511,6 +511,8 @@ def _slow_network(options: Options, delay: int) -> Options:
         heartbeat_ticks=default.heartbeat_ticks,
         election_ticks_min=default.election_ticks_min,
         election_ticks_max=default.election_ticks_max,
+        snapshot_timeout_ticks=default.snapshot_timeout_ticks,
+        snapshot_chunk_bytes=default.snapshot_chunk_bytes,
     )
     return replace(
         calm(options),

@@ -18,7 +18,7 @@ from kvorum._core.results import INCREMENT
 from kvorum._errors import UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
-from tests.unit.dispatcher_setup import GROUP, NODES, Setup, refusal
+from tests.unit.dispatcher_setup import GROUP, NODES, Setup, done, refusal
 
 Arrival = tuple[float, Link, int, int, wire.Submission]
 Answer = tuple[float, Link, int, int, wire.Result]
@@ -195,3 +195,19 @@ def test_news_of_other_nodes_come_with_the_answers() -> None:
     setup.break_link(link.address)
     setup.pass_time(1.0)
     assert "n9:1" in setup.dialled, "when the old ones do not answer, new ones may"
+
+
+def test_call_left_at_silent_former_leader_is_sent_to_new_leader():
+    setup = Setup()
+    setup.put()
+    (first,) = setup.start()
+    setup.answer(first, done())
+    setup.get()
+    setup.put()
+    requests = setup.flush()
+    write = next(one for one in requests if one.command == "put")
+    setup.answer(write, refusal(wire.NOT_LEADER, leader="n2:1"))
+    (write,) = setup.connect()
+    setup.answer(write, done())
+    (read,) = setup.pass_time(0.6)
+    assert (read.address, read.command) == ("n2:1", "get")

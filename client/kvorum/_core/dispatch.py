@@ -289,8 +289,12 @@ class Dispatcher:
             if route.is_spread:
                 if call.carriers and now - call.sent_at > SILENCE_SECONDS:
                     slow.append(call)
-            elif route.target in call.carriers and now - call.sent_at > _silence_max(route):
-                unanswered.add(route)
+            elif call.carriers and now - call.sent_at > _silence_max(route):
+                if route.target in call.carriers:
+                    unanswered.add(route)
+                elif route.trusted and call.repeatable and not call.promise.done():
+                    # A former leader may never answer, for example if its disk is stuck.
+                    route.requeue([call])
         self._balancer.doubt_silent(slow, now)
         for call in overdue:
             target = call.route.target
