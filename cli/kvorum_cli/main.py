@@ -60,6 +60,7 @@ VERBS = {
     "user": "kvorum_cli.commands.users",
     "role": "kvorum_cli.commands.users",
     "auth": "kvorum_cli.commands.users",
+    "whoami": "kvorum_cli.commands.users",
     "cert": "kvorum_cli.commands.cert",
     "transactions": "kvorum_cli.commands.transactions",
     "compact": "kvorum_cli.commands.cluster",

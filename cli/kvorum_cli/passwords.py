@@ -4,16 +4,13 @@ every user of a machine can read.
 
 from __future__ import annotations
 
-import os
 import sys
-from pathlib import Path
 
 import click
 
-from kvorum_proto.user_files import decode_text, expand_home
+from kvorum_proto.password_file import read_password_file, read_password_from
 
 STANDARD_INPUT = "-"
-FILE_BYTES_MAX = 64 * 1024
 
 
 def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = False) -> str:
@@ -31,26 +28,9 @@ def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = 
 
 
 def _in_file(file: str, option: str) -> str:
-    """One line, whatever ends it."""
-    if file == STANDARD_INPUT:
-        content = sys.stdin.buffer.read(FILE_BYTES_MAX)
-    else:
-        path = expand_home(file, lambda _: None)
-        try:
-            content = _beginning(path)
-        except OSError as error:
-            reason = error.strerror or error
-            raise click.UsageError(f"{option}: cannot read {file}: {reason}") from None
     try:
-        lines = decode_text(content).splitlines()
-    except ValueError:
-        raise click.UsageError(f"{option}: {file} is no text") from None
-    if len(lines) != 1 or not lines[0]:
-        found = "is empty" if not any(lines) else "has several lines"
-        raise click.UsageError(f"{option}: {file} {found}; it should hold the password alone")
-    return lines[0]
-
-
-def _beginning(path: Path) -> bytes:
-    with open(os.fspath(path), "rb") as file:
-        return file.read(FILE_BYTES_MAX)
+        if file == STANDARD_INPUT:
+            return read_password_from(sys.stdin.buffer, "standard input")
+        return read_password_file(file)
+    except ValueError as error:
+        raise click.UsageError(f"{option}: {error}") from None

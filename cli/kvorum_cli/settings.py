@@ -179,7 +179,7 @@ def open_client(
     """A client of the cluster that the settings name, or of the one at ``endpoints``."""
     from kvorum import TLS, AsyncClient
 
-    user, password = login_of(chosen)
+    user, password, password_file = login_of(chosen)
     if tls is None:
         paths = tls_paths(chosen)
         tls = TLS(*paths.values()) if any(paths.values()) else False
@@ -194,24 +194,29 @@ def open_client(
         tls=tls,
         user=user,
         password=password,
+        password_file=password_file,
         namespace=chosen.namespace_or_default or None,
     )
 
 
-def login_of(chosen: Settings) -> tuple[str | None, str | None]:
-    """User and password as the options say, asked for if need be; None: what the variables say, or
-    nobody in particular.
+def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
+    """Return the user, and its password or password file; prompt for the password if necessary.
+
+    None leaves a value to the environment variables.
     """
     variables = {**os.environ, **chosen.variables}
     user = variables.get(USER_VARIABLE) or None
     is_token = chosen.user is None and bool(variables.get(TOKEN_VARIABLE))
     if user is None or is_token:
-        return None, None
+        return None, None, None
     file = variables.get(PASSWORD_FILE_VARIABLE)
     has_certificate = chosen.user is None and bool(tls_paths(chosen)["tls_certificate"])
     if file is None and (variables.get(PASSWORD_VARIABLE) or has_certificate):
-        return user, None
-    return user, _password_of(user, file)
+        return user, None, None
+    password = _password_of(user, file)  # an unusable file is a usage error
+    if file is not None and file != STANDARD_INPUT and os.path.isfile(os.path.expanduser(file)):
+        return user, None, file  # the client reads it again if the password changes
+    return user, password, None
 
 
 @functools.cache

@@ -29,6 +29,7 @@ from kvorum._types import Bytes
 
 if TYPE_CHECKING:
     from kvorum._cluster import backup as _backup
+    from kvorum._cluster import identity as _identity
     from kvorum._cluster import members as _members
     from kvorum._cluster import methods as _cluster
     from kvorum._cluster import partitions as _partitions
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from kvorum._transactions import transactions as _transactions
 else:
     _backup = MethodsOf("kvorum._cluster.backup")
+    _identity = MethodsOf("kvorum._cluster.identity")
     _members = MethodsOf("kvorum._cluster.members")
     _cluster = MethodsOf("kvorum._cluster.methods")
     _partitions = MethodsOf("kvorum._cluster.partitions")
@@ -74,7 +76,8 @@ class AsyncClient(KeyValue):
 
     ``user`` and ``password`` are for a cluster that asks who you are and takes no certificate for
     an answer; else KVORUM_USER with KVORUM_PASSWORD_FILE or KVORUM_PASSWORD. ``token``, or
-    KVORUM_TOKEN, is what somebody else has got for them.
+    KVORUM_TOKEN, is what somebody else has got for them. ``password_file`` replaces ``password``,
+    and is read again when a login fails. A ``user`` without a password needs its own certificate.
 
     With ``namespace="team-a"`` every key and every name means one below ``team-a/``, and nothing
     else is seen: ``kv.put("x", ...)`` writes ``team-a/x``, ``kv.scan()`` reads what is there.
@@ -106,6 +109,7 @@ class AsyncClient(KeyValue):
         tls: Security = None,
         user: str | None = None,
         password: str | None = None,
+        password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
         namespace: Bytes | None = None,
     ) -> None:
@@ -126,7 +130,7 @@ class AsyncClient(KeyValue):
             environment=self._environment.over(
                 transport,
                 tls_of(tls, self._variables),
-                login_of(user, password, token, self._variables),
+                login_of(user, password, token, self._variables, password_file),
             ),
         )
         super().__init__(caller)
@@ -194,6 +198,7 @@ class AsyncClient(KeyValue):
     backup = _backup.backup
 
     compact = _cluster.compact
+    current_revision = _cluster.current_revision
 
     partitions = _partitions.partitions
     partition_of = _partitions.partition_of
@@ -217,6 +222,8 @@ class AsyncClient(KeyValue):
     revoke = _users.revoke
     enable_auth = _users.enable_auth
     disable_auth = _users.disable_auth
+    rotate_token_key = _users.rotate_token_key
+    whoami = _identity.whoami
     revoke_certificate = _users.revoke_certificate
 
     async def endpoints(self) -> tuple[str, ...]:

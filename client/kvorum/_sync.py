@@ -10,6 +10,7 @@ single thread never has more than one call in flight: use put_many and get_many 
 watches cost little more than there, because they change threads once a page.
 """
 
+import os
 from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
@@ -62,6 +63,7 @@ class Client(Blocking[AsyncClient]):
         tls: Security = None,
         user: str | None = None,
         password: str | None = None,
+        password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
         namespace: Bytes | None = None,
     ) -> None:
@@ -75,6 +77,7 @@ class Client(Blocking[AsyncClient]):
             tls=tls,
             user=user,
             password=password,
+            password_file=password_file,
             token=token,
             namespace=namespace,
         )
@@ -117,6 +120,7 @@ class Client(Blocking[AsyncClient]):
     view = plain(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)
     compact = blocking(AsyncClient.compact)
+    current_revision = blocking(AsyncClient.current_revision)
     lease = plain(AsyncClient.lease, BlockingLease)
     grant_lease = blocking(AsyncClient.grant_lease)
     keep_alive = blocking(AsyncClient.keep_alive)
@@ -153,6 +157,8 @@ class Client(Blocking[AsyncClient]):
     enable_auth = blocking(AsyncClient.enable_auth)
     disable_auth = blocking(AsyncClient.disable_auth)
     revoke_certificate = blocking(AsyncClient.revoke_certificate)
+    rotate_token_key = blocking(AsyncClient.rotate_token_key)
+    whoami = blocking(AsyncClient.whoami)
     endpoints = blocking(AsyncClient.endpoints)
     status = blocking(AsyncClient.status)
     cluster_status = blocking(AsyncClient.cluster_status)

@@ -272,6 +272,23 @@ class Accounts:
 
 
 @dataclass(frozen=True, slots=True)
+class Identity:
+    """The user that a client acts as, with the permissions of all its roles.
+
+    If auth is disabled, this is the user that the client will be once auth is enabled. ``user`` and
+    ``method`` are empty if the credentials prove no user; ``method`` is otherwise "certificate",
+    "password", or "token" for a rescue token.
+    """
+
+    auth_enabled: bool
+    user: str = ""
+    method: str = ""
+    roles: tuple[str, ...] = ()
+    capabilities: tuple[str, ...] = ()
+    grants: tuple[Grant, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class TransactionInfo:
     """A transaction that is not over everywhere.
 

@@ -12,19 +12,24 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from kvorum_proto import command_pb2 as kvorum__proto_dot_command__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvorum_proto/auth.proto\x12\tkvorum.v1\".\n\x0cLoginRequest\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"/\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07seconds\x18\x02 \x01(\r2B\n\x04\x41uth\x12:\n\x05Login\x12\x17.kvorum.v1.LoginRequest\x1a\x18.kvorum.v1.LoginResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvorum_proto/auth.proto\x12\tkvorum.v1\x1a\x1akvorum_proto/command.proto\".\n\x0cLoginRequest\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"/\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07seconds\x18\x02 \x01(\r\"7\n\rWhoAmIRequest\x12&\n\x05login\x18\x01 \x01(\x0b\x32\x17.kvorum.v1.LoginRequest\"d\n\x0eWhoAmIResponse\x12\x14\n\x0c\x61uth_enabled\x18\x01 \x01(\x08\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x0e\n\x06method\x18\x03 \x01(\t\x12\x1e\n\x05roles\x18\x04 \x03(\x0b\x32\x0f.kvorum.v1.Role2\x81\x01\n\x04\x41uth\x12:\n\x05Login\x12\x17.kvorum.v1.LoginRequest\x1a\x18.kvorum.v1.LoginResponse\x12=\n\x06WhoAmI\x12\x18.kvorum.v1.WhoAmIRequest\x1a\x19.kvorum.v1.WhoAmIResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvorum_proto.auth_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_LOGINREQUEST']._serialized_start=38
-  _globals['_LOGINREQUEST']._serialized_end=84
-  _globals['_LOGINRESPONSE']._serialized_start=86
-  _globals['_LOGINRESPONSE']._serialized_end=133
-  _globals['_AUTH']._serialized_start=135
-  _globals['_AUTH']._serialized_end=201
+  _globals['_LOGINREQUEST']._serialized_start=66
+  _globals['_LOGINREQUEST']._serialized_end=112
+  _globals['_LOGINRESPONSE']._serialized_start=114
+  _globals['_LOGINRESPONSE']._serialized_end=161
+  _globals['_WHOAMIREQUEST']._serialized_start=163
+  _globals['_WHOAMIREQUEST']._serialized_end=218
+  _globals['_WHOAMIRESPONSE']._serialized_start=220
+  _globals['_WHOAMIRESPONSE']._serialized_end=320
+  _globals['_AUTH']._serialized_start=323
+  _globals['_AUTH']._serialized_end=452
 # @@protoc_insertion_point(module_scope)

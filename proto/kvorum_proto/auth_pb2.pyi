@@ -1,6 +1,8 @@
+from kvorum_proto import command_pb2 as _command_pb2
+from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Optional as _Optional
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -19,3 +21,21 @@ class LoginResponse(_message.Message):
     token: str
     seconds: int
     def __init__(self, token: _Optional[str] = ..., seconds: _Optional[int] = ...) -> None: ...
+
+class WhoAmIRequest(_message.Message):
+    __slots__ = ("login",)
+    LOGIN_FIELD_NUMBER: _ClassVar[int]
+    login: LoginRequest
+    def __init__(self, login: _Optional[_Union[LoginRequest, _Mapping]] = ...) -> None: ...
+
+class WhoAmIResponse(_message.Message):
+    __slots__ = ("auth_enabled", "user", "method", "roles")
+    AUTH_ENABLED_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    auth_enabled: bool
+    user: str
+    method: str
+    roles: _containers.RepeatedCompositeFieldContainer[_command_pb2.Role]
+    def __init__(self, auth_enabled: bool = ..., user: _Optional[str] = ..., method: _Optional[str] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ...) -> None: ...

@@ -42,6 +42,8 @@ OF_ANYBODY = (
     "lease info 1",
     "lease revoke 1",
     "lease keep-alive 1",
+    "whoami",
+    "auth status",
 )
 """Leases obey those who have begun them, and there is none of this number."""
 
@@ -64,6 +66,7 @@ OF_CAPABILITIES = (
     ("members", "verify"),
     ("backup", "backup save {directory}/saved"),
     ("root", "compact 1"),
+    ("root", "compact --keep 1"),
     ("root", "lease list"),
     ("users", "user add dan --certificate"),
     ("users", "user passwd dan --none"),
@@ -76,6 +79,7 @@ OF_CAPABILITIES = (
     ("users", "user remove dan"),
     ("users", "cert revoke --serial 01"),
     ("users", "cert revoked"),
+    ("users", "auth rotate-key"),
     ("users", "auth enable"),
     ("users", "auth disable"),
 )
@@ -175,8 +179,9 @@ def documented_commands() -> list[tuple[str, str]]:
     ]
 
 
-def test_access_table_lists_certificate_commands() -> None:
-    assert {("cert revoke", "users"), ("cert revoked", "users")} <= set(documented_commands())
+def test_access_table_lists_security_commands() -> None:
+    commands = {"cert revoke", "cert revoked", "auth rotate-key", "auth status", "whoami"}
+    assert commands <= {command for command, _ in documented_commands()}
 
 
 @pytest.mark.parametrize(("command", "takes"), documented_commands())
@@ -189,7 +194,7 @@ def test_access_table_row_admits_exactly_the_documented_users(
     implied = ("members", "backup") if takes == "status" else ()
     for user in ("nothing", "team", *CAPABILITIES):
         code, said = typed(user, line)
-        if takes in ("any user", user) or user in implied:
+        if takes in ("any user", "nobody in particular", user) or user in implied:
             assert code == 0, (user, said)
         else:
             assert (code, "none of your roles" in said) == (Exit.REFUSED, True), (user, said)

@@ -9,7 +9,6 @@ import pytest
 
 from kvorum_cli.commands.users import ADMIN, CAPABILITIES
 from kvorum_cli.main import run
-from kvorum_cli.passwords import read_password
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 
@@ -125,11 +124,63 @@ def test_nobody_hears_who_he_should_be(kvorum: As) -> None:
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in said
 
 
-def test_a_password_file_holds_one_line(tmp_path: Path) -> None:
-    import click
+def test_grant_of_empty_prefix_warns_with_the_range(kvorum: As) -> None:
+    kvorum("root", "role", "add", "wide")
+    grant = ("root", "role", "grant", "wide")
+    assert "--prefix is empty, so wide may now read and write all keys;" in kvorum(
+        *grant, "--prefix", ""
+    )
+    assert "may now read all keys before m;" in kvorum(
+        *grant, "--start", "", "--end", "m", "--read"
+    )
+    assert kvorum(*grant, "--everything") == "granted to wide\n"
 
-    file = tmp_path / "password"
-    for content, reason in ((b"", "is empty"), (b"a\nb\n", "has several lines")):
-        file.write_bytes(content)
-        with pytest.raises(click.UsageError, match=reason):
-            read_password(str(file), "--password-file", "")
+
+def test_whoami_shows_user_roles_and_keys(kvorum: As) -> None:
+    assert kvorum("team", "whoami").splitlines() == [
+        "user: team (by password)",
+        "roles: team",
+        "capabilities: -",
+        "keys: read write team/...",
+    ]
+    assert json.loads(kvorum("status", "whoami", "--output", "json")) == {
+        "user": "status",
+        "method": "password",
+        "auth_enabled": True,
+        "roles": ["status"],
+        "capabilities": ["status"],
+        "grants": [],
+    }
+    assert "prove no user" in kvorum("", "whoami", code=5)
+
+
+def test_auth_status_shows_administrators_only_to_administrators(kvorum: As) -> None:
+    assert kvorum("", "auth", "status") == kvorum("team", "auth", "status") == "auth: enabled\n"
+    status = json.loads(kvorum("users", "auth", "status", "--output", "json"))
+    assert {"root", "users"} <= set(status["administrators"])
+    assert "team" not in status["administrators"]
+
+
+def test_user_changes_only_its_own_password(kvorum: As, tmp_path: Path) -> None:
+    new = tmp_path / "new"
+    new.write_text("another\n")
+    kvorum("root", "user", "add", "fay", "--new-password-file", str(kvorum.file))
+    kvorum("fay", "user", "passwd", "team", "--new-password-file", str(new), code=5)
+    kvorum("fay", "user", "passwd", "--none", code=5)
+    kvorum("fay", "user", "passwd", "--new-password-file", str(new))
+    assert "has this password" in kvorum("fay", "whoami", code=5)
+    assert "user: fay" in kvorum("fay", "whoami", "--password-file", str(new))
+
+
+@pytest.mark.parametrize("access", [("--write",), ("--read", "--write")])
+def test_compact_keep_works_without_status_capability(kvorum: As, access: tuple[str, ...]) -> None:
+    name = f"compactor{len(access)}"
+    kvorum("root", "role", "add", name)
+    kvorum("root", "role", "grant", name, "--everything", *access)
+    kvorum("root", "user", "add", name, "--role", name, "--new-password-file", str(kvorum.file))
+    for _ in range(3):
+        revision = json.loads(kvorum(name, "put", "k", "v", "--output", "json"))["revision"]
+    for expected in ({"1": revision - 1}, {}):
+        printed = kvorum(name, "compact", "--keep", "2", "--output", "json")
+        assert json.loads(printed) == {"oldest_revisions": expected}
+    assert kvorum("root", "get", "k").strip() == "v"

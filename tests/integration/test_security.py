@@ -13,7 +13,7 @@ import pytest
 
 from kvorum_proto import grpc_stream, stream
 from kvorum_proto import store_pb2 as api
-from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest
 from kvorum_proto.cluster_pb2 import (
     BackupRequest,
     CompareRequest,
@@ -39,6 +39,7 @@ REQUESTS = {
     "Cluster/CompareStates": CompareRequest(),
     "Cluster/Backup": BackupRequest(group=1),
     "Auth/Login": LoginRequest(user="nothing", password=PASSWORD),
+    "Auth/WhoAmI": WhoAmIRequest(),
     "Peer/Exchange": PeerFrame(hello=PeerHello(name="n2")),
 }
 """What each method is asked; a star stands for the services below."""

@@ -1,6 +1,7 @@
 """What a client shows to nodes: one token for all connections, and another when nodes refuse it."""
 
 import asyncio
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from kvorum._io.login import LoggedIn, Login, login_of
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.stream import StreamBroken
 from kvorum_proto.tls import WANTS_TLS
+from kvorum_proto.user_claim import claim_of
 
 
 class Node:
@@ -54,7 +56,8 @@ class Served:
 
 async def connect(node: Node, login: Login) -> bytes | None:
     token = await login.token("n1:7400", node.dial)
-    return await LoggedIn(await node.dial("n1:7400", "KV/Session", token), login, token).read()
+    stream = await node.dial("n1:7400", "KV/Session", token)
+    return await LoggedIn(stream, partial(login.refused, token)).read()
 
 
 async def test_all_connections_share_a_login() -> None:
@@ -120,6 +123,10 @@ class Nodes(Node):
             raise StreamBroken("refused the connection")
         if address == "strict":
             raise StreamBroken(WANTS_TLS, UNAUTHENTICATED)
+        if address == "disabled":
+            raise StreamBroken("no login is needed", "FAILED_PRECONDITION")
+        if address == "old":
+            raise StreamBroken("no method", "UNIMPLEMENTED")
         if address == "hanging":
             await asyncio.Event().wait()
         return Served(self, method, token)
@@ -158,6 +165,29 @@ async def test_nobody_waits_for_the_end_of_a_login_that_hangs() -> None:
     assert nodes.dialled == ["hanging", "n2"]
 
 
+async def test_claim_is_sent_only_to_nodes_that_accept_one() -> None:
+    tokens = await Nodes().tokens(Login("ann", "correct horse"), "disabled", "old")
+    assert tokens == [claim_of("ann"), ""]
+    assert await Nodes().tokens(Login("ann"), "old") == [""]
+
+
+async def test_token_rejected_on_several_streams_is_retried_on_all() -> None:
+    node, login = Node(), Login("ann", "correct horse")
+    await connect(node, login)
+    assert [login.refused("t1") for _ in range(3)] == [True] * 3
+
+
+async def test_rejected_password_is_read_again_from_its_file(tmp_path: Path) -> None:
+    node, file = Node(), tmp_path / "password"
+    file.write_text("outdated\n")
+    login = login_of("ann", None, None, {}, file)
+    assert login is not None
+    with pytest.raises(StreamBroken, match="has this password"):
+        await connect(node, login)
+    file.write_text("correct horse\n")
+    assert await connect(node, login) == b"hello"
+
+
 # --- What it was told ---
 
 
@@ -167,11 +197,13 @@ def test_variables_stand_in_for_arguments(tmp_path: Path) -> None:
     by_file = {"KVORUM_USER": "ann", "KVORUM_PASSWORD_FILE": str(file)}
     found = login_of(None, None, None, by_file)
     assert found is not None
-    assert (found._user, found._password) == ("ann", "correct horse")
-    assert login_of(None, None, None, {"KVORUM_USER": "ann"}) is None, "a certificate may tell"
+    assert (found.user, found.password) == ("ann", "correct horse")
+    by_certificate = login_of(None, None, None, {"KVORUM_USER": "ann", "KVORUM_PASSWORD": ""})
+    assert by_certificate is not None
+    assert (by_certificate.user, by_certificate.password) == ("ann", None)
     given = login_of("bob", "other", None, by_file)
     assert given is not None
-    assert given._user == "bob"
+    assert given.user == "bob"
 
 
 @pytest.mark.parametrize(

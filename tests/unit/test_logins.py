@@ -22,8 +22,8 @@ FAR = Caller("10.0.0.7:52114", is_encrypted=True)
 class Node:
     """A node with the users of ``test_access``; bob has a password."""
 
-    def __init__(self) -> None:
-        self.guarded = Guarded()
+    def __init__(self, guarded: Guarded | None = None) -> None:
+        self.guarded = guarded or Guarded()
         password = wire.SetPassword(name="bob", password=hash_password("correct horse"))
         self.guarded.change(set_password=password)
         self.guarded.machine.tick(10)  # the leader draws what signs tokens
@@ -68,8 +68,9 @@ async def test_nobody_finds_out_who_there_is() -> None:
 async def test_who_guesses_has_to_wait_and_nobody_else() -> None:
     node = Node()
     for _ in range(2):  # the same ones again are no guesses
-        for number in range(FAILURES_MAX):
+        for number in range(FAILURES_MAX - 1):
             assert (await node.refusal("bob", f"guess {number}")).is_wrong
+    assert (await node.refusal("bob", "last guess")).is_wrong
     assert "too many wrong passwords from 10.0.0.7" in str(await node.refusal("bob", "another"))
     elsewhere = Caller("10.0.0.8:1", is_encrypted=True)
     assert (await node.logins.check("bob", "correct horse", elsewhere)).name == "bob"

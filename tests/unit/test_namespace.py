@@ -179,9 +179,17 @@ CLUSTER_WIDE = {
     *("members", "membership", "add_member", "replace_member", "promote_member", "remove_member"),
     *("drain_member", "move_member", "raise_level", "transfer_leadership", "partitions"),
     *("accounts", "add_user", "remove_user", "set_password", "add_role", "remove_role"),
-    *("grant", "revoke", "enable_auth", "disable_auth"),
+    *(
+        "grant",
+        "revoke",
+        "enable_auth",
+        "disable_auth",
+        "rotate_token_key",
+        "whoami",
+        "revoke_certificate",
+    ),
     *("grant_lease", "keep_alive", "revoke_lease", "leases"),
-    *("transactions", "transaction_outcome"),
+    *("transactions", "transaction_outcome", "current_revision"),
 }
 
 

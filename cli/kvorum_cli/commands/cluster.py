@@ -7,6 +7,7 @@ The others are ordinary requests. Members have a module of their own.
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
@@ -260,27 +261,26 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
             raise click.UsageError(f"there are {len(groups)} partitions: say which with --group")
         if revision is None:
             assert keep is not None, "one of the two is given"
-            oldest = await _oldest_to_keep(client, groups, keep)
-        else:
-            oldest = dict.fromkeys(groups, revision)
-        for one, limit in oldest.items():
-            await client.compact(limit, group=one)
-        return oldest
+            return await _compact_all_but(client, groups, keep)
+        for one in groups:
+            await client.compact(revision, group=one)
+        return dict.fromkeys(groups, revision)
 
     _tell_compacted(call(run))
 
 
-async def _oldest_to_keep(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
-    """By group, where its last ``keep`` revisions begin; without those that have no more."""
-    from kvorum_cli.views.groups import known_groups
+async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
+    """Keep the last `keep` revisions; return the oldest one of each group that had more."""
+    from kvorum import Compacted
 
-    status = await client.cluster_status()
-    return {
-        group.group: oldest
-        for group in known_groups(status.nodes)
-        if group.group in groups
-        and (oldest := group.revision - keep + 1) > max(0, group.compacted_revision)
-    }
+    compacted = {}
+    for group in groups:
+        oldest = await client.current_revision(group=group) - keep + 1
+        if oldest > 0:
+            with contextlib.suppress(Compacted):
+                await client.compact(oldest, group=group)
+                compacted[group] = oldest
+    return compacted
 
 
 def _tell_compacted(oldest: dict[int, int]) -> None:

@@ -16,26 +16,28 @@ import click
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.passwords import read_password
 from kvorum_cli.settings import (
-    TOKEN_VARIABLE,
-    USER_VARIABLE,
+    PASSWORD_VARIABLE,
     Verb,
     Verbs,
     call,
+    login_of,
     settings,
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import escape, json_field, tell, write_json
+from kvorum_cli.views.output import escape, json_field, tell, write_json, write_line, write_note
+from kvorum_proto.shorten import shorten
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
-    from kvorum import AsyncClient, Grant
+    from kvorum import Accounts, AsyncClient, Grant, Identity
 
 CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"
 """The role of who may do everything."""
 NEW_PASSWORD_FILE = "--new-password-file"
+FIRST_KEY = b"\x01"
 TO_THE_END = b"\x00"
 
 
@@ -56,7 +58,7 @@ def role(context: click.Context) -> None:
 @click.group(cls=Verbs)
 @click.pass_context
 def auth(context: click.Context) -> None:
-    """Let rights count, or not."""
+    """Enable, disable and inspect authentication."""
     show_help_without_verb(context)
 
 
@@ -94,16 +96,24 @@ def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) 
     cls=Verb,
     examples="""
     kvorum user passwd ann
+    kvorum user passwd --user dan
     kvorum user passwd billing --none
     """,
 )
-@click.argument("name")
+@click.argument("name", required=False)
 @click.option("--none", is_flag=True, help="No password any more: only a certificate is proof.")
 @_new_password_option("Read the password from a file, '-' for standard input, and do not ask.")
-def passwd(name: str, none: bool, file: str | None) -> None:
-    """Give a user another password. What the old one has opened ends."""
+def passwd(name: str | None, none: bool, file: str | None) -> None:
+    """Change a user's password, by default your own.
+
+    Tokens and connections that were opened with the old password end.
+    """
     if none and file is not None:
         raise click.UsageError(f"give either --none or {NEW_PASSWORD_FILE}, not both")
+    if name is None:
+        name = call(lambda client: client.whoami()).user
+        if not name:
+            raise click.UsageError("your credentials name no user; give NAME or --user")
     password = None if none else _new_password(name, file)
     call(lambda client: client.set_password(name, password), name)
     _tell(f"{name} has {'no' if none else 'another'} password", {"changed": name})
@@ -204,6 +214,14 @@ def grant(name: str, **options: Any) -> None:
     rights = _rights_in(**options)
     call(lambda client: client.grant(name, **rights), name)
     _tell(f"granted to {name}", {"granted": name})
+    for option in ("prefix", "start"):
+        if options[option] == "":  # probably an unset shell variable
+            access = " and ".join(one for one in ("read", "write") if rights[one])
+            keys = f"all keys before {escape(rights['end'])}" if "end" in rights else "all keys"
+            write_note(
+                f"warning: --{option} is empty, so {name} may now {access} {keys}; to undo it, run "
+                "'kvorum role revoke' with the same range"
+            )
 
 
 @role.command(
@@ -308,7 +326,7 @@ def keys_of(right: Grant) -> str:
     if not end:
         return key
     if end == TO_THE_END:
-        return "all" if right.key == b"\x01" else f"{key} and all after it"
+        return "all" if right.key == FIRST_KEY else f"{key} and all after it"
     if end[:-1] == right.key[:-1] and end[-1] == right.key[-1] + 1:
         return f"{key}..."
     return f"{key} to {escape(end)}"
@@ -332,37 +350,82 @@ def keys_of(right: Grant) -> str:
 def enable(admin: str | None) -> None:
     """Let rights count: who has none may do nothing.
 
-    Refused while that would lock everybody out, or nobody: without TLS, without a user who may
-    change users, while a member cannot be reached.
+    Rejected unless your own credentials will have the capability 'users', all nodes require TLS,
+    and all members can be reached.
     """
-    call(lambda client: _check_way_back(client, admin))
+    call(lambda client: _check_enable(client, admin))
     if admin is not None:
         call(lambda client: _make_admin(client, admin), admin)
     call(lambda client: client.enable_auth())
     _tell("rights count from now on", {"enabled": True})
 
 
-async def _check_way_back(client: AsyncClient, admin: str | None) -> None:
-    """Raises Stop when whoever asks would be locked out."""
-    name = _own_name()
+async def _check_enable(client: AsyncClient, admin: str | None) -> None:
+    """Raise Stop if enabling auth would lock the caller out or widen other users' permissions."""
     accounts = await client.accounts()
-    if not name or accounts.enabled or name in (admin, *(user.name for user in accounts.users)):
+    if admin is not None:
+        _check_admin_role(accounts, admin)
+    if accounts.enabled:
         return
-    raise Stop(
-        Exit.REFUSED,
-        f"you are {name!r} here, who is no user, and would be locked out: 'kvorum auth enable "
-        f"--admin {name}', or 'kvorum user add {name}' first",
+    name = await _proved_name(client)
+    if not name:
+        raise Stop(
+            Exit.REFUSED,
+            "your credentials prove no user, so you would be locked out; connect over TLS with a "
+            "user's certificate ('kvorum cert client NAME'), or --user after 'kvorum user add'",
+        )
+    if name != admin and name not in _administrators(accounts):
+        is_user = any(one.name == name for one in accounts.users)
+        raise Stop(
+            Exit.REFUSED,
+            f"you are {name!r} here, who is {'not an administrator' if is_user else 'no user'}, "
+            f"and would be locked out; run 'kvorum auth enable --admin {name}'",
+        )
+
+
+def _administrators(accounts: Accounts) -> list[str]:
+    roles = {one.name for one in accounts.roles if "users" in one.capabilities}
+    return [one.name for one in accounts.users if roles.intersection(one.roles)]
+
+
+def _check_admin_role(accounts: Accounts, admin: str) -> None:
+    from kvorum import Grant
+
+    everything = Grant(FIRST_KEY, TO_THE_END, read=True, write=True)
+    is_complete = any(
+        one.name == ADMIN and everything in one.grants and {*CAPABILITIES} <= {*one.capabilities}
+        for one in accounts.roles
     )
+    others = [one.name for one in accounts.users if ADMIN in one.roles and one.name != admin]
+    if others and not is_complete:
+        raise Stop(
+            Exit.REFUSED,
+            f"--admin gives the role {ADMIN!r} all permissions, which {shorten(', '.join(others))} "
+            f"would get too; run 'kvorum role revoke {ADMIN} --from USER' first, or grant "
+            "permissions yourself and omit --admin",
+        )
 
 
-def _own_name() -> str:
-    """As which user a cluster knows us; empty when nothing here tells."""
-    variables = {**os.environ, **settings().variables}
+async def _proved_name(client: AsyncClient) -> str:
+    """Return the user that the caller will be once auth is enabled; empty if there is none."""
+    from kvorum import Malformed
+
+    try:
+        return (await client.whoami()).user
+    except Malformed:  # nodes of release 0.2 cannot report it
+        return _configured_name(await client.accounts())
+
+
+def _configured_name(accounts: Accounts) -> str:
+    """Return the user that the local options name, without verifying the password."""
+    name, password, file = login_of(settings())
+    if name is not None and (password or file or os.environ.get(PASSWORD_VARIABLE)):
+        return name if any(one.name == name and one.has_password for one in accounts.users) else ""
     path = tls_paths(settings())["tls_certificate"]
-    if user := variables.get(USER_VARIABLE):
-        return user
-    if variables.get(TOKEN_VARIABLE) or not path or find_spec("cryptography") is None:
+    if not path:
         return ""
+    if find_spec("cryptography") is None:
+        return name or ""
     from kvorum_cli.certificates import Certificate, read_certificates
 
     found = Certificate.of(read_certificates(Path(path))[0])
@@ -384,6 +447,90 @@ def disable() -> None:
     """Let whoever reaches the cluster do everything. Users and roles stay."""
     call(lambda client: client.disable_auth())
     _tell("rights count no more: whoever reaches the cluster may do everything", {"enabled": False})
+
+
+@auth.command(cls=Verb, examples="kvorum auth status --output json")
+def status() -> None:
+    """Show whether auth is enabled, and the administrators.
+
+    The users and administrators are shown only if you may list users.
+    """
+
+    async def run(client: AsyncClient) -> tuple[bool, Accounts | None]:
+        identity = await client.whoami()
+        if identity.auth_enabled and "users" not in identity.capabilities:
+            return True, None
+        accounts = await client.accounts()
+        return accounts.enabled, accounts
+
+    enabled, accounts = call(run)
+    answer: dict[str, object] = {"enabled": enabled}
+    lines = [f"auth: {'enabled' if enabled else 'disabled'}"]
+    if accounts is not None:
+        names, users, roles = _administrators(accounts), len(accounts.users), len(accounts.roles)
+        answer |= {"users": users, "roles": roles, "administrators": names}
+        lines += [f"users: {users}", f"roles: {roles}", f"administrators: {_listed(names)}"]
+    _show(lines, answer)
+
+
+@auth.command("rotate-key", cls=Verb, examples="kvorum auth rotate-key")
+def rotate_key() -> None:
+    """Replace the key that signs tokens.
+
+    All earlier tokens become invalid; clients with a password log in again automatically. Run it
+    after removing a node, because its disk holds the old key.
+    """
+    call(lambda client: client.rotate_token_key())
+    _tell("the signing key was replaced; all earlier tokens are invalid", {"rotated": True})
+
+
+@click.command(
+    cls=Verb,
+    examples="""
+    kvorum whoami
+    kvorum whoami --user dan --output json
+    """,
+)
+def whoami() -> None:
+    """Show your user, roles and permissions."""
+    identity = call(lambda client: client.whoami())
+    if identity.auth_enabled and not identity.user:
+        raise Stop(
+            Exit.REFUSED,
+            "auth is enabled and your credentials prove no user; give --user, or the certificate "
+            "of a user",
+        )
+    answer: dict[str, object] = {
+        "user": identity.user,
+        "method": identity.method,
+        "auth_enabled": identity.auth_enabled,
+        "roles": list(identity.roles),
+        "capabilities": list(identity.capabilities),
+        "grants": [_json_grant(right) for right in identity.grants],
+    }
+    _show(_identity_lines(identity), answer)
+
+
+def _identity_lines(identity: Identity) -> list[str]:
+    name = f"{escape(identity.user.encode())} (by {identity.method})" if identity.user else "-"
+    return [
+        f"user: {name}",
+        f"roles: {_listed(identity.roles)}",
+        f"capabilities: {_listed(identity.capabilities)}",
+        *(f"keys: {_verbs_of(right)} {keys_of(right)}" for right in identity.grants),
+        *(() if identity.auth_enabled else ("auth is disabled: every client may do everything",)),
+    ]
+
+
+def _listed(names: Sequence[str]) -> str:
+    return escape(", ".join(names).encode()) or "-"
+
+
+def _show(lines: Sequence[str], answer: dict[str, object]) -> None:
+    if settings().json:
+        write_json(answer)
+    else:
+        write_line("\n".join(lines))
 
 
 def _new_password(name: str, file: str | None) -> str:

@@ -2,10 +2,10 @@
 
 from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
-from kvorum._core.results import COMPACT
-from kvorum._errors import InvalidRequest
+from kvorum._core.results import COMPACT, DELETE_RANGE
+from kvorum._errors import InvalidRequest, PermissionDenied
 from kvorum._kv.key_value import KeyValue
-from kvorum._operations import as_whole
+from kvorum._operations import FIRST_KEY, as_whole
 from kvorum._types import ClusterStatus, NodeStatus, StateComparison
 from kvorum_proto.command_pb2 import CommandBatch
 
@@ -19,15 +19,46 @@ async def compact(
     Compacted or FutureRevision when the revision is gone already or not there yet, and
     InvalidRequest for a group that is no partition.
     """
-    table = await self._caller.table("compact", timeout)
-    if group is None:
-        if len(table.groups) > 1:
-            raise InvalidRequest("this cluster has several partitions; name the group to compact")
-        group = table.groups[0]
+    group = await _partition(self, group, "compact", timeout)
     batch = CommandBatch()
     batch.submissions.add().compact.revision = as_whole(revision, "revision")
-    route = self._caller.dispatcher.route(table.known(group))
-    return await self._caller.command(route, batch, COMPACT, timeout)
+    return await self._caller.command(self._caller.dispatcher.route(group), batch, COMPACT, timeout)
+
+
+async def current_revision(
+    self: KeyValue, *, group: int | None = None, timeout: float | None = None
+) -> int:
+    """Return the revision of a partition, for example to choose one for :meth:`compact`.
+
+    Args:
+        group: The partition; required if the cluster has several.
+        timeout: The deadline in seconds.
+
+    Returns:
+        The revision of the last write.
+
+    Raises:
+        InvalidRequest: `group` is missing or is not a partition.
+        PermissionDenied: The user may neither read nor write all keys.
+    """
+    caller, group = self._caller, await _partition(self, group, "read", timeout)
+    try:
+        return (await caller.revisions([group], FIRST_KEY, FIRST_KEY, timeout))[group]
+    except PermissionDenied:
+        # Compaction needs only write permission. Deleting an empty range changes nothing, reports
+        # the revision, and is accepted even if the disks are full.
+        batch = CommandBatch()
+        empty = batch.submissions.add().delete_range
+        empty.key = empty.range_end = FIRST_KEY
+        route = caller.dispatcher.route(group)
+        return (await caller.command(route, batch, DELETE_RANGE, timeout)).revision
+
+
+async def _partition(self: KeyValue, group: int | None, action: str, timeout: float | None) -> int:
+    table = await self._caller.table(action, timeout)
+    if group is None and len(table.groups) > 1:
+        raise InvalidRequest(f"this cluster has several partitions; name the group to {action}")
+    return table.groups[0] if group is None else table.known(group)
 
 
 async def status(self: KeyValue, endpoint: str, *, timeout: float | None = None) -> NodeStatus:

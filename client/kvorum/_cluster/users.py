@@ -58,12 +58,27 @@ async def add_user(
 async def set_password(
     self: KeyValue, name: str, password: str | None, *, timeout: float | None = None
 ) -> None:
-    """Another password for a user, or none. Whatever the old one has opened is closed."""
+    """Change or remove a user's password, which ends the tokens and connections of the old one.
+
+    A user who has a password may replace it without the capability ``users``. If this client logs
+    in as that user, it continues with the new password.
+
+    Args:
+        name: The user.
+        password: The new password, or None to remove it.
+        timeout: The deadline in seconds.
+
+    Raises:
+        InvalidRequest: The user does not exist, or the password is empty or too long.
+    """
     submission = Submission()
     submission.set_password.name = as_text(name, "the name of the user")
     if password is not None:
         submission.set_password.password.CopyFrom(await _hashed(password))
     await _change(self._caller, submission, timeout)
+    login = self._caller.environment.login
+    if login is not None and login.user == name and login.password and password:
+        login.password = password
 
 
 async def remove_user(self: KeyValue, name: str, *, timeout: float | None = None) -> None:
@@ -193,6 +208,22 @@ async def revoke_certificate(
             raise InvalidRequest(f"the certificate {serial} is not revoked")
     command = RevokeCertificate(serial=serial, name=as_text(name, "the name"), undo=undo)
     await _change(self._caller, Submission(revoke_certificate=command), timeout)
+
+
+async def rotate_token_key(self: KeyValue, *, timeout: float | None = None) -> None:
+    """Replace the key that signs tokens; nodes reject all earlier tokens within two seconds.
+
+    Clients with a password log in again automatically.
+
+    Args:
+        timeout: The deadline in seconds.
+
+    Raises:
+        InvalidRequest: The cluster is below feature level 5.
+    """
+    submission = Submission()
+    submission.rotate_token_key.SetInParent()
+    await _change(self._caller, submission, timeout)
 
 
 def _set_auth(*, enabled: bool) -> Submission:

@@ -286,6 +286,11 @@ class Watches:
 
     def _ended(self, stream: WatchStream, feed: Feed, ended: WatchEnd, now: float) -> None:
         """A node will not serve a feed any more, or nobody can."""
+        if ended.error.code == wire.UNAUTHENTICATED:
+            # A new stream logs in again; if that fails, ``unknown`` ends the watches.
+            stream.link.unwanted = True
+            self._move(stream)
+            return
         if ended.error.code not in GO_ELSEWHERE:
             self.end(feed.reader, from_wire(ended.error))
             return

@@ -5,6 +5,7 @@ fails for a reason that time does not mend.
 import contextlib
 import os
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, TypeAlias
 
 from kvorum._errors import InvalidRequest
@@ -67,7 +68,7 @@ class Connector:
             return await self._open(address, method)
         token = await self._login.token(address, self._open)
         stream = await self._open(address, method, token)
-        return LoggedIn(stream, self._login, token)
+        return LoggedIn(stream, partial(self._login.refused, token))
 
     async def _open(self, address: str, method: str, token: str = "") -> Dialled:
         *others, last = self.names_of(address)

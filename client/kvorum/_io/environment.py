@@ -43,6 +43,8 @@ class Environment:
     ids that must be unique are drawn from it, too."""
     clock: Callable[[], float] = boot_time
     """By which leases are counted, seconds. All else goes by the clock of the loop."""
+    login: Login | None = None
+    """The credentials that `connect` and `dial` use."""
 
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
@@ -55,5 +57,6 @@ class Environment:
             self,
             connect=partial(Stream, dial=connector),
             dial=connector,
+            login=login,
             look_up=partial(connector.look_up, ask=self.look_up),
         )

@@ -3,29 +3,39 @@
 One login serves all connections to all nodes, also those that a failed node makes necessary; the
 next one comes when half of the token's time is over. A connection waits only a moment for a login
 at another node, and then asks its own: a node that is dead or hangs holds up nobody else.
+
+A client that names a user and has no token sends a claim instead (``kvorum_proto/user_claim.py``).
 """
 
 import asyncio
+import contextlib
+import os
 from collections.abc import Awaitable, Callable, Mapping
-from pathlib import Path
+from typing import TypeVar
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import UNAUTHENTICATED, Dialled
 from kvorum._operations import as_text
-from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.clock import boot_time
+from kvorum_proto.password_file import read_password_file
 from kvorum_proto.stream import WRONG_PASSWORD, StreamBroken
-from kvorum_proto.user_files import decode_text
+from kvorum_proto.user_claim import claim_of
+from kvorum_proto.user_files import expand_home
+
+M = TypeVar("M", bound=Message)
 
 USER_VARIABLE = "KVORUM_USER"
 PASSWORD_VARIABLE = "KVORUM_PASSWORD"
 PASSWORD_FILE_VARIABLE = "KVORUM_PASSWORD_FILE"
 TOKEN_VARIABLE = "KVORUM_TOKEN"
 
-NOT_NEEDED = ("FAILED_PRECONDITION", "UNIMPLEMENTED")
-"""With these it ends a login: rights do not count there, or it is of a release without them."""
+AUTH_DISABLED = "FAILED_PRECONDITION"
+"""The status of a login at a cluster that needs none."""
+UNIMPLEMENTED = "UNIMPLEMENTED"
+"""The status of a call to a node whose release does not have the method."""
 LOGIN_SECONDS_MAX = 5.0
 ELSEWHERE_SECONDS_MAX = 0.5
 """How long a connection waits for logins at other nodes: a few times what a check takes."""
@@ -34,39 +44,48 @@ DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
 
 class Login:
-    """A user and its password, or a token that somebody else has got."""
+    """A user with its password or certificate, or a token that was obtained elsewhere.
 
-    def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
+    `password` is None for a user who relies on a certificate. `password_file` is read again when a
+    node rejects the password.
+    """
+
+    def __init__(
+        self, user: str = "", password: str | None = None, token: str = "", password_file: str = ""
+    ) -> None:
         if not token.isascii():
             raise InvalidRequest("the token has characters that are not ASCII: no node has made it")
-        self._user = as_text(user, "the name of the user")
-        self._password = as_text(password, "the password")
+        self.user = as_text(user, "the name of the user")
+        self.password = password and as_text(password, "the password")
+        self._password_file = password_file
         self._token = token
         self._renew_at = self._ends_at = float("inf") if token else 0.0
-        self._is_proved = False
-        """Whether a node has taken the token."""
-        self._logins: dict[str, asyncio.Task[None]] = {}
+        self._expects_token = password is not None
+        """Whether a login at another node is worth waiting for."""
+        self._logins: dict[str, asyncio.Task[str | None]] = {}
         """By address; the first that brings a token ends the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
-        """What to show to any node; empty where nobody is asked. Raises StreamBroken."""
+        """Return the token or the claim for a connection to `address`. Raise StreamBroken."""
         patient_until = asyncio.get_running_loop().time() + ELSEWHERE_SECONDS_MAX
         while boot_time() >= self._renew_at:
             try:
-                await self._await_login(address, dial, patient_until)
+                if (claim := await self._await_login(address, dial, patient_until)) is not None:
+                    return claim
             except StreamBroken:
                 if boot_time() >= self._ends_at:
                     raise
                 break  # the present one is good for a while, and the next connection tries again
         return self._token
 
-    async def _await_login(self, address: str, dial: DialPlain, patient_until: float) -> None:
-        """Until some login ends, or the patience with those at other nodes. Raises StreamBroken
-        when that at the address has failed, or any node has refused the password.
+    async def _await_login(self, address: str, dial: DialPlain, patient_until: float) -> str | None:
+        """Wait until a login ends or `patient_until`; return the result of the one at `address`.
+
+        Raises StreamBroken if that login failed, or if any node rejected the password.
         """
         logins = self._under_way()
         patience = patient_until - asyncio.get_running_loop().time()
-        if address not in logins and (not logins or patience <= 0):
+        if address not in logins and (not logins or patience <= 0 or not self._expects_token):
             logins[address] = asyncio.ensure_future(self._log_in(address, dial))
             logins[address].add_done_callback(_retrieve)  # who waits may have given up
         own = logins.get(address)
@@ -79,8 +98,9 @@ class Login:
             error = None if task.cancelled() else task.exception()
             if error is not None and (task is own or _is_about_password(error)):
                 raise error
+        return own.result() if own is not None and own.done() and not own.cancelled() else None
 
-    def _under_way(self) -> dict[str, "asyncio.Task[None]"]:
+    def _under_way(self) -> dict[str, "asyncio.Task[str | None]"]:
         """Forgets the logins that have ended, or whose event loop has."""
         loop = asyncio.get_running_loop()
         self._logins = {
@@ -90,36 +110,54 @@ class Login:
         }
         return self._logins
 
-    async def _log_in(self, address: str, dial: DialPlain) -> None:
-        request = LoginRequest(user=self._user, password=self._password)
+    async def _log_in(self, address: str, dial: DialPlain) -> str | None:
+        """Obtain a token and return None, or return what this node accepts in its place."""
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
-                answer = await _ask(address, dial, request)
+                if self.password is None:
+                    # Only nodes that have this method can match a claim with a certificate.
+                    await _ask(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
+                    return claim_of(self.user)
+                answer = await self._send_password(address, dial)
         except TimeoutError:
             raise StreamBroken("did not answer a login in time") from None
         except StreamBroken as broken:
-            if broken.status not in NOT_NEEDED or "TLS" in str(broken):
+            if broken.status not in (AUTH_DISABLED, UNIMPLEMENTED) or "TLS" in str(broken):
                 raise
-            answer = LoginResponse(seconds=2)
-        self._token, self._is_proved = answer.token, False
+            self._expects_token = False
+            return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
+        self._token, self._expects_token = answer.token, True
         self._ends_at = boot_time() + answer.seconds
         self._renew_at = self._ends_at - answer.seconds / 2
         for task in self._under_way().values():
             if task is not asyncio.current_task():
                 task.cancel()
+        return None
 
-    def taken(self) -> None:
-        """A node has let us in."""
-        self._is_proved = True
+    async def _send_password(self, address: str, dial: DialPlain) -> LoginResponse:
+        while True:
+            request = LoginRequest(user=self.user, password=self.password)
+            try:
+                return await _ask(address, dial, "Auth/Login", request, LoginResponse)
+            except StreamBroken as broken:
+                # A pipe can be read only once, and opening it again would block.
+                if _is_about_password(broken) and os.path.isfile(self._password_file):
+                    with contextlib.suppress(ValueError):  # the file may be half written
+                        self.password = read_password_file(self._password_file)
+                if self.password == request.password:
+                    raise
 
     def refused(self, token: str) -> bool:
-        """A node will not have a token; whether it is worth a login to get another one."""
-        if token != self._token:
-            return True  # another connection has got a new one already
-        was_proved, self._is_proved = self._is_proved or not token, False
-        if self._user:
+        """Discard a token that a node rejected; return whether a login can replace it.
+
+        The login decides whether the rejection is final: nodes learn of a new password or signing
+        key at different times, so one of them may reject a token that another has just issued.
+        """
+        if self.password is None:
+            return False
+        if token == self._token:
             self._renew_at = self._ends_at = 0.0
-        return bool(self._user) and was_proved
+        return True
 
 
 def _is_about_password(error: BaseException) -> bool:
@@ -128,17 +166,16 @@ def _is_about_password(error: BaseException) -> bool:
     return is_refusal and WRONG_PASSWORD in str(error)
 
 
-def _retrieve(task: "asyncio.Task[None]") -> None:
+def _retrieve(task: "asyncio.Task[str | None]") -> None:
     if not task.cancelled():
         task.exception()
 
 
-async def _ask(address: str, dial: DialPlain, request: LoginRequest) -> LoginResponse:
-    stream = await dial(address, "Auth/Login")
+async def _ask(address: str, dial: DialPlain, method: str, request: Message, kind: type[M]) -> M:
+    stream = await dial(address, method)
     try:
         await stream.write(request.SerializeToString())
-        answer = await stream.read()
-        return LoginResponse.FromString(answer or b"")
+        return kind.FromString(await stream.read() or b"")
     except DecodeError:
         raise StreamBroken("answered a login with something else") from None
     finally:
@@ -146,60 +183,61 @@ async def _ask(address: str, dial: DialPlain, request: LoginRequest) -> LoginRes
 
 
 class LoggedIn:
-    """A stream for which a token was shown."""
+    """A stream that was opened with a token; `refused` is :meth:`Login.refused` for that token."""
 
-    def __init__(self, stream: Dialled, login: Login, token: str) -> None:
+    def __init__(self, stream: Dialled, refused: Callable[[], bool]) -> None:
         self._stream = stream
-        self._login = login
-        self._token = token
+        self._refused = refused
         self.write = stream.write
         self.close = stream.close
 
     async def read(self) -> bytes | None:
-        """The next frame. A refusal of an old token is a broken stream: the next one gets a new
-        one. Raises StreamBroken.
-        """
+        """Return the next frame. Raise StreamBroken, without a status if a retry may succeed."""
         try:
-            frame = await self._stream.read()
+            return await self._stream.read()
         except StreamBroken as broken:
-            if broken.status == UNAUTHENTICATED and self._login.refused(self._token):
+            is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
+            if is_about_token and self._refused():
                 raise StreamBroken(str(broken)) from None
             raise
-        self._login.taken()
-        return frame
 
 
 def login_of(
-    user: str | None, password: str | None, token: str | None, environment: Mapping[str, str]
+    user: str | None,
+    password: str | None,
+    token: str | None,
+    environment: Mapping[str, str],
+    password_file: str | os.PathLike[str] | None = None,
 ) -> Login | None:
-    """What a client was told about who it is, by argument or else by environment; None: nothing.
+    """Return the credentials in the arguments or else in the environment; None if there are none.
 
-    Raises InvalidRequest when something is missing, or is no text.
+    Raises InvalidRequest if they are incomplete, contradictory or unreadable.
     """
-    if user is None and password is None and token is None:
+    if password is not None and password_file is not None:
+        raise InvalidRequest("give either password or password_file, not both")
+    has_password = password is not None or password_file is not None
+    if user is None and not has_password and token is None:
         token = environment.get(TOKEN_VARIABLE) or None
         user = None if token else environment.get(USER_VARIABLE) or None
     if token is not None:
-        if user is not None or password is not None:
+        if user is not None or has_password:
             raise InvalidRequest("a token is there in place of user and password: give one or two")
+        if not token:
+            raise InvalidRequest("the token is empty")
         return Login(token=token)
     if user is None:
-        if password is not None:
+        if has_password:
             raise InvalidRequest("whose password is it? give user as well")
         return None
-    if password is None:
-        password = _password_in(environment)
-    return None if password is None else Login(user, password)
-
-
-def _password_in(environment: Mapping[str, str]) -> str | None:
-    """A user without one has a certificate."""
-    if path := environment.get(PASSWORD_FILE_VARIABLE):
-        try:
-            return decode_text(Path(path).read_bytes()).rstrip("\r\n")
-        except (OSError, ValueError) as error:
-            reason = getattr(error, "strerror", None) or error
-            raise InvalidRequest(
-                f"{PASSWORD_FILE_VARIABLE}: cannot read {path}: {reason}"
-            ) from None
-    return environment.get(PASSWORD_VARIABLE) or None
+    source = "password_file"
+    if not has_password:
+        source = PASSWORD_FILE_VARIABLE
+        password_file = environment.get(source) or None
+        password = environment.get(PASSWORD_VARIABLE) or None
+    if password_file is None:
+        return Login(user, password) if user or password is not None else None
+    path = str(expand_home(os.fspath(password_file), lambda _: None).absolute())
+    try:
+        return Login(user, read_password_file(path), password_file=path)
+    except ValueError as error:
+        raise InvalidRequest(f"{source}: {error}") from None

@@ -32,6 +32,10 @@ FIRST_LEVEL = 4
 """The feature level from which on there are users."""
 REVOCATION_FIRST_LEVEL = 5
 """The first feature level at which certificates can be revoked."""
+KEY_ROTATION_LEVEL = 5
+"""The first feature level at which the key that signs tokens can be rotated."""
+RISING_VERSIONS_LEVEL = 5
+"""The first feature level at which a password version never repeats."""
 
 CAPABILITIES = ("members", "backup", "users", "status")
 
@@ -113,13 +117,13 @@ class Accounts:
 
     # --- Commands ---
 
-    def change(self, submission: Submission, index: int) -> None:
+    def change(self, submission: Submission, index: int, *, level: int = FIRST_LEVEL) -> None:
         """Does what a command of users and roles asks for, in the entry of this index."""
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index)
             case "set_password":
-                self._set_password(submission.set_password, index)
+                self._set_password(submission.set_password, index, level)
             case "remove_user":
                 users = dict(self.users)
                 users.pop(submission.remove_user.name, None)
@@ -134,6 +138,8 @@ class Accounts:
                 self._set_enabled(submission.set_auth.enabled)
             case "revoke_certificate":
                 self._revoke_certificate(submission.revoke_certificate)
+            case "rotate_token_key":
+                self.forget_tokens()
             case "set_token_key":
                 self.state = _changed(self.state, token_key=submission.set_token_key.key)
             case arm:
@@ -163,13 +169,15 @@ class Accounts:
         self.state = _changed(self.state, last_number=user.number)
         self.users = {**self.users, user.name: user}
 
-    def _set_password(self, command: SetPassword, index: int) -> None:
+    def _set_password(self, command: SetPassword, index: int, level: int) -> None:
         user = _copy(self._user(command.name))
         user.ClearField("password")
         if command.HasField("password"):
             check_password(command.password)
             user.password.CopyFrom(command.password)
-        user.password_version = index
+        # A restored cluster keeps the versions, but its log indexes start again.
+        lowest = user.password_version + 1 if level >= RISING_VERSIONS_LEVEL else 0
+        user.password_version = max(index, lowest)
         self.users = {**self.users, user.name: user}
 
     def _add_role(self, name: str) -> None:

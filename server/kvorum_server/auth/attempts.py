@@ -31,7 +31,7 @@ class Attempts:
 
     def pause(self, address: str, now: float) -> float:
         """How many seconds an address has to wait before it may try again."""
-        over = self._forgiven_at.get(_counted(address), now) - now
+        over = self._forgiven_at.get(source_of(address), now) - now
         return max(0.0, over - (FAILURES_MAX - 1) * SECONDS_EACH)
 
     def failed(self, address: str, now: float) -> None:
@@ -40,14 +40,14 @@ class Attempts:
             self._forgiven_at = {one: at for one, at in self._forgiven_at.items() if at > now}
             if len(self._forgiven_at) >= ADDRESSES_MAX:  # so many guess at once: it begins anew
                 self._forgiven_at.clear()
-        counted = _counted(address)
+        counted = source_of(address)
         self._forgiven_at[counted] = max(now, self._forgiven_at.get(counted, now)) + SECONDS_EACH
 
 
-def _counted(address: str) -> str:
-    """What is counted for an address.
+def source_of(address: str) -> str:
+    """Return the key under which the failures of an address are counted.
 
-    >>> _counted("192.0.2.77"), _counted("::ffff:192.0.2.77"), _counted("2001:db8:0:1234::1")
+    >>> source_of("192.0.2.77"), source_of("::ffff:192.0.2.77"), source_of("2001:db8:0:1234::1")
     ('192.0.2.77', '192.0.2.77', '2001:0db8:0000:1234')
     """
     if ":" not in address:

@@ -71,6 +71,7 @@ def judge_catalog_command(rights: Rights, submission: Submission) -> str:
             | "remove_role"
             | "remove_user"
             | "revoke_certificate"
+            | "rotate_token_key"
             | "set_auth"
             | "set_password"
         ):

@@ -16,10 +16,10 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 class Judge:
     """``number`` is that of the user; ``keys_of_lease`` tells the keys that the group has, and
-    ``denied`` hears of each refusal.
+    ``denied`` hears of each refusal. ``password_owner`` is the user's name if it has a password.
     """
 
-    __slots__ = ("_denied", "_group", "_keys_of_lease", "_number", "_rights")
+    __slots__ = ("_denied", "_group", "_keys_of_lease", "_number", "_password_owner", "_rights")
 
     def __init__(
         self,
@@ -28,7 +28,9 @@ class Judge:
         group: GroupId,
         keys_of_lease: Callable[[int], Iterable[bytes]],
         denied: Callable[[Submission | Query, Error], None],
+        password_owner: str = "",
     ) -> None:
+        self._password_owner = password_owner
         self._number = number
         self._denied = denied
         self._rights = rights
@@ -57,6 +59,10 @@ class Judge:
     def command(self, submission: Submission) -> Error | None:
         """Why a command must not be logged."""
         if self._group == CATALOG_GROUP:
+            change = submission.set_password
+            # A user may replace its password, but not add one: that would outlive its certificate.
+            if change.name and change.name == self._password_owner and change.HasField("password"):
+                return None
             reason = judge_catalog_command(self._rights, submission)
         else:
             reason = judge_command(self._rights, submission, self._keys_of_lease)

@@ -48,6 +48,22 @@ def make_token(accounts: Accounts, identity: Identity, end: int) -> str:
 
 def read_token(accounts: Accounts, token: str, log_time: int) -> Identity:
     """Who shows a token. Raises TokenRefused."""
+    number, password_version, _ = _verify(accounts, token, log_time)
+    if number == RESCUE_NUMBER:
+        return RESCUE
+    name = accounts.name_of(number)
+    if name is None:
+        raise TokenRefused("the user of the token was removed")
+    return Identity(number, name, password_version)
+
+
+def token_end(accounts: Accounts, token: str, log_time: int) -> int:
+    """Return the log time at which a valid token expires. Raise TokenRefused."""
+    return _verify(accounts, token, log_time)[2]
+
+
+def _verify(accounts: Accounts, token: str, log_time: int) -> tuple[int, int, int]:
+    """Return the user number, password version and expiry time of a valid token."""
     try:
         data = urlsafe_b64decode(token + "=" * (-len(token) % 4))
     except ValueError:  # binascii's, or a character that is not ASCII
@@ -55,16 +71,11 @@ def read_token(accounts: Accounts, token: str, log_time: int) -> Identity:
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key
     if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
-        raise TokenRefused("the token is not of this cluster, or from before its rights counted")
+        raise TokenRefused("the token is not of this cluster, or its signing key was replaced")
     _, number, password_version, end = _CLAIMS.unpack(claims)
     if log_time >= end:
         raise TokenRefused("the token has expired: log in again")
-    if number == RESCUE_NUMBER:
-        return RESCUE
-    name = accounts.name_of(number)
-    if name is None:
-        raise TokenRefused("the user of the token was removed")
-    return Identity(number, name, password_version)
+    return number, password_version, end
 
 
 def _sign(accounts: Accounts, claims: bytes) -> bytes:

@@ -13,12 +13,15 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
 from kvorum_proto.store_pb2 import DESCRIPTOR
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.initial_cluster import is_everywhere, split_address
 from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.context import GrpcContext
+from kvorum_server.rpc.grpc_calls import ERROR_KEY
+from kvorum_server.rpc.guard import Refuse, status_of
 from kvorum_server.rpc.load_shedding import FairShareLimiter
 from kvorum_server.rpc.node_tls import NodeDialler
 
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 
 USERS_MAX = 64
 """Whose clients stay when nobody uses them."""
+CREDENTIALS_CHECK_SECONDS = 1.0
 
 
 class Shares:
@@ -44,7 +48,7 @@ class Shares:
 
 class Gateway:
     """Runs on the node's event loop. ``level`` tells the feature level as this node knows it,
-    ``identity`` which user calls, and ``token`` what proves it.
+    ``identity`` which user calls, ``token`` what proves it, and ``refuse`` why a call must end.
 
     ``answers`` and ``downloads`` are the handlers of ``kvorum.v1.Store``, by method.
     """
@@ -57,12 +61,14 @@ class Gateway:
         dialler: NodeDialler | None = None,
         identity: Callable[[Caller], Identity | None] = lambda _: None,
         token: Callable[[Identity | None], str] = lambda _: "",
+        refuse: Refuse = lambda _method, _caller: None,
     ) -> None:
         self._address = reachable(config.listen)
         self._level = level
         self._dialler = dialler or NodeDialler()
         self._identity = identity
         self._token = token
+        self._refuse = refuse
         self._shares = Shares(config)
         self._stores: OrderedDict[Identity | None, Store] = OrderedDict()
         self._in_use: dict[Identity | None, int] = {}
@@ -122,8 +128,34 @@ class Gateway:
             return await store.answer(method, request, context)
 
     async def _stream(self, method: str, request: bytes, context: GrpcContext) -> None:
-        async with self._store(self._identity(context.caller)) as store:
-            await store.stream(method, request, context)
+        """Serve a streaming call until it ends or the caller's credentials become invalid."""
+        caller, loop = context.caller, asyncio.get_running_loop()
+        identity = self._identity(caller)
+        error: Error | None = None
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal error, timer
+            error = self._refuse(f"Store/{method}", caller)
+            if error is None and identity is None and self._identity(caller) is not None:
+                error = Error(code=UNAVAILABLE, message="auth was enabled; resume the call")
+            if error is None:
+                timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, check)
+            else:
+                limit.reschedule(loop.time())
+
+        async with self._store(identity) as store:
+            timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, check)
+            try:
+                async with asyncio.timeout(None) as limit:
+                    await store.stream(method, request, context)
+            except TimeoutError:
+                if error is None:
+                    raise
+                code = (ERROR_KEY, ErrorCode.Name(error.code))
+                await context.abort(status_of(error), error.message, (code,))
+            finally:
+                timer.cancel()
 
 
 def _load() -> "tuple[type[NodeClient], type[Store]]":

@@ -7,6 +7,7 @@ from functools import partial
 from kvorum import AsyncClient
 from kvorum._io.channel import Dialled, Stream
 from kvorum._io.environment import Environment
+from kvorum._io.login import LoggedIn
 from kvorum_server.rpc.node_tls import NodeDialler
 
 
@@ -19,7 +20,9 @@ class NodeClient(AsyncClient):
 
     def __init__(self, address: str, dialler: NodeDialler, token: Callable[[], str]) -> None:
         async def dial(address: str, method: str) -> Dialled:
-            return await dialler.open(address, method, token=token())
+            # The gateway has authenticated the caller. A node that rejects the token has another
+            # signing key for a moment, so the client retries.
+            return LoggedIn(await dialler.open(address, method, token=token()), lambda: True)
 
         self._environment = dataclasses.replace(
             Environment(), connect=partial(Stream, dial=dial), dial=dial

@@ -20,12 +20,20 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.user_claim import claimed_user
 from kvorum_server.auth.accounts import CAPABILITIES, Accounts
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.decisions import judge_capability, judge_watch
 from kvorum_server.auth.judge import Judge
 from kvorum_server.auth.rights import Capability, Rights
-from kvorum_server.auth.tokens import RESCUE_NUMBER, Identity, TokenRefused, make_token, read_token
+from kvorum_server.auth.tokens import (
+    RESCUE_NUMBER,
+    Identity,
+    TokenRefused,
+    make_token,
+    read_token,
+    token_end,
+)
 from kvorum_server.events import Asked, Proposed
 from kvorum_server.host.cluster_view import Directory
 from kvorum_server.replica.replica import Replica
@@ -36,14 +44,12 @@ BLIND_MS = 10_000
 FRESH_MS = 1000
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 
-UNLIMITED = Rights.of(
-    [
-        Role(
-            grants=[Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)],
-            capabilities=CAPABILITIES,
-        )
-    ]
+RESCUE_ROLE = Role(
+    name="(rescue)",
+    grants=[Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)],
+    capabilities=CAPABILITIES,
 )
+UNLIMITED = Rights.of([RESCUE_ROLE])
 
 
 class Access:
@@ -120,7 +126,14 @@ class Access:
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
             return None
-        if token:
+        claimed = claimed_user(token)
+        if claimed is not None and claimed != name:
+            reason = (
+                f"the client names the user {claimed!r} but has no password or certificate for it; "
+                "give a user and its password"
+            )
+            return Error(code=UNAUTHENTICATED, message=reason)
+        if token and claimed is None:
             try:
                 return read_token(accounts, token, self.log_time)
             except TokenRefused as refusal:
@@ -155,6 +168,24 @@ class Access:
         roster = catalog.roster
         is_present = roster.named(name) is not None or name in roster.expected
         return not is_present and any(one.name == name for one in roster.removed.values())
+
+    def token_end(self, token: str) -> int | Error | None:
+        """Return the log time at which a token expires, or why it is invalid.
+
+        The result is None if auth is disabled or `token` is not a token.
+        """
+        accounts = self._accounts
+        if accounts is None or not accounts.enabled or not token or claimed_user(token) is not None:
+            return None
+        try:
+            return token_end(accounts, token, self.log_time)
+        except TokenRefused as refusal:
+            return Error(code=UNAUTHENTICATED, message=str(refusal))
+
+    def roles_of(self, name: str) -> list[Role]:
+        """Return the roles of a user; none if there is no such user."""
+        accounts, user = self._accounts, self.user(name)
+        return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
         """The name of the user of a number; empty when there is none any more."""
@@ -224,12 +255,15 @@ class Access:
         rights = self.rights(identity)
         if isinstance(rights, Error):
             return rights
+        is_catalog = replica.group == CATALOG_GROUP
+        user = self.user(identity.name) if is_catalog and identity is not None else None
         return Judge(
             rights,
             0 if identity is None else identity.number,
             replica.group,
             replica.machine.keys_of_lease,
             partial(self.auditor.denied, asked.connection, identity),
+            user.name if user is not None and user.HasField("password") else "",
         )
 
     def refuse_watch(

@@ -292,7 +292,7 @@ class Membership:
         from the moment on in which rights count.
         """
         catalog = self._directory.catalog
-        if catalog is None or not catalog.accounts.users or catalog.accounts.state.token_key:
+        if catalog is None or not catalog.needs_token_key:
             return
         if self._replicas.by_group[CATALOG_GROUP].is_leader:
             key = self._secrets.randbytes(TOKEN_KEY_BYTES)

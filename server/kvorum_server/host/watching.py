@@ -16,6 +16,7 @@ from kvorum_proto.command_pb2 import (
     INVALID_REQUEST,
     LIMIT_EXCEEDED,
     TOO_STALE,
+    UNAUTHENTICATED,
     WRONG_GROUP,
     Error,
     ErrorCode,
@@ -180,9 +181,14 @@ class Watching:
                 wanted = watch.watch_filter
                 created = WatchCreate(key=wanted.key, range_end=wanted.range_end)
                 denied = self._access.refuse_watch(connection, watcher.identity, created)
-                if denied is not None:
-                    self._forget(watcher, number)
-                    outbox.watched(connection).ended.append((number, denied))
+                if denied is None:
+                    continue
+                if denied.code == UNAUTHENTICATED and watcher.identity is None:
+                    # Auth was just enabled. The stream is closed in this tick, and the client
+                    # resumes its watches on a new one.
+                    break
+                self._forget(watcher, number)
+                outbox.watched(connection).ended.append((number, denied))
 
     # --- Connections ---
 

@@ -212,6 +212,7 @@ class Node:
             dialler=self._dialler,
             identity=guard.identity,
             token=guard.token,
+            refuse=guard.refuse,
         )
         http = self._make_http(guard, logins)
         self._server = server = Server(

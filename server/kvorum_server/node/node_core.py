@@ -323,6 +323,7 @@ class NodeCore:
             self.peers.refresh()
             self.sessions.announce()
         self._has_news = False
+        self.clients.expire_tokens()
         if self.clients.have_other_rights():
             self.sessions.judge_again()
             self.watches.judge_again()

@@ -32,7 +32,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
-from kvorum_server.auth.accounts import REVOCATION_FIRST_LEVEL, Accounts
+from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, Accounts
 from kvorum_server.config import Config
 from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
 from kvorum_server.state_machine import (
@@ -106,6 +106,10 @@ class CatalogMachine:
             self._write({}, dict(self._rows(roster)))
             if bootstrap.HasField("users"):
                 self._write_users(Accounts(), Accounts.from_backup(bootstrap.users))
+        self._replaced_versions: set[tuple[int, int]] = set()
+        """User numbers with replaced password versions that the log index can still reach."""
+        self._has_reused_version = False
+        """Whether tokens of an old password are valid again. Neither field is replicated."""
         self.effort = 0
         self.hash_due = False
         """Whether the entry that was applied last asks for a hash of the state."""
@@ -155,6 +159,12 @@ class CatalogMachine:
     def _judge_users(self, submission: Submission) -> Error | None:
         if submission.HasField("set_token_key"):
             return _invalid("only the nodes of the cluster give this command")
+        if submission.HasField("rotate_token_key") and self._level < KEY_ROTATION_LEVEL:
+            return _invalid(
+                f"rotating the key requires feature level {KEY_ROTATION_LEVEL}, but this cluster "
+                f"has {self._level}; upgrade all nodes, then run "
+                f"'kvorum cluster level {KEY_ROTATION_LEVEL}'"
+            )
         if submission.HasField("revoke_certificate") and self._level < REVOCATION_FIRST_LEVEL:
             return _invalid(
                 f"revoking certificates requires feature level {REVOCATION_FIRST_LEVEL}, but this "
@@ -233,11 +243,31 @@ class CatalogMachine:
             return _invalid(f"users need feature level {USERS_FIRST_LEVEL}")
         before = copy(self.accounts)
         try:
-            self.accounts.change(submission, index)
+            self.accounts.change(submission, index, level=self._level)
         except Refused as refusal:
             return _invalid(str(refusal))
         self._write_users(before, self.accounts)
+        if submission.HasField("set_token_key"):
+            self._has_reused_version = False
+        elif submission.HasField("set_password"):
+            name = submission.set_password.name
+            self._note_version(before.users[name], self.accounts.users[name])
         return None
+
+    def _note_version(self, before: User, after: User) -> None:
+        """Detect a password version that a restored cluster uses again, below feature level 5."""
+        if before.password_version >= after.password_version:
+            self._replaced_versions.add((before.number, before.password_version))
+        self._has_reused_version |= (
+            after.number,
+            after.password_version,
+        ) in self._replaced_versions
+
+    @property
+    def needs_token_key(self) -> bool:
+        """Whether the leader should generate a new key for signing tokens."""
+        has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
+        return has_no_key or self._has_reused_version
 
     def _write_users(self, before: Accounts, after: Accounts) -> None:
         self._write_changed(Table.USER, before.users, after.users)

@@ -13,6 +13,7 @@ import grpc
 from kvorum_server.events import Reply
 from kvorum_server.rpc.client_streams import BadFrame, ClientStream, TooManyStreams
 from kvorum_server.rpc.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.rpc.guard import status_of
 from kvorum_server.rpc.sessions import Sessions
 from kvorum_server.rpc.stream_tasks import Wakeup, drive
 from kvorum_server.rpc.watch_streams import WatchStreams
@@ -48,8 +49,8 @@ class ClientCalls:
                 await _refuse(error, context)
             if not isinstance(error, STREAM_ERRORS):
                 self._fail(error)
-        if stream.dismissal:
-            await context.abort(grpc.StatusCode.UNAUTHENTICATED, stream.dismissal)
+        if stream.dismissal is not None:
+            await context.abort(status_of(stream.dismissal), stream.dismissal.message)
 
     async def execute(self, request: bytes, context: ServicerContext) -> bytes:
         """Handler of ``KV.Execute``: one frame in, one frame with all its answers out."""
@@ -65,6 +66,8 @@ class ClientCalls:
                 stream.written()
                 replies += gathered
                 missing -= sum(len(reply.ids) for reply in gathered)
+            if missing and stream.dismissal is not None:
+                await context.abort(grpc.StatusCode.UNAVAILABLE, stream.dismissal.message)
             if missing or size > stream.bytes_max:
                 await context.abort(
                     grpc.StatusCode.RESOURCE_EXHAUSTED, "the answer is too large; ask for less"

@@ -9,7 +9,7 @@ comes again when it has changed.
 from collections import deque
 from collections.abc import Callable
 
-from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
 from kvorum_proto.kv_pb2 import ClientFrame, ServerHello, WatchFrame
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
@@ -27,6 +27,9 @@ CONGESTED_PART = 4
 
 CALLERS_KEPT = 1000
 """Who has left is remembered for the audit log until so many have come after."""
+
+NEVER = 1 << 64
+"""Later than any log time."""
 
 NO_VERSION = -1
 """No hello has such a version; that of a node without a cluster has 0."""
@@ -62,6 +65,8 @@ class ClientStreams:
         self._greeted = 0
         self._callers: dict[int, Caller] = {}
         self._left: deque[int] = deque()
+        self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
+        self._next_expiry = NEVER
 
     def __len__(self) -> int:
         """How many there are whose client has said hello."""
@@ -82,6 +87,21 @@ class ClientStreams:
         before, self._judged_by = self._judged_by, self.access.version
         return before != self._judged_by
 
+    def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
+        """Call `check` when the token of stream `number` expires at `log_time`."""
+        self._expiries[number] = log_time, check
+        self._next_expiry = min(self._next_expiry, log_time)
+
+    def expire_tokens(self) -> None:
+        """End the streams whose token has expired; called once per tick."""
+        now = self.access.log_time
+        if now < self._next_expiry:
+            return
+        expired = [number for number, (end, _) in self._expiries.items() if end <= now]
+        for _, check in [self._expiries.pop(number) for number in expired]:
+            check()
+        self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
+
     def greet(self) -> None:
         """The client of a stream has said hello. Raises TooManyStreams."""
         limit = self.config.client_connections_max
@@ -92,6 +112,7 @@ class ClientStreams:
     def close(self, number: int, *, was_greeted: bool) -> None:
         """A stream is over: the Host lets go what it has for it."""
         self._greeted -= was_greeted
+        self._expiries.pop(number, None)
         self._left.append(number)
         if len(self._left) > CALLERS_KEPT:
             del self._callers[self._left.popleft()]
@@ -121,12 +142,12 @@ class ClientStream(FrameStream[Item]):
 
     __slots__ = (
         "_caller",
-        "_identity",
         "_is_congested",
         "_streams",
         "_told_version",
         "bytes_max",
         "dismissal",
+        "identity",
         "number",
     )
 
@@ -134,8 +155,9 @@ class ClientStream(FrameStream[Item]):
         super().__init__()
         self.number = streams.open(caller)
         self._caller = caller
-        self._identity: Identity | None = None
-        self.dismissal = ""
+        self.identity: Identity | None = None
+        """The user at the time of the hello; None if auth was disabled then."""
+        self.dismissal: Error | None = None
         """Why the node has ended the stream: it does not know the client any more."""
         self.bytes_max = streams.config.client_outbox_bytes_max
         """What may wait for the client."""
@@ -150,20 +172,34 @@ class ClientStream(FrameStream[Item]):
         """Whether the client has said hello."""
         return self._told_version is not None
 
-    @property
-    def identity(self) -> Identity | None:
-        """The user at the other end; None while nobody is asked."""
-        if self._identity is None:
-            found = self._streams.access.identify(self._caller.names.user, self._caller.token)
-            self._identity = None if isinstance(found, Error) else found
-        return self._identity
-
     def judge_again(self) -> None:
-        """Something has changed about users: ends the stream of who is none any more."""
+        """End the stream if its token or its user is not valid after a change of the accounts."""
+        if not self.is_greeted:
+            return
+        if self.identity is not None:
+            self._check_token()
         refusal = self._streams.access.refuse(self.identity, None)
-        if refusal is not None and refusal.code == UNAUTHENTICATED and self.is_greeted:
-            self.dismissal = refusal.message
+        if refusal is None or refusal.code != UNAUTHENTICATED or self.dismissal is not None:
+            return
+        if self.identity is None:
+            # The client may have a password that it has not sent, so its certificate is no proof.
+            self._ask_to_reconnect("auth was enabled; connect again")
+        else:
+            self.dismissal = refusal
             self.close()
+
+    def _check_token(self) -> None:
+        end = self._streams.access.token_end(self._caller.token)
+        if isinstance(end, Error):
+            self._ask_to_reconnect(end.message)
+        elif end is not None:
+            self._streams.expire_at(self.number, end, self._check_token)
+
+    def _ask_to_reconnect(self, reason: str) -> None:
+        """End the stream with a code that clients retry; the new stream is authenticated again."""
+        self.identity = None
+        self.dismissal = Error(code=UNAVAILABLE, message=reason)
+        self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
         """The first frame: its hello is checked, and answered.
@@ -173,6 +209,12 @@ class ClientStream(FrameStream[Item]):
         self._streams.check_hello(frame)
         self._streams.greet()
         self._told_version = NO_VERSION
+        found = self._streams.access.identify(self._caller.names.user, self._caller.token)
+        if isinstance(found, Error):  # the accounts have changed since the stream was opened
+            self._ask_to_reconnect(found.message)
+        elif found is not None:
+            self.identity = found
+            self._check_token()
         self.nudge()
 
     def news(self) -> ServerHello | None:

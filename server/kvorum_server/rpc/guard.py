@@ -36,6 +36,7 @@ TAKES: Mapping[str, Capability | Anybody | None] = {
     "Cluster/CompareStates": "members",
     "Cluster/Backup": "backup",
     "Auth/Login": Anybody.AT_ALL,
+    "Auth/WhoAmI": Anybody.AT_ALL,
     "Peer/Exchange": Anybody.WITH_NODE_CERTIFICATE,
     "grpc.health.v1.Health/*": Anybody.AT_ALL,
     "grpc.reflection.v1alpha.ServerReflection/*": Anybody.AT_ALL,

@@ -110,6 +110,7 @@ class Server:
             "Cluster/TransferLeadership": cluster.transfer,
             "Cluster/CompareStates": cluster.compare,
             "Auth/Login": logins.login,
+            "Auth/WhoAmI": logins.who_am_i,
         }
         self._downloads: dict[str, Streaming] = {"Cluster/Backup": backups.serve}
         self._store = store

@@ -1,0 +1,29 @@
+"""The user name that a client sends in place of a token while it has none.
+
+A claim proves nothing. If auth is enabled, a node accepts the connection only if the client's
+certificate names the same user, so a client never acts as a user other than the one it names.
+"""
+
+PREFIX = "user."
+"""Tokens do not contain a dot."""
+NAME_BYTES_MAX = 100
+"""More than any user name has, and little enough for the first line of a stream."""
+
+
+def claim_of(user: str) -> str:
+    """Return the claim to be `user`."""
+    return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
+
+
+def claimed_user(token: str) -> str | None:
+    """Return the user that `token` claims, or None if it is not a valid claim.
+
+    >>> claimed_user(claim_of("Zoë B")), claimed_user("AQAA"), claimed_user("user.x")
+    ('Zoë B', None, None)
+    """
+    if not token.startswith(PREFIX):
+        return None
+    try:
+        return bytes.fromhex(token.removeprefix(PREFIX)).decode(errors="replace")
+    except ValueError:
+        return None
