@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import signal
 import ssl
 from collections.abc import AsyncIterator
@@ -20,6 +21,7 @@ from kvorum import (
     RevokedCertificate,
     Transport,
     Unauthenticated,
+    problems_of,
 )
 from kvorum_cli.certificates import Certificate, read_certificates
 from kvorum_cli.exits import Exit
@@ -221,19 +223,39 @@ async def test_revocation_survives_restart_verify_and_restore(
         assert (await root.membership()).level >= 5
 
 
-async def test_revocation_reaches_a_new_member_by_snapshot(
-    single: GuardedCluster, tmp_path: Path
-) -> None:
-    lost = single.authority.user("team")
-    serial = serial_of(lost.certificate)
-    (place,) = loopback(1)
-    joining = NodeProcess("n2", place, tmp_path, ["--join", single.endpoints])
-    single.nodes.append(joining)
+async def test_revocation_survives_forced_recovery(single: GuardedCluster) -> None:
+    lost, (node,) = single.authority.user("team"), single.nodes
     async with single.client() as root:
+        await root.revoke_certificate(serial_of(lost.certificate))
+        cluster_id = (await root.status(node.address)).cluster_id.hex()
+    await stop(node)
+    arguments = ["--data", str(node.data), "--force-new-cluster", "--yes", cluster_id]
+    recovered = await asyncio.to_thread(run_program, SERVER, "recover", *arguments)
+    assert recovered.returncode == 0, recovered.stderr
+    single.start()
+    await expect_status_error(lost, node, "is revoked")
+
+
+async def test_revocation_reaches_a_new_member_by_snapshot(tmp_path: Path) -> None:
+    options = ("--checkpoint-entries", "5", "--log-tail-entries", "2")
+    async with guarded_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as root:
+        lost = cluster.authority.user("team")
+        serial = serial_of(lost.certificate)
         await root.revoke_certificate(serial, name="team")
+        revoked_at = await cluster.applied(cluster.nodes[0], group=0)
+
+        async def is_compacted() -> bool:
+            await root.add_role("filler")
+            return (await root.status(cluster.nodes[0].address)).groups[0].log_first > revoked_at
+
+        await eventually(is_compacted, "the revocation is not in the log")
+        (place,) = loopback(1)
+        joining = NodeProcess("n2", place, tmp_path, ["--join", cluster.endpoints])
+        cluster.nodes.append(joining)
         await root.add_member("n2", place.address)
-        single.start()
+        cluster.start()
         await expect_status_error(lost, joining, "is revoked")
+        assert re.search(r"snapshot installed.*group=0", joining.log), joining.log
         assert (await root.accounts()).revoked_certificates == (RevokedCertificate(serial, "team"),)
         assert not any(group.differs for group in await root.compare_states())
 
@@ -279,3 +301,26 @@ async def test_removed_node_certificate_cannot_read_status_until_added_again(
                     return False
 
         await eventually(is_accepted, "an expected node may read the status")
+
+
+async def test_plaintext_follower_blocks_enabling_auth_and_raises_an_alarm(tmp_path: Path) -> None:
+    async with guarded_cluster(tmp_path) as cluster, cluster.certified("root") as root:
+        leader = await cluster.leader(0)
+        lax = next(node for node in cluster.nodes if node is not leader)
+        await stop(lax)
+        lax.start(*cluster.flags(lax.name), "--tls-plain", "accepted")
+
+        async def is_reported() -> bool:
+            found = [one.text for one in problems_of(await root.cluster_status())]
+            alarm = f"{lax.name}: accepts plaintext although auth is enabled"
+            return any(alarm in text for text in found) and "plaintext accepted" in lax.log
+
+        await eventually(is_reported, "the status and the log report the member")
+        await root.disable_auth()
+
+        async def is_rejected_for_plaintext() -> bool:
+            with pytest.raises(InvalidRequest) as rejected:
+                await root.enable_auth()
+            return f"{lax.name} still accepts connections without TLS" in str(rejected.value)
+
+        await eventually(is_rejected_for_plaintext, "the error names the member")

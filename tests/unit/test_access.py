@@ -9,7 +9,7 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
-from kvorum_server.events import Asked, PeerDisconnected, Proposed, WatchesAsked
+from kvorum_server.events import Asked, PeerConnected, PeerDisconnected, Proposed, WatchesAsked
 from kvorum_server.host.access import BLIND_MS
 from kvorum_server.kv.rows import encoded_owner
 from kvorum_server.placement.catalog import STAMP_MS
@@ -140,7 +140,7 @@ def test_a_catalog_without_users_stays_quiet() -> None:
     machine = alone(dataclasses.replace(GUARDED, tick_ms=1000))
     machine.tick(20)
     catalog = machine.host.replicas[CATALOG_GROUP]
-    assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) is None
+    assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) == []
 
 
 def test_nobody_but_a_node_says_what_signs_tokens(node: Guarded) -> None:
@@ -190,6 +190,25 @@ def test_rights_do_not_count_while_a_node_would_not_hear_of_them() -> None:
         leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
         cluster.settle()
     assert "n3 cannot be reached" in leader.error(request).message
+
+
+@pytest.mark.parametrize(
+    ("accepts_plaintext", "reason"),
+    [(True, "n3 still accepts connections without TLS"), (None, "n3 runs an older release")],
+)
+def test_enabling_auth_with_a_follower_not_known_to_be_strict_is_rejected(
+    accepts_plaintext: bool | None, reason: str
+) -> None:
+    cluster = Trio(GUARDED)
+    leader, _, follower = cluster.machines
+    cluster.elect(leader)
+    cluster.tick(20)
+    leader.turn(PeerConnected(follower.identity, accepts_plaintext))
+    for command in (raised(), wire.Submission(set_auth=wire.SetAuth(enabled=True))):
+        (request,) = leader.request()
+        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
+        cluster.settle()
+    assert reason in leader.error(request).message
 
 
 # --- Watches ---

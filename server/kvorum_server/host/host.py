@@ -39,6 +39,7 @@ from kvorum_server.host.cluster_view import Directory
 from kvorum_server.host.group_requests import Calls
 from kvorum_server.host.leadership import hand_over, leave_full_disk
 from kvorum_server.host.membership import Membership, SecretSource
+from kvorum_server.host.plaintext_peers import PlaintextPeers
 from kvorum_server.host.registry import Replicas
 from kvorum_server.host.watching import Watching
 from kvorum_server.host.writes import Writes
@@ -90,6 +91,7 @@ class Host:
         self.disk_full = False
         self.stopping = False
         self.peers: set[NodeId] = set()
+        self._plaintext_peers = PlaintextPeers()
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._last_collected: GroupId = 0
@@ -105,7 +107,7 @@ class Host:
             randomness=randomness,
             leader_address=lambda group: self.directory.leader_address(group),
             quorum_without=lambda identity: self._membership.quorum_without(identity),
-            unguarded=lambda: self._membership.unguarded(),
+            unguarded=self._unguarded,
         )
         self.replicas = self._replicas.by_group
         self.directory = Directory(self.replicas)
@@ -384,6 +386,7 @@ class Host:
                 self._tick(event, outbox)
             case PeerConnected():
                 self.peers.add(event.peer)
+                self._plaintext_peers.connected(event)
                 self._hint(event.peer, connected=True)
             case PeerDisconnected():
                 self.peers.discard(event.peer)
@@ -468,6 +471,11 @@ class Host:
                 envelope.source_replica,
                 ReplicaRemoved(envelope.target_replica),
             )
+
+    def _unguarded(self) -> str:
+        """Return why auth cannot be enabled now, or an empty string."""
+        members = self.directory.contacts()
+        return self._membership.unguarded() or self._plaintext_peers.obstacle(members)
 
     def _hint(self, peer: NodeId, *, connected: bool) -> None:
         for replica in self._activate_all():

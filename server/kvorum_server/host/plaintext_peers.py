@@ -1,0 +1,36 @@
+"""Which peers accept connections without TLS, as reported when their streams begin.
+
+One such member accepts any connection as a peer, so auth would protect nothing.
+"""
+
+from collections.abc import Iterable
+
+from kvorum_server.events import PeerConnected
+from kvorum_server.types import Contact, NodeId
+
+
+class PlaintextPeers:
+    """A peer's setting changes only with a restart, which begins a new stream."""
+
+    def __init__(self) -> None:
+        self._accepts: dict[NodeId, bool | None] = {}
+
+    def connected(self, event: PeerConnected) -> None:
+        """Record the setting of a peer."""
+        self._accepts[event.peer] = event.accepts_plaintext
+
+    def obstacle(self, members: Iterable[Contact]) -> str:
+        """Return why a connected member prevents enabling auth, or an empty string."""
+        for member in members:
+            accepts = self._accepts.get(member.identity, False)
+            if accepts is None:
+                return (
+                    f"{member.name} runs an older release that does not report whether it accepts "
+                    "plaintext: upgrade that node"
+                )
+            if accepts:
+                return (
+                    f"{member.name} still accepts connections without TLS: start it without "
+                    "--tls-plain"
+                )
+        return ""
