@@ -111,6 +111,15 @@ async def test_truncated_get_with_compacted_history_reports_the_write(level_4: C
             await complete_reads(caller, route, txn, response, deadline=deadline)
 
 
+async def test_truncated_get_between_two_writes_of_its_key_raises(level_4: Cluster) -> None:
+    async with level_4.client() as kv:
+        await kv.put("a", A)
+        with pytest.raises(UnknownOutcome, match="no revision holds the value"):
+            await kv.txn(
+                then=[Get("a"), Txn(then=[Put("b", B)]), Get("b"), Txn(then=[Delete("b")])]
+            )
+
+
 async def test_count_above_page_limit_is_complete_or_marked(level_5: Cluster) -> None:
     async with level_5.client() as kv:
         await kv.put_many({f"n/{number}": "" for number in range(1200)})

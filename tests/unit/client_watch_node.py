@@ -43,6 +43,8 @@ class QueueStream:
     async def write(self, frame: bytes) -> None:
         """The node takes a frame at once."""
         if not self.greeted:
+            if self._node.login_error:
+                raise StreamBroken(self._node.login_error, "UNAUTHENTICATED")
             self.greeted = True
             self.to_client.put_nowait(ServerFrame(hello=self._node.hello).SerializeToString())
         elif self._method == "KV/Watch":
@@ -85,6 +87,8 @@ class Node:
         self.questions = 0
         self.is_mute = False
         """It answers no questions."""
+        self.login_error = ""
+        """If set, new streams are rejected as unauthenticated."""
         self.is_locked = False
         """A transaction is about to end in every range."""
         self.watches: dict[int, QueueStream] = {}

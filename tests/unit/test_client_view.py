@@ -153,6 +153,7 @@ async def test_a_view_that_is_refused_shows_no_old_items(
             changes = view.changes()
             await anext(changes)
             await until(lambda: node.watches)
+            node.login_error = "not you"
             node.end(wire.Error(code=code, message="not you"))
             with pytest.raises(kind):
                 await anext(changes)
@@ -161,6 +162,15 @@ async def test_a_view_that_is_refused_shows_no_old_items(
                     look(view)
             assert repr(view).startswith("<View of 1 items")
         assert values(view) == {"a": "v"}
+
+
+async def test_view_ended_as_unauthenticated_resumes_on_a_new_stream() -> None:
+    async with node_and_client() as (node, kv), kv.view() as view:
+        await until(lambda: node.watches)
+        node.end(wire.Error(code=wire.UNAUTHENTICATED, message="log in again"))
+        await until(lambda: len(node.begins) == 2)
+        assert node.begins[0] == node.begins[1]
+        assert values(view) == {}
 
 
 async def test_a_client_that_ends_while_a_view_reads_again() -> None:

@@ -64,11 +64,7 @@ async def complete_reads(
         KvorumError: A get could not be completed, and the txn changed nothing.
     """
     steps = list(_executed(txn, response))
-    truncated = [
-        (position, operation.range, result.range)
-        for position, (operation, result) in enumerate(steps)
-        if result.range.next_key and (operation.range.count_only or not operation.range.range_end)
-    ]
+    truncated = list(_truncated(steps))
     if not truncated:
         return
     writes = list(_writes(steps))
@@ -79,6 +75,11 @@ async def complete_reads(
             query = wire.Query(range=read)
             query.range.revision = revision
             (counts if read.range_end else gets).append(_Read(query, result))
+        elif not read.range_end:
+            raise UnknownOutcome(
+                f"txn was applied at revision {response.revision}, but its results exceed one page "
+                f"and no revision holds the value that it read from {read.key!r}; do not retry it"
+            )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):
             await _repeat(caller, route, gets[first : first + CONCURRENT_READS], deadline)
@@ -117,6 +118,15 @@ def _executed(
             yield operation, result
 
 
+def _truncated(
+    steps: Sequence[tuple[wire.Operation, wire.Result]],
+) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
+    """Yield the position, request and result of each truncated get or count."""
+    for position, (operation, result) in enumerate(steps):
+        if result.range.next_key and (operation.range.count_only or not operation.range.range_end):
+            yield position, operation.range, result.range
+
+
 def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Write]:
     for position, (operation, result) in enumerate(steps):
         if operation.HasField("put"):
@@ -134,7 +144,7 @@ def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], la
     """Return a revision at which the range of `read` was as the txn saw it, or 0 if none exists.
 
     All writes of a txn share the revision `last`, so no revision shows a range that was changed
-    both before and after the read. A single key is changed at most once.
+    both before and after the read. Two nested txns can do that even to a single key.
     """
     if not writes:
         return last
