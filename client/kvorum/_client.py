@@ -121,7 +121,7 @@ class AsyncClient(KeyValue):
         _check_transport(transport)
         if isinstance(cluster_id, str):
             cluster_id = bytes.fromhex(cluster_id)
-        caller = _caller_type(namespace)(
+        caller = self._caller_type(namespace)(
             parse_endpoints(endpoints),
             timeout=timeout,
             cluster_id=cluster_id or b"",
@@ -239,13 +239,13 @@ class AsyncClient(KeyValue):
 
     compare_states = _cluster.compare_states
 
+    @staticmethod
+    def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
+        if namespace is None:
+            return Caller
+        from kvorum._io.namespaced_caller import NamespacedCaller
 
-def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
-    if namespace is None:
-        return Caller
-    from kvorum._io.namespaced_caller import NamespacedCaller
-
-    return partial(NamespacedCaller, namespace)
+        return partial(NamespacedCaller, namespace)
 
 
 def _check_transport(transport: str) -> None:

@@ -169,7 +169,7 @@ class WatchFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., created: _Optional[_Iterable[_Union[WatchCreate, _Mapping]]] = ..., cancelled: _Optional[_Iterable[int]] = ..., progress: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WatchCreate(_message.Message):
-    __slots__ = ("watch", "group", "key", "range_end", "from_revision", "previous", "without_puts", "without_deletes")
+    __slots__ = ("watch", "group", "key", "range_end", "from_revision", "previous", "without_puts", "without_deletes", "origin")
     WATCH_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +178,7 @@ class WatchCreate(_message.Message):
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_PUTS_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_DELETES_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
     watch: int
     group: int
     key: bytes
@@ -186,7 +187,8 @@ class WatchCreate(_message.Message):
     previous: bool
     without_puts: bool
     without_deletes: bool
-    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: bool = ..., without_puts: bool = ..., without_deletes: bool = ...) -> None: ...
+    origin: str
+    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: bool = ..., without_puts: bool = ..., without_deletes: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class WatchedFrame(_message.Message):
     __slots__ = ("hello", "events", "progress", "ended")

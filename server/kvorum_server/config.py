@@ -204,6 +204,9 @@ class Config:
     client_connections_max: int = _option(
         1024, "Client streams on one node, from their hello on.", 1
     )
+    user_connections_max: int = _option(
+        0, "Client streams of one user on one node; 0 = only client_connections_max applies.", 0
+    )
     client_outbox_bytes_max: int = _option(
         32 * MIB, "Replies waiting for one slow client before its stream is closed.", 1
     )
@@ -217,6 +220,9 @@ class Config:
     # Watches
     client_watches_max: int = _option(10_000, "Watches on one stream of a client.", 1)
     watches_max: int = _option(100_000, "Watches on one node; beyond, new ones get BUSY.", 1)
+    user_watches_max: int = _option(
+        0, "Watches of one user on one node; 0 = only watches_max applies.", 0
+    )
     watch_progress_interval_ms: int = _option(
         10_000, "Time after which a client is told again how far its watches have come.", 1
     )
@@ -231,6 +237,9 @@ class Config:
     session_window: int = _option(4096, "Sequences of a session beyond its acknowledged ones.", 1)
     session_bytes_max: int = _option(8 * MIB, "Stored results of one session.", 1)
     sessions_max: int = _option(100_000, "Sessions of a group.", 1)
+    user_sessions_max: int = _option(
+        0, "Sessions of one user in a partition; 0 = only sessions_max applies.", 0
+    )
     request_id_retention_ms: int = _option(
         300_000, "Log time for which a group remembers a request id and its answer.", 1
     )
@@ -245,6 +254,9 @@ class Config:
     )
     leases_max: int = _option(
         100_000, "Leases of a group; a key with a time to live of its own has one.", 1
+    )
+    user_leases_max: int = _option(
+        0, "Leases of one user in a partition; 0 = only leases_max applies.", 0
     )
     lease_keys_max: int = _option(10_000, "Keys of one lease.", 1)
     lease_keep_alives_max: int = _option(1000, "Leases that one keep-alive renews.", 1)

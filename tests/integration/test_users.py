@@ -1,6 +1,7 @@
 """Users of a real cluster: what they may do, what a failed node does to them, and ways back in."""
 
 import asyncio
+import contextlib
 import json
 from pathlib import Path
 
@@ -8,9 +9,13 @@ import pytest
 
 from kvorum import (
     AsyncClient,
+    Get,
     KvorumError,
+    LimitExceeded,
     PermissionDenied,
+    Transaction,
     Unauthenticated,
+    Unavailable,
 )
 from tests.kit.cluster import PATIENCE_SECONDS, eventually, run_program
 from tests.kit.fork_server import SERVER
@@ -261,3 +266,55 @@ async def test_nothing_is_lost_while_rights_begin_and_cease_to_count(tmp_path: P
         finally:
             is_over.set()
         assert sum(await asyncio.gather(*counting)) == await present()
+
+
+async def test_user_that_fills_all_limits_can_be_removed_and_its_leases_end(tmp_path: Path) -> None:
+    options = ("--client-connections-max", "6", "--sessions-max", "4", "--leases-max", "2")
+    async with (
+        guarded_cluster(tmp_path, 1, options=options) as cluster,
+        contextlib.AsyncExitStack() as clients,
+    ):
+        for number in range(6):
+            team = await clients.enter_async_context(cluster.client_of("team"))
+            with contextlib.suppress(LimitExceeded):
+                await team.put(f"team/{number}", "held", ttl=86_400)
+        async with cluster.client_of("status", timeout=1.0) as other:
+            with pytest.raises(Unavailable):
+                await other.members()
+        async with cluster.client() as root:
+            await root.put("written", "with a session from the reserve")
+            assert await root.count(prefix="team/") == 2
+            await root.remove_user("team")
+
+            async def have_ended() -> bool:
+                return not await root.leases()
+
+            await eventually(have_ended, "the leases of the removed user have ended")
+            assert await root.count(prefix="team/") == 0
+
+
+async def test_user_that_may_only_read_runs_transactions_without_a_session(tmp_path: Path) -> None:
+    async with (
+        guarded_cluster(tmp_path, 1, options=("--partitions", "4")) as cluster,
+        cluster.client() as root,
+        cluster.client_of("nothing") as reader,
+    ):
+        keys = [f"data/{number}" for number in range(8)]
+        await root.put_many(dict.fromkeys(keys, "1"))
+        await root.grant("nothing", prefix="data/", read=True, write=False)
+
+        async def sessions() -> int:
+            return sum(group.sessions for group in (await root.status(cluster.endpoints)).groups)
+
+        async def read_all(txn: Transaction) -> int:
+            return sum([await txn.get(key) is not None for key in keys])
+
+        before = await sessions()
+        assert (await reader.txn(then=[Get(keys[0])])).results[0] is not None
+        assert await reader.run_transaction(read_all) == len(keys)
+        with pytest.raises(PermissionDenied, match="may write the key 'data/0'"):
+            await reader.put(keys[0], "2")
+        assert await sessions() == before
+        await root.grant("nothing", prefix="data/", read=True, write=True)
+        await reader.put(keys[0], "2")
+        assert await sessions() == before + 1

@@ -21,6 +21,7 @@ from kvorum_server.gateway.refusals import OF_CODES, OF_ERRORS, metadata_of, ref
 from kvorum_server.gateway.store import ANSWERS, STREAMS
 from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.node_tls import NodeDialler
+from tests.kit.access import SOMEBODY
 from tests.kit.cluster import NOBODY
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/guide/other-languages.md"
@@ -159,7 +160,7 @@ async def test_a_node_that_reaches_nobody_says_so_and_one_that_stops_too() -> No
 
 async def test_who_has_had_its_share_is_refused_at_once_and_leases_are_not() -> None:
     gateway = Gateway(Config(listen=NOBODY, pending_commands_max=2), lambda: 1)
-    async with gateway.client() as client:
+    async with gateway.client(SOMEBODY) as client:
         pass  # it stays
     put, keep = api.PutRequest(key=b"k"), api.LeaseKeepAliveRequest(lease=1)
     waiting = asyncio.ensure_future(
@@ -178,7 +179,7 @@ async def test_who_has_had_its_share_is_refused_at_once_and_leases_are_not() -> 
 
 async def test_streams_have_a_limit() -> None:
     gateway = Gateway(Config(listen=NOBODY, client_connections_max=1), lambda: 1)
-    async with gateway.client():
+    async with gateway.client(SOMEBODY):
         pass  # it takes a while to be made
     watch = api.WatchRequest().SerializeToString()
     waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))

@@ -9,6 +9,7 @@ from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
 from kvorum_server.auth.judge import Judge
 from kvorum_server.auth.rights import Rights
+from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.guard import Guard
@@ -108,7 +109,7 @@ def test_addresses_are_forgotten_when_there_are_too_many() -> None:
 
 
 def test_a_command_is_logged_for_who_gives_it() -> None:
-    judge = Judge(Rights.of([]), 7, 1, lambda _: (), lambda asked, error: None)
+    judge = Judge(Rights.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
     assert judge.signature(wire.Submission(put=wire.Put(key=b"a"))) == 7
 
 

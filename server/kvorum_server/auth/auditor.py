@@ -48,6 +48,8 @@ class Act:
     outcome: str = "done"
     """done, refused, or unknown: it may happen yet."""
     reason: str = ""
+    origin: str = ""
+    """The caller's address, if the request claims to be forwarded by a node."""
 
 
 class Auditor:
@@ -78,7 +80,7 @@ class Auditor:
         if self.is_on:
             what, about = described(asked, None, self._prefixes)
             user = 0 if identity is None else identity.number
-            self._note(Act(connection, user, what, about, "refused", error.message))
+            self._note(Act(connection, user, what, about, "refused", error.message, asked.origin))
 
     def answered(
         self,
@@ -104,7 +106,9 @@ class Auditor:
             if what == "compact":
                 about["group"] = group
             user = submission.principal
-            self._note(Act(connection, user, what, about, outcome, error.message))
+            self._note(
+                Act(connection, user, what, about, outcome, error.message, submission.origin)
+            )
 
     def _is_watched(self, submission: Submission, result: Result | None = None) -> bool:
         """Without a result: whether it may be."""

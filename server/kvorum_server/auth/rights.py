@@ -59,6 +59,21 @@ class Rights:
         """Whether a role has the capability."""
         return capability in self.capabilities
 
+    @property
+    def is_administrator(self) -> bool:
+        """Whether the user may change users or members."""
+        return self.may("users") or self.may("members")
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the user has no permission at all."""
+        return not (self.reads or self.writes or self.capabilities)
+
+    @property
+    def needs_session(self) -> bool:
+        """Whether the user may send commands to a partition that must not be applied twice."""
+        return bool(self.writes) or self.may("members") or self.may("backup")
+
 
 def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
     bounds: list[bytes] = []

@@ -17,6 +17,7 @@ from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
 from kvorum_proto.store_pb2 import DESCRIPTOR
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
+from kvorum_server.gateway.origin import ORIGIN_LEVEL, on_behalf_of
 from kvorum_server.initial_cluster import is_everywhere, split_address
 from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.context import GrpcContext
@@ -70,6 +71,7 @@ class Gateway:
         self._token = token
         self._refuse = refuse
         self._shares = Shares(config)
+        self._user_streams_max = config.user_connections_max
         self._stores: OrderedDict[Identity | None, Store] = OrderedDict()
         self._in_use: dict[Identity | None, int] = {}
         self._is_closed = False
@@ -82,12 +84,12 @@ class Gateway:
                 self.answers[f"Store/{method.name}"] = partial(self._answer, method.name)
 
     @contextlib.asynccontextmanager
-    async def client(self, identity: Identity | None = None) -> "AsyncIterator[AsyncClient]":
+    async def client(self, caller: Caller) -> "AsyncIterator[AsyncClient]":
         """A client that asks in the name of a user; all who are this user share it.
 
         Its methods raise ClientClosed when the node stops.
         """
-        async with self._store(identity) as store:
+        async with self._store(self._identity(caller), caller) as store:
             yield store.client
 
     async def close(self) -> None:
@@ -96,10 +98,12 @@ class Gateway:
         await asyncio.gather(*(store.client.close() for store in self._stores.values()))
 
     @contextlib.asynccontextmanager
-    async def _store(self, identity: Identity | None) -> "AsyncGenerator[Store]":
+    async def _store(self, identity: Identity | None, caller: Caller) -> "AsyncGenerator[Store]":
         self._in_use[identity] = self._in_use.get(identity, 0) + 1
         try:
-            yield await self._open(identity)
+            store = await self._open(identity)
+            with on_behalf_of(caller.address if self._level() >= ORIGIN_LEVEL else ""):
+                yield store
         finally:
             self._in_use[identity] -= 1
             if not self._in_use[identity]:
@@ -111,7 +115,8 @@ class Gateway:
             node_client, store = await asyncio.to_thread(_load)  # it takes longer than a heartbeat
             if identity not in self._stores:
                 client = node_client(self._address, self._dialler, partial(self._token, identity))
-                self._stores[identity] = store(client, self._shares, self._level)
+                streams_max = 0 if identity is None else self._user_streams_max
+                self._stores[identity] = store(client, self._shares, self._level, streams_max)
                 if self._is_closed:
                     await client.close()
         self._stores.move_to_end(identity)
@@ -124,7 +129,7 @@ class Gateway:
             await self._stores.pop(identity).client.close()
 
     async def _answer(self, method: str, request: bytes, context: GrpcContext) -> bytes:
-        async with self._store(self._identity(context.caller)) as store:
+        async with self._store(self._identity(context.caller), context.caller) as store:
             return await store.answer(method, request, context)
 
     async def _stream(self, method: str, request: bytes, context: GrpcContext) -> None:
@@ -144,7 +149,7 @@ class Gateway:
             else:
                 limit.reschedule(loop.time())
 
-        async with self._store(identity) as store:
+        async with self._store(identity, caller) as store:
             timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, check)
             try:
                 async with asyncio.timeout(None) as limit:

@@ -30,16 +30,24 @@ TOKENS = 1 << 64
 Json = dict[str, Any]
 
 
-async def cluster_overview(client: AsyncClient) -> Json:
-    """Nodes, partitions, problems, and transactions in doubt."""
+async def cluster_overview(client: AsyncClient, denial: str = "") -> Json:
+    """Return nodes, partitions, problems, and transactions in doubt.
+
+    `denial` is why the user may not list transactions. They are not requested then, because every
+    partition would log a rejection.
+    """
     status, (transactions, refusal) = await asyncio.gather(
-        client.cluster_status(activity=True, timeout=STATUS_SECONDS), _transactions(client)
+        client.cluster_status(activity=True, timeout=STATUS_SECONDS), _transactions(client, denial)
     )
     return {**overview_of(status, transactions), "transactions_refusal": refusal}
 
 
-async def _transactions(client: AsyncClient) -> tuple[Sequence[TransactionInfo] | None, str]:
+async def _transactions(
+    client: AsyncClient, denial: str
+) -> tuple[Sequence[TransactionInfo] | None, str]:
     """None: nobody could say, or the user may not know, with the reason for that."""
+    if denial:
+        return None, denial
     try:
         return await client.transactions(timeout=STATUS_SECONDS), ""
     except PermissionDenied as error:

@@ -55,7 +55,11 @@ ANSWER_SECONDS_MIN, ANSWER_SECONDS_MAX = 0.1, 1.0
 class Store:
     """One method for each of the service, named like it."""
 
-    def __init__(self, client: AsyncClient, shares: Shares, level: Callable[[], int]) -> None:
+    def __init__(
+        self, client: AsyncClient, shares: Shares, level: Callable[[], int], streams_max: int
+    ) -> None:
+        """`streams_max` limits the streaming calls of this client's user; 0 = no limit."""
+        self._streams, self._streams_max = 0, streams_max
         self.client = client
         self._caller = client._caller
         self._level = level
@@ -78,7 +82,11 @@ class Store:
         kind, handler = STREAMS[method]
         shares = self._shares
         shares.streams += 1
+        self._streams += 1
         try:
+            if 0 < self._streams_max < self._streams:
+                limit = self._streams_max
+                raise Busy(f"this user has user_connections_max ({limit}) streams on this node")
             if shares.streams > shares.streams_max:
                 raise Busy(f"the node serves {shares.streams_max} streams already; ask another one")
             seconds = min(self._admit(context), self._caller.timeout)
@@ -89,6 +97,7 @@ class Store:
             await refuse(error, context)
         finally:
             shares.streams -= 1
+            self._streams -= 1
 
     def _admit(self, context: GrpcContext) -> float:
         """A call begins; how many seconds the cluster has for it."""

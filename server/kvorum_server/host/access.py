@@ -34,6 +34,7 @@ from kvorum_server.auth.tokens import (
     read_token,
     token_end,
 )
+from kvorum_server.config import Config
 from kvorum_server.events import Asked, Proposed
 from kvorum_server.host.cluster_view import Directory
 from kvorum_server.replica.replica import Replica
@@ -65,6 +66,8 @@ class Access:
         *,
         is_guarded: bool,
     ) -> None:
+        self.config = Config()
+        """The node's options with its cluster's settings; the Host sets it before any replica."""
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory
@@ -234,6 +237,11 @@ class Access:
             return Error(code=UNAUTHENTICATED, message=reason)
         return self._rights_of(accounts, identity)
 
+    def known_rights(self, identity: Identity | None) -> Rights | None:
+        """Return a user's permissions as last known, for its limits; None if there is no user."""
+        rights = None if identity is None else self.rights(identity, as_known=True)
+        return rights if isinstance(rights, Rights) else None
+
     def _rights_of(self, accounts: Accounts, identity: Identity) -> Rights:
         """Compiled once, and again when anything about users has changed."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
@@ -263,6 +271,7 @@ class Access:
             replica.group,
             replica.machine.keys_of_lease,
             partial(self.auditor.denied, asked.connection, identity),
+            self.config,
             user.name if user is not None and user.HasField("password") else "",
         )
 

@@ -153,7 +153,7 @@ class Host:
     def _begin(self, bootstrap: Bootstrap) -> None:
         self.bootstrap = bootstrap
         self._replicas.begin(bootstrap)
-        self.config = self._replicas.config
+        self.config = self.access.config = self._replicas.config
 
     def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
         """Takes the bootstrap record of the cluster and creates this node's replicas."""

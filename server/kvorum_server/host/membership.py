@@ -18,6 +18,7 @@ from kvorum_proto.command_pb2 import (
     SetTokenKey,
     Submission,
 )
+from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
@@ -27,6 +28,7 @@ from kvorum_server.host.group_requests import Calls
 from kvorum_server.host.leadership import hand_over, reachable
 from kvorum_server.host.reconcile import next_step
 from kvorum_server.host.registry import Replicas
+from kvorum_server.host.removed_users import release_removed_users
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
@@ -116,6 +118,9 @@ class Membership:
             self._describe(outbox)
             self._reach_initial_level(outbox)
             self._draw_token_key(outbox)
+            catalog = self._directory.catalog
+            if catalog is not None and catalog.level >= LIMITS_LEVEL:
+                release_removed_users(catalog.accounts, self._replicas.by_group.values())
         replicas = [
             replica
             for group, replica in self._replicas.by_group.items()

@@ -6,6 +6,7 @@ when the turn's rows are written, lets each group tell its watches what has happ
 says how).
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -23,6 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
 from kvorum_server.events import WatchesAsked
 from kvorum_server.host.access import Access
@@ -49,6 +51,11 @@ class Watcher:
     """The last watch that was asked for."""
     identity: Identity | None = None
     """Whose rights count."""
+
+    @property
+    def user(self) -> int | None:
+        """The number of the user; None without auth."""
+        return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
         """All its watches in a group have had everything before a position, at most ``end``; and
@@ -91,6 +98,7 @@ class Watching:
         self._in_touch_at: dict[GroupId, int] = {}
         """When a replica was seen last to be up to date or to lead."""
         self.count = 0
+        self._by_user: Counter[int | None] = Counter()
 
     # --- What the clients want ---
 
@@ -127,7 +135,19 @@ class Watching:
             return _error(INVALID_REQUEST, f"{created.from_revision} is no revision; 0 means now")
         if len(watcher.watches) >= stream_max:
             return _error(LIMIT_EXCEEDED, f"a stream carries at most {stream_max} watches")
-        if self.count >= node_max:
+        rights = self._access.known_rights(watcher.identity)
+        own_max = 0 if rights is None else self._config.user_watches_max
+        exceeded = exceeded_limit(
+            self.count,
+            node_max,
+            self._by_user[watcher.user],
+            own_max,
+            is_administrator=rights is not None and rights.is_administrator,
+        )
+        if exceeded == "user":
+            reason = f"this user has user_watches_max ({own_max}) watches on this node; close some"
+            return _error(LIMIT_EXCEEDED, reason)
+        if exceeded == "total":
             error = _error(BUSY, f"this node serves its limit of {node_max} watches; ask another")
             error.retry_after_ms = BUSY_RETRY_MS
             return error
@@ -160,6 +180,7 @@ class Watching:
         watcher.watches[created.watch] = created.group, watch
         self._due_marks.setdefault((connection, created.group), False)
         self.count += 1
+        self._by_user[watcher.user] += 1
         if not watcher.is_paused:
             watches.join(watch)
 
@@ -170,6 +191,9 @@ class Watching:
             group, watch = known
             self._groups[group].end(watch)
             self.count -= 1
+            self._by_user[watcher.user] -= 1
+            if not self._by_user[watcher.user]:
+                del self._by_user[watcher.user]
 
     def judge_again(self, outbox: Outbox) -> None:
         """Once a tick: ends the watches of those who have lost the right to them."""

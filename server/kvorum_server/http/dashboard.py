@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from kvorum_server.auth.tokens import Identity
 from kvorum_server.http.answers import POLICY, refuse
 from kvorum_server.http.origins import flaw_in
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
+from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.guard import Guard
 from kvorum_server.rpc.logins import TOKEN_SECONDS, LoginRefused, Logins
 
@@ -32,7 +32,7 @@ FILES = {
 }
 KEYS_MAX = 1000
 
-Client = Callable[[Identity | None], "AbstractAsyncContextManager[AsyncClient]"]
+Client = Callable[[Caller], "AbstractAsyncContextManager[AsyncClient]"]
 
 
 class Dashboard:
@@ -113,11 +113,13 @@ class Dashboard:
     # --- What it shows ---
 
     async def _cluster(self, request: web.Request) -> web.Response:
-        identity = self._guard.identity(caller_of(request))
-        async with self._client(identity) as client:
+        caller = caller_of(request)
+        identity = self._guard.identity(caller)
+        async with self._client(caller) as client:
             from kvorum_server.gateway.overview import cluster_overview
 
-            answer = await _answered(cluster_overview(client))
+            denial = self._guard.denial(identity, "members")
+            answer = await _answered(cluster_overview(client, denial))
             answer["user"] = "" if identity is None else identity.name
             return web.json_response(answer, headers=POLICY)
 
@@ -128,7 +130,7 @@ class Dashboard:
             limit = 0
         if not 1 <= limit <= KEYS_MAX:
             raise web.HTTPBadRequest(text=f"limit must be a number from 1 to {KEYS_MAX}\n")
-        async with self._client(self._guard.identity(caller_of(request))) as client:
+        async with self._client(caller_of(request)) as client:
             from kvorum_server.gateway.overview import keys_with
 
             prefix = request.query.get("prefix", "")

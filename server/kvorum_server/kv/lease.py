@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
 from kvorum_server.config import Config
+from kvorum_server.kv.owners import Owners
 from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, encoded_owner, owner_in
 from kvorum_server.kv.session import POSITION_BITS
@@ -89,8 +90,10 @@ class LeaseTable:
         "_space",
         "_undo",
         "_undo_keys",
+        "owners",
         "stamp",
         "user",
+        "user_leases_max",
     )
 
     def __init__(self, space: int, overlay: Overlay, config: Config) -> None:
@@ -105,11 +108,14 @@ class LeaseTable:
         """Log time of the entry being applied, milliseconds."""
         self.user = 0
         """Number of the user whose command is being applied; 0: who may do it with every lease."""
+        self.user_leases_max = 0
+        """The limit for that user, from the command being applied; 0 = none."""
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, Lease | None] | None = None
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
         self._leases = self._load()
+        self.owners = _owners_of(self._leases)
         self._heap: list[tuple[int, int]] = []
         self._rebuild_heap()
 
@@ -182,6 +188,12 @@ class LeaseTable:
         if len(self._leases) >= self._leases_max:
             raise Refusal(
                 ErrorCode.LIMIT_EXCEEDED, f"the group has leases_max ({self._leases_max}) leases"
+            )
+        if 0 < self.user_leases_max <= self.owners.count(self.user):
+            raise Refusal(
+                ErrorCode.LIMIT_EXCEEDED,
+                f"this user has user_leases_max ({self.user_leases_max}) leases in the group; "
+                "revoke some, or use fewer keys with a ttl",
             )
         if identity == 0:
             identity = self._choose()
@@ -299,6 +311,9 @@ class LeaseTable:
         if self._undo is not None:
             self._undo.setdefault(identity, before)
         self._changed.add(identity)
+        self.owners.move(
+            identity, 0 if before is None else before.owner, 0 if lease is None else lease.owner
+        )
         if lease is None:
             self._leases.pop(identity, None)
         else:
@@ -353,6 +368,7 @@ class LeaseTable:
         """
         assert not self._changed, "invariants hold between entries"
         assert self._leases == self._load(), "memory holds the leases of the rows"
+        assert self.owners.by_user == _owners_of(self._leases).by_user, "the index has every owner"
         noted: dict[int, int] = {}
         for deadline, identity in self._heap:
             noted[identity] = min(deadline, noted.get(identity, deadline))
@@ -360,3 +376,10 @@ class LeaseTable:
             assert noted[identity] <= lease.deadline, "no lease is found due too late"
             assert lease.keys or not (lease.is_ending or lease.is_private), "it went with its keys"
         assert len(self._heap) <= 2 * len(self._leases) + HEAP_SLACK, "the heap is bounded"
+
+
+def _owners_of(leases: dict[int, Lease]) -> Owners:
+    owners = Owners()
+    for identity, lease in leases.items():
+        owners.move(identity, 0, lease.owner)
+    return owners

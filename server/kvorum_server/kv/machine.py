@@ -7,6 +7,7 @@ together, with one handler for each command.
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -17,6 +18,7 @@ from kvorum_proto.command_pb2 import (
     ErrorCode,
     HashState,
     LeaseExpire,
+    LeaseRevoke,
     Put,
     Query,
     Reserve,
@@ -26,10 +28,12 @@ from kvorum_proto.command_pb2 import (
     SkipRevisions,
     Submission,
     Txn,
+    UserLimits,
 )
 from kvorum_proto.tokens import TokenRange
 from kvorum_proto.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import Admission
 from kvorum_server.kv.cache import RowCache
@@ -61,6 +65,7 @@ from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
 
 NO_COMMAND = refused(ErrorCode.MALFORMED, "the submission has no command that a partition knows")
+NO_LIMITS = UserLimits()
 
 
 class KvMachine:
@@ -78,6 +83,7 @@ class KvMachine:
         "_handlers",
         "_index",
         "_leases",
+        "_limits",
         "_locked",
         "_meta_key",
         "_operations",
@@ -149,6 +155,7 @@ class KvMachine:
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._answers = PutAnswers()
+        self._limits = NO_LIMITS
         self._refused_range = False
         self.hash_due = False
         self.effort = 0
@@ -246,10 +253,14 @@ class KvMachine:
         is_signed = entry.level >= USERS_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
+        has_limits = entry.level >= LIMITS_LEVEL
         results = []
         for position, submission in enumerate(submissions):
             if is_signed and submission.principal != leases.user:
                 leases.user = sessions.user = submission.principal
+            is_limited = has_limits and leases.user != 0 and submission.HasField("limits")
+            self._limits = submission.limits if is_limited else NO_LIMITS
+            leases.user_leases_max = self._limits.leases_max if is_limited else 0
             arm = submission.WhichOneof("command")
             if arm in self._session_handlers:
                 result = self._session_handlers[arm](getattr(submission, arm), position)
@@ -398,7 +409,7 @@ class KvMachine:
         return result.SerializeToString()
 
     def _open_session(self, _: SessionOpen, position: int) -> bytes:
-        opened = self._sessions.open(position)
+        opened = self._sessions.open(position, self._limits)
         if isinstance(opened, bytes):
             return opened
         result = Result()
@@ -452,6 +463,25 @@ class KvMachine:
         if forget is not None:
             due.append(Submission(forget=forget))
         return due
+
+    def owners(self) -> set[int]:
+        """Return the numbers of the users that own a session or a lease."""
+        return {*self._sessions.owners.by_user, *self._leases.owners.by_user}
+
+    def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
+        """Return commands that end up to `count_max` sessions and as many leases of `users`.
+
+        Each command names the owner, so a late copy cannot end another user's lease of the same id.
+        """
+        sessions = islice(self._sessions.owners.owned_by(users), count_max)
+        leases = islice(self._leases.owners.owned_by(users), count_max)
+        return [
+            Submission(principal=user, session_close=SessionClose(session=session))
+            for user, session in sessions
+        ] + [
+            Submission(principal=user, lease_revoke=LeaseRevoke(lease=lease))
+            for user, lease in leases
+        ]
 
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL

@@ -8,9 +8,12 @@ refused as stale.
 """
 
 from collections import OrderedDict, deque
+from collections.abc import Mapping
 
-from kvorum_proto.command_pb2 import ErrorCode
+from kvorum_proto.command_pb2 import ErrorCode, UserLimits
+from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
+from kvorum_server.kv.owners import Owners
 from kvorum_server.kv.refusal import refused
 from kvorum_server.kv.rows import (
     SESSION_KEY,
@@ -48,6 +51,10 @@ TOO_MANY_BYTES = refused(
 TOO_MANY_SESSIONS = refused(
     ErrorCode.LIMIT_EXCEEDED,
     "the group has sessions_max sessions; try again when some have expired",
+)
+TOO_MANY_USER_SESSIONS = refused(
+    ErrorCode.LIMIT_EXCEEDED,
+    "this user has user_sessions_max sessions in the group; close clients that are not in use",
 )
 NO_POSITION = refused(
     ErrorCode.LIMIT_EXCEEDED, "too many commands in one entry to open a session; try again"
@@ -126,6 +133,7 @@ class SessionTable:
         "_stamp",
         "_touched",
         "_window",
+        "owners",
         "user",
     )
 
@@ -143,6 +151,7 @@ class SessionTable:
         """Number of the user whose command is being applied; 0: who may use every session."""
         self._touched: dict[int, Session] = {}
         self._sessions: OrderedDict[int, Session] = self._load()
+        self.owners = _owners_of(self._sessions)
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -179,7 +188,9 @@ class SessionTable:
             if self._is_dead(session):
                 return None
             self._touched[identity] = session
-        session.owner = session.owner or self.user
+        if self.user and not session.owner:
+            session.owner = self.user
+            self.owners.move(identity, 0, self.user)
         return session
 
     def judge(self, session: Session, sequence: int, acknowledged_below: int) -> bytes | None:
@@ -199,17 +210,25 @@ class SessionTable:
             return TOO_MANY_BYTES
         return None
 
-    def open(self, position: int) -> int | bytes:
+    def open(self, position: int, limits: UserLimits) -> int | bytes:
         """The id of a new session, or the refusal."""
         if position >= POSITIONS_MAX:
             return NO_POSITION
-        if len(self._sessions) >= self._sessions_max:
-            return TOO_MANY_SESSIONS
+        exceeded = exceeded_limit(
+            len(self._sessions),
+            self._sessions_max,
+            self.owners.count(self.user),
+            limits.sessions_max,
+            is_administrator=limits.is_administrator,
+        )
+        if exceeded is not None:
+            return TOO_MANY_SESSIONS if exceeded == "total" else TOO_MANY_USER_SESSIONS
         identity = self._index << POSITION_BITS | position
         assert identity not in self._sessions, "an id is never used again"
         session = Session(identity, self.user)
         session.last_stamp = self._stamp
         self._sessions[identity] = session
+        self.owners.move(identity, 0, self.user)
         self._touched[identity] = session
         return identity
 
@@ -266,6 +285,7 @@ class SessionTable:
         for index, _ in session.rows:
             self._overlay.delete(self._row_key(session.identity, index))
         del self._sessions[session.identity]
+        self.owners.move(session.identity, session.owner, 0)
 
     def _row_key(self, identity: int, index: int) -> bytes:
         return self._prefix + SESSION_KEY.pack(identity, index)
@@ -302,6 +322,7 @@ class SessionTable:
         assert not self._touched, "invariants hold between entries"
         loaded = self._load()
         assert list(loaded) == list(self._sessions), "sessions die in the order of their last use"
+        assert self.owners.by_user == _owners_of(loaded).by_user, "the index has every owner"
         for identity, expected in loaded.items():
             session = self._sessions[identity]
             assert session.results == expected.results, "memory holds the results of the rows"
@@ -313,6 +334,13 @@ class SessionTable:
                 "newest row knows most"
             )
             assert len(session.rows) <= 2 * self._window + 1, "the window bounds the rows"
+
+
+def _owners_of(sessions: Mapping[int, Session]) -> Owners:
+    owners = Owners()
+    for identity, session in sessions.items():
+        owners.move(identity, 0, session.owner)
+    return owners
 
 
 def _results(row: bytes) -> tuple[list[tuple[int, bytes]], int]:

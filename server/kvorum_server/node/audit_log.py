@@ -43,13 +43,29 @@ class AuditLog:
         self._thread.start()
 
     def write(
-        self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
+        self,
+        *,
+        user: str,
+        address: str,
+        act: str,
+        about: object,
+        outcome: str,
+        reason: str = "",
+        via: str = "",
     ) -> None:
-        """Notes an act; returns at once."""
+        """Queue a line. `via` is the address of the node that forwarded the request, if any."""
         if self.lost > self._told_lost and not self._lines.full():
             self._put(act="lost", about={"lines": self.lost - self._told_lost}, outcome="lost")
             self._told_lost = self.lost
-        self._put(user=user, address=address, act=act, about=about, outcome=outcome, reason=reason)
+        self._put(
+            user=user,
+            address=address,
+            via=via,
+            act=act,
+            about=about,
+            outcome=outcome,
+            reason=reason,
+        )
 
     def _put(self, **fields: object) -> None:
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import Activity
+from kvorum_proto.shorten import shorten
 from kvorum_proto.user_files import expand_home
 from kvorum_server.auth.auditor import Act
 from kvorum_server.compilation import compilation_warning
@@ -239,6 +240,7 @@ class Node:
             self._tls,
             PlainHosts(lambda host: self._log.warning("speaks no TLS yet", address=host)),
             host.access.is_revoked,
+            guard.note_rejection,
         )
         await self._answer_dns(resources)
         await http.start(self.config.http_listen)
@@ -308,9 +310,14 @@ class Node:
             for act in acts:
                 caller = self.core.clients.caller_of(act.connection)
                 proved = "" if caller is None else caller.names.user
+                address, via = "" if caller is None else caller.address, ""
+                # Without TLS a node cannot be told from a client; `via` then shows who claims it.
+                if act.origin and caller is not None and (caller.names.node or self._tls is None):
+                    address, via = shorten(act.origin), address
                 self._audit.write(
                     user=self.core.host.access.name_of(act.user) or proved,
-                    address="" if caller is None else caller.address,
+                    address=address,
+                    via=via,
                     act=act.what,
                     about=act.about,
                     outcome=act.outcome,
@@ -321,7 +328,9 @@ class Node:
         """The names under which this node and the others are known."""
         config, known = self.config, self.core.host.directory.addresses().values()
         addresses = [address for _, address in known] + [config.advertise or config.listen]
-        return {split_address(one)[0] for one in addresses} | {*config.http_hosts.split(",")}
+        return {split_address(one)[0] for one in addresses} | {
+            *map(str.strip, config.http_hosts.split(","))
+        }
 
     def _warn_of_slowness(self) -> None:
         if reason := checksum_warning():

@@ -28,6 +28,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.transaction_ids import RESERVATION_LEVEL
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.judge import Judge
+from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.locks import locked
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
@@ -144,7 +145,7 @@ def admit(
     submissions = batch.submissions[:]
     if len(submissions) != len(ids):
         return _all_malformed(ids, f"{len(submissions)} commands came with {len(ids)} ids")
-    if level >= USERS_LEVEL and _sign(submissions, judge):
+    if level >= USERS_LEVEL and _sign(submissions, judge, level):
         commands = CommandBatch(submissions=submissions).SerializeToString()
     refusals: dict[int, bytes] = {}
     batch.DiscardUnknownFields()
@@ -171,6 +172,8 @@ def admit(
             error = machine.admit(submission) or _refuse_request_id(submission, level)
         if error is not None:
             refusals.setdefault(position, Result(error=error).SerializeToString())
+        elif judge is not None and (opened := judge.unstored_session(submission)):
+            refusals.setdefault(position, opened)  # answered here, without a log entry
         elif shortage and submission.WhichOneof("command") not in FREEING_COMMANDS:
             remedy = "delete keys or compact, or add disk space"
             refusals.setdefault(position, error_result(DISK_FULL, f"{shortage}; {remedy}"))
@@ -196,9 +199,9 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
     return {index: result for index in positions if submissions[index].HasField("prepare")}
 
 
-def _sign(submissions: Iterable[Submission], judge: Judge | None) -> bool:
-    """Has every command name the user who asks, and renew no lease against its rights; whether one
-    had to be changed.
+def _sign(submissions: Iterable[Submission], judge: Judge | None, level: int) -> bool:
+    """Give each command its user and that user's limits, and remove the leases that the user must
+    not renew. Return whether any command was changed.
     """
     has_changed = False
     for submission in submissions:
@@ -206,8 +209,13 @@ def _sign(submissions: Iterable[Submission], judge: Judge | None) -> bool:
         if submission.principal != number:
             submission.principal = number
             has_changed = True
-        if judge is not None and submission.HasField("lease_keep_alive"):
+        if judge is None:
+            continue
+        if submission.HasField("lease_keep_alive"):
             has_changed |= judge.strike_lost_leases(submission)
+        has_changed |= judge.drop_session(submission)
+        if level >= LIMITS_LEVEL:
+            has_changed |= judge.set_limits(submission)
     return has_changed
 
 

@@ -42,6 +42,8 @@ class Admission:
     user_sans: tuple[SanPattern, ...] = ()
     is_revoked: Callable[[str], bool] = lambda _: False
     """Whether the certificate with this serial number is revoked."""
+    rejected: Callable[[Caller, str, str], object] = lambda caller, method, reason: None
+    """Records a rejected call in the audit log."""
 
     def flaw(self, caller: Caller, method: str) -> str:
         """Why a call is refused, in one line; empty when it is not.

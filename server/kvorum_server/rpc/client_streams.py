@@ -6,12 +6,13 @@ client, which is checked before anything else in it is looked at; the node's own
 comes again when it has changed.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
 from kvorum_proto.kv_pb2 import ClientFrame, ServerHello, WatchFrame
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceeded_limit
 from kvorum_server.config import Config
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
 from kvorum_server.host.access import Access
@@ -62,7 +63,9 @@ class ClientStreams:
         self.post = post
         self.hello = hello
         self._last_number = 0
-        self._greeted = 0
+        self._greeted: dict[int, int | None] = {}
+        """The number of the user, or None without auth, by stream that has sent its hello."""
+        self._by_user: Counter[int | None] = Counter()
         self._callers: dict[int, Caller] = {}
         self._left: deque[int] = deque()
         self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
@@ -70,7 +73,7 @@ class ClientStreams:
 
     def __len__(self) -> int:
         """How many there are whose client has said hello."""
-        return self._greeted
+        return len(self._greeted)
 
     def open(self, caller: Caller) -> int:
         """The number of a new stream."""
@@ -102,16 +105,38 @@ class ClientStreams:
             check()
         self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
 
-    def greet(self) -> None:
-        """The client of a stream has said hello. Raises TooManyStreams."""
-        limit = self.config.client_connections_max
-        if self._greeted >= limit:
+    def greet(self, number: int, identity: Identity | None) -> None:
+        """Count a stream that has sent its hello. Raises TooManyStreams."""
+        limit, rights = self.config.client_connections_max, self.access.known_rights(identity)
+        user = None if identity is None else identity.number
+        own_max = 0 if rights is None else self.config.user_connections_max
+        reason = "user_connections_max"
+        if rights is not None and rights.is_empty:
+            own_max = max(1, min(own_max or limit, limit // 4, UNPRIVILEGED_CONNECTIONS_MAX))
+            reason = "the limit for a user without permissions"
+        exceeded = exceeded_limit(
+            len(self._greeted),
+            limit,
+            self._by_user[user],
+            own_max,
+            is_administrator=rights is not None and rights.is_administrator,
+        )
+        if exceeded == "total":
             raise TooManyStreams(f"this node serves its limit of {limit} clients")
-        self._greeted += 1
+        if exceeded == "user":
+            raise TooManyStreams(
+                f"this user has {own_max} connections to this node ({reason}); close unused clients"
+            )
+        self._greeted[number] = user
+        self._by_user[user] += 1
 
-    def close(self, number: int, *, was_greeted: bool) -> None:
+    def close(self, number: int) -> None:
         """A stream is over: the Host lets go what it has for it."""
-        self._greeted -= was_greeted
+        if number in self._greeted:
+            user = self._greeted.pop(number)
+            self._by_user[user] -= 1
+            if not self._by_user[user]:
+                del self._by_user[user]
         self._expiries.pop(number, None)
         self._left.append(number)
         if len(self._left) > CALLERS_KEPT:
@@ -207,9 +232,9 @@ class ClientStream(FrameStream[Item]):
         Raises BadFrame and TooManyStreams.
         """
         self._streams.check_hello(frame)
-        self._streams.greet()
-        self._told_version = NO_VERSION
         found = self._streams.access.identify(self._caller.names.user, self._caller.token)
+        self._streams.greet(self.number, None if isinstance(found, Error) else found)
+        self._told_version = NO_VERSION
         if isinstance(found, Error):  # the accounts have changed since the stream was opened
             self._ask_to_reconnect(found.message)
         elif found is not None:
@@ -245,7 +270,7 @@ class ClientStream(FrameStream[Item]):
 
     def end(self) -> None:
         """The stream is over."""
-        self._streams.close(self.number, was_greeted=self.is_greeted)
+        self._streams.close(self.number)
 
 
 def check_size(data: bytes) -> None:

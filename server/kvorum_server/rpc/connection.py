@@ -60,8 +60,11 @@ class Connection:
             self._stranger.drop()
 
     def flaw(self, method: str) -> str:
-        """Why a call is refused, whoever would answer it; empty when it is not."""
-        return self._admission.flaw(self.caller, method)
+        """Return why a call is rejected, and record the rejection; empty if it is accepted."""
+        flaw = self._admission.flaw(self.caller, method)
+        if flaw:
+            self._admission.rejected(self.caller, method, flaw)
+        return flaw
 
     def calls(self, token: str) -> Caller:
         """Who makes a call that has shown this token."""

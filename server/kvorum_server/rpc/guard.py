@@ -12,6 +12,8 @@ from typing import Protocol, TypeAlias
 import grpc
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error
+from kvorum_proto.shorten import shorten
+from kvorum_server.auth.decisions import judge_capability
 from kvorum_server.auth.rights import Capability
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.host.access import Access
@@ -103,6 +105,22 @@ class Guard:
         if identity is None or not self._access.can_issue:
             return ""
         return self._access.issue(identity, FOR_EVER_SECONDS)
+
+    def denial(self, identity: Identity | None, capability: Capability) -> str:
+        """Return why a user lacks a capability, without an audit line; empty if it has it."""
+        rights = self._access.known_rights(identity)
+        return "" if rights is None else judge_capability(rights, capability)
+
+    def note_rejection(self, caller: Caller, method: str, reason: str) -> None:
+        """Write an audit line for a call that was rejected for its connection or certificate."""
+        self._note(
+            user=caller.names.user,
+            address=caller.address,
+            act=shorten(method),
+            about={},
+            outcome="refused",
+            reason=reason,
+        )
 
     def refuse(self, method: str, caller: Caller) -> Error | None:
         """Why somebody may not call a method."""

@@ -21,6 +21,7 @@ from kvorum_proto.tls import Tls
 from kvorum_server.config import Config
 from kvorum_server.rpc.admission import Admission, PlainHosts
 from kvorum_server.rpc.backup import Backups
+from kvorum_server.rpc.caller import Caller
 from kvorum_server.rpc.client_calls import ClientCalls
 from kvorum_server.rpc.cluster_calls import ClusterCalls
 from kvorum_server.rpc.context import GrpcContext, ServicerContext
@@ -96,6 +97,7 @@ class Server:
         tls: Tls | None = None,
         plain_hosts: PlainHosts | None = None,
         is_revoked: Callable[[str], bool] = lambda _: False,
+        rejected: Callable[[Caller, str, str], object] = lambda caller, method, reason: None,
     ) -> None:
         self._config = config
         self._http = http
@@ -116,7 +118,7 @@ class Server:
         self._store = store
         self._exchange = peers.accept
         self._sockets = SocketDirectory()
-        self._listener = self._make_listener(tls, refuse, plain_hosts, is_revoked)
+        self._listener = self._make_listener(tls, refuse, plain_hosts, is_revoked, rejected)
         self._grpc = grpc.aio.server(
             options=SERVER_OPTIONS,
             interceptors=[CallerInterceptor(self._listener.connection, refuse)],
@@ -147,6 +149,7 @@ class Server:
         refuse: Refuse,
         plain_hosts: PlainHosts | None,
         is_revoked: Callable[[str], bool],
+        rejected: Callable[[Caller, str, str], object],
     ) -> Listener:
         handlers: dict[str, Handler] = {
             **self._streams,
@@ -169,6 +172,7 @@ class Server:
                 plain_hosts=plain_hosts,
                 user_sans=parse_san_patterns(self._config.tls_user_san),
                 is_revoked=is_revoked,
+                rejected=rejected,
             ),
         )
 

@@ -203,9 +203,19 @@ async function ask(path, message) {
   throw error;
 }
 
+// Each rejection is a line in the audit log, so a rejected request is retried only once a minute.
+const REJECTED_PAUSE_MS = 60_000;
+let clusterRetryAt = 0;
+let keysRetryAt = 0;
+
+function retryTime(error) {
+  return error.status === 401 || error.status === 403 ? Date.now() + REJECTED_PAUSE_MS : 0;
+}
+
 async function look() {
   try {
     const cluster = await ask("api/cluster");
+    clusterRetryAt = 0;
     showLogin(false);
     part("leave").hidden = !cluster.user;
     const names = cluster.nodes.map((node) => node.name);
@@ -220,6 +230,7 @@ async function look() {
     showPartitions(cluster.partitions, names);
     showTransactions(cluster.transactions, cluster.transactions_refusal);
   } catch (error) {
+    clusterRetryAt = retryTime(error);
     if (error.status === 401) {
       showLogin(true);
     } else if (error.status === 403) {
@@ -260,6 +271,7 @@ part("login").addEventListener("submit", async (event) => {
   try {
     await ask("login", { user: part("user").value, password: part("password").value });
     part("password").value = "";
+    keysRetryAt = 0;
     await look();
   } catch (error) {
     part("refusal").textContent = error.message;
@@ -273,7 +285,8 @@ part("leave").addEventListener("click", async () => {
 
 async function keepLooking() {
   for (;;) {
-    if (!document.hidden) await Promise.all([look(), showKeys()]);
+    const now = Date.now();
+    if (!document.hidden) await Promise.all([now >= clusterRetryAt && look(), now >= keysRetryAt && showKeys()]);
     await new Promise((done) => setTimeout(done, POLL_MS));
   }
 }
@@ -311,6 +324,7 @@ async function showKeys() {
   } catch (error) {
     if (prefix !== wanted) return;
     part("found").textContent = `Cannot say: ${error.message}`;
+    keysRetryAt = retryTime(error);
     if (error.status === 403) {
       revisions = null;
       replace("keys", []);
@@ -319,7 +333,7 @@ async function showKeys() {
 }
 
 function search(text) {
-  [prefix, revisions] = [text, null];
+  [prefix, revisions, keysRetryAt] = [text, null, 0];
   part("found").textContent = "Looking …";
   showKeys();
 }

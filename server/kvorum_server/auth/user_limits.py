@@ -1,0 +1,41 @@
+"""How users share the limits of a node or partition: connections, sessions, leases and watches."""
+
+from typing import Final, Literal
+
+LIMITS_LEVEL: Final = 5
+"""The feature level from which apply obeys ``Submission.limits``, and from which the sessions and
+leases of a removed user end."""
+
+ADMIN_RESERVE: Final = 64
+"""Connections, sessions or watches that only administrators get, on top of the shared limit."""
+ADMIN_SHARE: Final = 16
+"""An administrator that holds this many cannot use the reserve, so that one cannot exhaust it."""
+
+UNPRIVILEGED_CONNECTIONS_MAX: Final = 16
+"""Client streams of a user without any permission, on one node."""
+
+
+UNSTORED_SESSION: Final = 1
+"""The session id that a user without write permission gets. No group stores a session with this id,
+because no entry has index 0."""
+
+
+def exceeded_limit(
+    total: int, total_max: int, own: int, own_max: int, *, is_administrator: bool
+) -> Literal["total", "user"] | None:
+    """Return the limit that one more item of a user would exceed, if any.
+
+    The user holds `own` of the `total` items. An `own_max` of 0 is no limit.
+
+    >>> exceeded_limit(9, 10, 3, 3, is_administrator=False)
+    'user'
+    >>> exceeded_limit(10, 10, 0, 3, is_administrator=False)
+    'total'
+    >>> exceeded_limit(10, 10, 3, 3, is_administrator=True) is None
+    True
+    """
+    if not is_administrator and 0 < own_max <= own:
+        return "user"
+    if is_administrator and own < ADMIN_SHARE:
+        total_max += ADMIN_RESERVE
+    return "total" if total >= total_max else None

@@ -1,0 +1,29 @@
+"""Ends the sessions and leases of removed users."""
+
+from collections.abc import Iterable
+
+from kvorum_server.auth.accounts import Accounts
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.replica.replica import Replica
+
+COMMANDS_MAX = 256
+"""Commands of each kind that a partition has in flight for removed users."""
+
+
+def release_removed_users(accounts: Accounts, replicas: Iterable[Replica]) -> None:
+    """Queue the next commands for removed users in each partition that this node leads."""
+    machines = [
+        (replica, replica.machine)
+        for replica in replicas
+        if replica.is_leader and isinstance(replica.machine, KvMachine)
+    ]
+    owners = {user for _, machine in machines for user in machine.owners()}
+    if not owners:
+        return
+    # Numbers are never reused. A higher one is of a user that this copy of the catalog lacks yet.
+    removed = {user for user in owners if user <= accounts.state.last_number}
+    removed.difference_update(user.number for user in accounts.users.values())
+    for replica, machine in machines:
+        for command in machine.release_commands(removed, COMMANDS_MAX):
+            name = b"release " + command.SerializeToString()
+            replica.requests.conclude(name, command, COMMANDS_MAX, is_urgent=False)
