@@ -19,9 +19,9 @@ import grpc.aio
 import uvloop
 
 from kvorum_proto.stream import MESSAGE_BYTES_MAX, dial
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.listener import Listener
-from kvorum_server.rpc.socket_directory import SocketDirectory
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.socket_directory import SocketDirectory
 from tests.kit.cluster import free_ports
 
 FRAME = b"x" * 300

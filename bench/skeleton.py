@@ -31,29 +31,29 @@ from kvorum_proto.command_pb2 import Result, Submission
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
 from kvorum_proto.stream import dial
 from kvorum_proto.tokens import TOKENS
+from kvorum_server.clients.client_calls import ClientCalls
+from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
+from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import Asked, Event, Proposed, Reply, Write
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.node.worker import Worker
-from kvorum_server.rpc.client_calls import ClientCalls
-from kvorum_server.rpc.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.rpc.codec import decode_frame, encode_frame
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.frame_stream import FrameStream
-from kvorum_server.rpc.framed_calls import Handler
-from kvorum_server.rpc.listener import Listener
-from kvorum_server.rpc.peer_frames import PEER_MESSAGE_BYTES_MAX
-from kvorum_server.rpc.peers import EXCHANGE
-from kvorum_server.rpc.sessions import Sessions
-from kvorum_server.rpc.socket_directory import SocketDirectory
-from kvorum_server.rpc.stream_tasks import drive
-from kvorum_server.rpc.watch_streams import WatchStreams
+from kvorum_server.peers.codec import decode_frame, encode_frame
+from kvorum_server.peers.peer_connections import EXCHANGE
+from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import STATE_DIRECTORY, open_log
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import EntriesAppended, ReplicaCreated
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.framed_calls import Handler
+from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.socket_directory import SocketDirectory
+from kvorum_server.transport.stream_tasks import drive
 from kvorum_server.types import (
     FEATURE_LEVEL,
     AppendRequest,

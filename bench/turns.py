@@ -21,7 +21,7 @@ from pathlib import Path
 from kvorum_proto.command_pb2 import CommandBatch, Put, Result, SessionOpen, Submission
 from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Event, Proposed, Received, Ticked
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine

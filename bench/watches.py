@@ -17,11 +17,11 @@ from pathlib import Path
 
 from bench.apply import COMMANDS, KEYS, make_entries, open_engine
 from kvorum_proto.kv_pb2 import EncodedWatchedFrame
+from kvorum_server.clients.watch_streams import frames_of
 from kvorum_server.config import Config
 from kvorum_server.events import Watched
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import Watch, Watches, WatchFilter
-from kvorum_server.rpc.watch_streams import frames_of
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry
 

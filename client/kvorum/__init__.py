@@ -92,6 +92,7 @@ from kvorum._version import __version__
 
 if TYPE_CHECKING:
     from kvorum._blocking import BlockingEvent
+    from kvorum._blocking_client import Client
     from kvorum._client import AsyncClient
     from kvorum._cluster.problems import problems_of
     from kvorum._cluster.risks import risks_of
@@ -116,7 +117,6 @@ if TYPE_CHECKING:
     from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
     from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
     from kvorum._recipes.view import BlockingView, View
-    from kvorum._sync import Client
     from kvorum._transactions.transactions import BlockingTransaction, Transaction
 
 __all__ = [
@@ -262,7 +262,7 @@ _ON_DEMAND = {
     "BlockingTransaction": "kvorum._transactions.transactions",
     "BlockingView": "kvorum._recipes.view",
     "BlockingWatch": "kvorum._kv.watch",
-    "Client": "kvorum._sync",
+    "Client": "kvorum._blocking_client",
     "Counter": "kvorum._recipes.counter",
     "DoubleBarrier": "kvorum._recipes.barrier",
     "Election": "kvorum._recipes.election",

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 
 def is_compiled() -> bool:
     """Whether the turns of this node run as C; what is interpreted does the same, slower."""
-    core = find_spec("kvorum_server.host.host")
+    core = find_spec("kvorum_server.multigroup.replica_manager")
     assert core is not None
     assert core.origin is not None
     return core.origin.endswith(tuple(EXTENSION_SUFFIXES))

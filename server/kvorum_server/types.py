@@ -433,7 +433,7 @@ class SnapshotWanted:
 class GroupCall:
     """A command that a node itself has for the leader of a group, as an encoded CommandBatch.
 
-    From node to node: its envelope names no replicas. See ``host/group_requests.py``.
+    From node to node: its envelope names no replicas. See ``multigroup/group_requests.py``.
     """
 
     number: int

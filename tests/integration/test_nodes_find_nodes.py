@@ -11,7 +11,7 @@ from pathlib import Path
 from kvorum_server.config import Config
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, View
-from kvorum_server.host.membership import REPORT_TICKS
+from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.kit.cluster import (
     Cluster,

@@ -1,4 +1,4 @@
-"""Who may do what, on every way into a node: the table of ``rpc/guard.py``, row by row."""
+"""Who may do what, on every way into a node: the table of ``transport/call_guard.py``, row by row."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ from kvorum_proto.cluster_pb2 import (
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, WatchFrame
 from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
 from kvorum_proto.stream import StreamBroken
-from kvorum_server.rpc.guard import TAKES, Anybody
+from kvorum_server.transport.call_guard import TAKES, Anybody
 from tests.kit.grpcurl import told_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster
 

@@ -1,11 +1,11 @@
 """A node whose cluster asks nobody who he is."""
 
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.host.access import Access
-from kvorum_server.host.cluster_view import Directory
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.guard import Guard
-from kvorum_server.rpc.logins import Logins
+from kvorum_server.clients.logins import Logins
+from kvorum_server.multigroup.access import Access
+from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.transport.call_guard import Guard
+from kvorum_server.transport.remote_caller import Caller
 
 SOMEBODY = Caller("127.0.0.1:5000")
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
-from kvorum_server.consensus.core import Randomness, ReadReady, Ready, Role
+from kvorum_server.consensus.ready import Randomness, ReadReady, Ready, Role
 from kvorum_server.types import (
     Configuration,
     ConsensusMessage,

@@ -16,6 +16,10 @@ from kvorum_proto.kv_pb2 import (
     ServerFrame,
     ServerHello,
 )
+from kvorum_server.clients.client_calls import ClientCalls
+from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
+from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Asked,
@@ -23,12 +27,8 @@ from kvorum_server.events import (
     Proposed,
     Reply,
 )
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.client_calls import ClientCalls
-from kvorum_server.rpc.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.sessions import Sessions
-from kvorum_server.rpc.watch_streams import WatchStreams
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.remote_caller import Caller
 from tests.kit.access import open_access
 from tests.unit.host_setup import encoded
 

@@ -27,7 +27,7 @@ from kvorum_server.events import (
     Transition,
     Write,
 )
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.lost_state import without_states

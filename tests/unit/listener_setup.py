@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Mapping
 
 from kvorum_proto.stream import MESSAGE_BYTES_MAX
 from kvorum_proto.tls import Tls
-from kvorum_server.rpc.admission import Admission
-from kvorum_server.rpc.framed_calls import Handler
-from kvorum_server.rpc.listener import Listener
-from kvorum_server.rpc.socket_directory import SocketDirectory
+from kvorum_server.transport.framed_calls import Handler
+from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.socket_directory import SocketDirectory
+from kvorum_server.transport.tls_policy import Admission
 from tests.kit.cluster import free_ports
 
 

@@ -12,7 +12,7 @@ from random import Random
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import KIB, Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Flushed, Proposed, Ticked
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import (
     BootstrapRecord,

@@ -10,8 +10,8 @@ from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.events import Asked, PeerConnected, PeerDisconnected, Proposed, WatchesAsked
-from kvorum_server.host.access import BLIND_MS
 from kvorum_server.kv.rows import encoded_owner
+from kvorum_server.multigroup.access import BLIND_MS
 from kvorum_server.placement.catalog import STAMP_MS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.unit.host_setup import CLIENT, CONFIG, GROUP, Trio, alone, encoded, get, put

@@ -31,13 +31,13 @@ from kvorum_proto.command_pb2 import (
     Validate,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.auth.decisions import (
+from kvorum_server.auth.permission_checks import (
     judge_catalog_command,
     judge_command,
     judge_query,
     judge_watch,
 )
-from kvorum_server.auth.rights import Rights
+from kvorum_server.auth.permissions import Rights
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
 
@@ -255,7 +255,9 @@ def test_each_command_is_decided(arm: str) -> None:
             return judge_catalog_command(whose, submission)
         return missing(whose, submission)
 
-    assert "nobody may give" not in judge(ALL), "decide in auth/decisions.py who may give it"
+    assert "nobody may give" not in judge(ALL), (
+        "decide in auth/permission_checks.py who may give it"
+    )
     assert bool(judge(ALL)) == (arm in OF_NODES)
     assert bool(judge(NOTHING)) == (arm not in FOR_ALL_KNOWN)
 
@@ -264,7 +266,7 @@ def test_each_command_is_decided(arm: str) -> None:
 def test_each_operation_of_a_txn_is_decided(arm: str) -> None:
     operation = Operation()
     getattr(operation, arm).SetInParent()
-    assert not missing(ALL, txn(operation)), "decide in auth/decisions.py who may do it"
+    assert not missing(ALL, txn(operation)), "decide in auth/permission_checks.py who may do it"
     assert bool(missing(NOTHING, txn(operation))) == (arm not in FOR_ALL_KNOWN)
 
 
@@ -272,7 +274,9 @@ def test_each_operation_of_a_txn_is_decided(arm: str) -> None:
 def test_each_query_is_decided(arm: str) -> None:
     query = Query()
     getattr(query, arm).SetInParent()
-    assert not judge_query(ALL, query, lease_keys), "decide in auth/decisions.py who may ask it"
+    assert not judge_query(ALL, query, lease_keys), (
+        "decide in auth/permission_checks.py who may ask it"
+    )
     assert bool(judge_query(NOTHING, query, lease_keys)) == (arm not in FOR_ALL_KNOWN)
 
 

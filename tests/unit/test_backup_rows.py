@@ -19,7 +19,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.backup import (
+from kvorum_server.kv.group_view import (
     GroupView,
     contradiction,
     restored_items,

@@ -10,11 +10,11 @@ from kvorum_proto.backup_file import ItemsBlock, checksum_of
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP
+from kvorum_server.clients.backup_service import Backups
 from kvorum_server.config import Config
-from kvorum_server.kv.backup import GroupView
-from kvorum_server.rpc.backup import Backups
-from kvorum_server.rpc.context import ServicerContext
+from kvorum_server.kv.group_view import GroupView
 from kvorum_server.storage.errors import EngineDamage
+from kvorum_server.transport.context import ServicerContext
 from tests.unit.client_calls_setup import Aborted, Context
 from tests.unit.kv_harness import SPACE, Harness
 

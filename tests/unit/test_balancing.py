@@ -14,8 +14,8 @@ from kvorum_server.events import (
     Proposed,
     TransferAsked,
 )
-from kvorum_server.host.balancing import HAND_OVER_TICKS
-from kvorum_server.host.membership import REPORT_TICKS
+from kvorum_server.multigroup.balancing import HAND_OVER_TICKS
+from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.types import (
     CATALOG_GROUP,
     GroupId,

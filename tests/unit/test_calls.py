@@ -7,8 +7,8 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed
-from kvorum_server.host.group_requests import RETRY_TICKS_MIN
-from kvorum_server.host.leadership import hand_over
+from kvorum_server.multigroup.group_requests import RETRY_TICKS_MIN
+from kvorum_server.multigroup.leadership import hand_over
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.types import AppendRequest, GroupAnswer, GroupCall, GroupId
 from tests.unit.host_setup import CLIENT, CONFIG, Machine, Sent, Trio, encoded, put

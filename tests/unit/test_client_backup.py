@@ -13,7 +13,7 @@ from kvorum_proto.backup_file import checksum_of, encode_item, encode_lease, rea
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, WRONG_GROUP, Error
-from kvorum_server.rpc.context import ServicerContext
+from kvorum_server.transport.context import ServicerContext
 from tests.unit.listener_setup import listening
 
 ITEMS = encode_item(b"k", b"v", 2, 2, 1, 0)

@@ -14,16 +14,16 @@ from kvorum_proto.kv_pb2 import (
     Proposal,
     ServerHello,
 )
+from kvorum_server.clients.client_streams import (
+    CLIENT_MESSAGE_BYTES_MAX,
+    FRAME_BYTES_MAX,
+)
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Disconnected,
     Event,
     Proposed,
     Reply,
-)
-from kvorum_server.rpc.client_streams import (
-    CLIENT_MESSAGE_BYTES_MAX,
-    FRAME_BYTES_MAX,
 )
 from tests.unit.client_calls_setup import (
     CLUSTER,

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._errors import (
     ClientClosed,
@@ -14,7 +15,6 @@ from kvorum._errors import (
 )
 from kvorum._io.environment import Environment
 from kvorum._recipes.view import BlockingView, View
-from kvorum._sync import Client
 from kvorum_proto import command_pb2 as wire
 from tests.unit.client_watch_node import REVISION, Node, node_and_client, until
 from tests.unit.client_watch_setup import event

@@ -11,12 +11,12 @@ from typing import Any, TypeVar
 
 import pytest
 
+from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._errors import ClientClosed, Compacted, InvalidRequest
 from kvorum._io.environment import Environment
 from kvorum._io.loop_thread import Call, LoopThread
 from kvorum._kv.watch import BlockingWatch, Watch
-from kvorum._sync import Client
 from kvorum._types import Event
 from kvorum_proto import command_pb2 as wire
 from tests.unit.client_watch_node import REVISION, Node, node_and_client, until

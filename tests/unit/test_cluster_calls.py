@@ -10,8 +10,8 @@ from kvorum_proto.cluster_pb2 import (
     TransferRequest,
     TransferResponse,
 )
+from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.events import CompareAsked, Event, TransferAsked
-from kvorum_server.rpc.cluster_calls import ClusterCalls
 from tests.unit.client_calls_setup import Aborted, Context, checked
 from tests.unit.host_setup import GROUP, trio
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from kvorum._cluster.status import cluster_status, leader_of
 from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
 from kvorum_proto.stream import dial
-from kvorum_server.rpc.context import ServicerContext
+from kvorum_server.transport.context import ServicerContext
 from tests.unit.listener_setup import listening
 
 OLD, NEW = b"o" * 16, b"n" * 16

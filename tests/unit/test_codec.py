@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum_proto import peer_pb2
-from kvorum_server.rpc.codec import (
+from kvorum_server.peers.codec import (
     MalformedFrame,
     decode_frame,
     encode_frame,

@@ -12,11 +12,11 @@ from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, Accounts
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
+from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
+from kvorum_server.clients.logins import LoginRefused
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.rpc.logins import LoginRefused
-from kvorum_server.rpc.watch_streams import WatchStreams
+from kvorum_server.transport.remote_caller import Caller
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.test_access import ANN, BOB, GUARDED, Guarded
 from tests.unit.test_logins import FAR, Node

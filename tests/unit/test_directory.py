@@ -1,9 +1,9 @@
 """What a node can say about its cluster, and what clients are told first."""
 
 from kvorum_proto.command_pb2 import WRONG_GROUP, GroupReport, RaiseLevel, Submission
+from kvorum_server.clients.hello import HelloCache
 from kvorum_server.events import Asked, Bootstrapped, Proposed
-from kvorum_server.host.cluster_view import Directory
-from kvorum_server.rpc.hello import HelloCache
+from kvorum_server.multigroup.cluster_view import Directory
 from tests.unit.host_setup import CLIENT, GROUP, Machine, bootstrap_record, encoded, get, trio
 
 

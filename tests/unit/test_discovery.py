@@ -18,7 +18,7 @@ from kvorum_server.discovery.search import (
 )
 from kvorum_server.events import PeerConnected, PeerDisconnected, Stopping
 from kvorum_server.initial_cluster import InitialCluster, discovery_name
-from kvorum_server.rpc.node_tls import NodeDialler
+from kvorum_server.transport.node_tls import NodeDialler
 from tests.kit.cluster import NOBODY, free_ports
 from tests.unit.host_setup import Machine, trio
 

@@ -18,7 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
 from kvorum_server.options import CLIENT_VARIABLES, GROUPS, amount_of, default_of
 from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
-from kvorum_server.rpc.guard import TAKES, Anybody
+from kvorum_server.transport.call_guard import TAKES, Anybody
 from kvorum_server.types import Configuration
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -8,11 +8,11 @@ import random
 import pytest
 
 from kvorum_server.config import Config
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.elections import Elections
 from kvorum_server.consensus.paxos import Paxos
 from kvorum_server.consensus.raft import Raft
+from kvorum_server.consensus.ready import Role
 from kvorum_server.types import (
     Configuration,
     HardState,

@@ -6,8 +6,8 @@ import pytest
 
 import kvorum
 from kvorum import AsyncClient, Client
+from kvorum._blocking_client import Client as DefinedClient
 from kvorum._client import AsyncClient as DefinedAsyncClient
-from kvorum._sync import Client as DefinedClient
 
 
 def public_names(owner: type) -> set[str]:

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from kvorum_server.rpc.frame_stream import FrameStream
-from kvorum_server.rpc.stream_tasks import drive
+from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.stream_tasks import drive
 from tests.unit.client_calls_setup import Context
 
 

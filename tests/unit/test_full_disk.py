@@ -7,7 +7,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import DISK_FULL, Compact, Submission
 from kvorum_server.events import Proposed
-from kvorum_server.host.checkpoints import FULL_DISK_MS
+from kvorum_server.multigroup.checkpoints import FULL_DISK_MS
 from kvorum_server.node.status import alarms
 from kvorum_server.types import AppendRequest, SnapshotChunk
 from tests.unit.host_setup import (

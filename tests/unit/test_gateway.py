@@ -19,8 +19,8 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.refusals import OF_CODES, OF_ERRORS, metadata_of, refused
 from kvorum_server.gateway.store import ANSWERS, STREAMS
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.node_tls import NodeDialler
+from kvorum_server.transport.node_tls import NodeDialler
+from kvorum_server.transport.remote_caller import Caller
 from tests.kit.access import SOMEBODY
 from tests.kit.cluster import NOBODY
 

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerHello
-from kvorum_server.rpc.handshake import NotExpected, Refused, Self, judge
+from kvorum_server.peers.handshake import NotExpected, Refused, Self, judge
 from kvorum_server.types import Contact
 
 HASH = b"h" * 16

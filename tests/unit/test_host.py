@@ -33,7 +33,7 @@ from kvorum_server.events import (
     Ticked,
     TransferAsked,
 )
-from kvorum_server.host.checkpoints import Checkpoints
+from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.state_machine import UnknownLevel

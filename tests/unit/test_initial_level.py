@@ -6,8 +6,8 @@ import pytest
 
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.events import Bootstrapped
-from kvorum_server.host.membership import REPORT_TICKS
 from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.offline.restore import restore
 from kvorum_server.types import FEATURE_LEVEL
 from tests.unit.host_setup import CONFIG, Machine

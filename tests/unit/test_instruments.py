@@ -1,7 +1,7 @@
 """What a node measures: which operations, how they ended, and where the time went."""
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.http.activity import INTERVAL_SECONDS, INTERVALS, ActivityLog
 from kvorum_server.http.instruments import Instruments

@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from kvorum_server.config import Config
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import ProposeRefusal, ReadReady, Ready, Role
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.health import LOST_PROBES_MAX
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.consensus.raft import Raft
+from kvorum_server.consensus.ready import ProposeRefusal, ReadReady, Ready, Role
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,

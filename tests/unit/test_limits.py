@@ -14,9 +14,9 @@ from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.kv.rows import LEASE_ROW
 from kvorum_server.node.limits import AT_LEAST, AT_MOST, that_work
 from kvorum_server.options import flag_of, load, unit_of
+from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, encode_packets
 from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
 from kvorum_server.replica.snapshot_stream import Row
-from kvorum_server.rpc.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, encode_packets
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.types import (
     AppendRequest,

@@ -16,11 +16,11 @@ import pytest
 import uvloop
 
 from kvorum_proto.stream import MESSAGE_BYTES_MAX, dial
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.grpc_calls import CallerInterceptor
-from kvorum_server.rpc.grpc_proxy import GRPC_SOCKET
-from kvorum_server.rpc.listener import Listener
-from kvorum_server.rpc.socket_directory import PATH_BYTES_MAX, SocketDirectory
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.grpc_calls import CallerInterceptor
+from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
+from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.socket_directory import PATH_BYTES_MAX, SocketDirectory
 from tests.kit.access import open_guard
 from tests.kit.cluster import free_ports
 
@@ -132,7 +132,7 @@ def test_what_a_killed_node_has_left_behind_goes_and_that_of_a_living_one_stays(
 ) -> None:
     program = (
         "import os, pathlib, sys\n"
-        "from kvorum_server.rpc.socket_directory import SocketDirectory\n"
+        "from kvorum_server.transport.socket_directory import SocketDirectory\n"
         "directory = SocketDirectory(pathlib.Path(sys.argv[1]))\n"
         "os.kill(os.getpid(), 9)"
     )

@@ -7,13 +7,13 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.certificate_names import Names
 from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
-from kvorum_server.auth.judge import Judge
-from kvorum_server.auth.rights import Rights
+from kvorum_server.auth.authorizer import Judge
+from kvorum_server.auth.permissions import Rights
+from kvorum_server.clients.logins import LoginRefused, Logins
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.guard import Guard
-from kvorum_server.rpc.logins import LoginRefused, Logins
+from kvorum_server.transport.call_guard import Guard
+from kvorum_server.transport.remote_caller import Caller
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.test_access import Guarded
 

@@ -3,9 +3,9 @@
 import dataclasses
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Bootstrapped, JoinRequested, Proposed, Received
-from kvorum_server.host.membership import (
+from kvorum_server.multigroup.membership import (
     FORGOTTEN_TIMEOUTS,
     QUIET_REPORT_TICKS,
     REPORT_TICKS,

@@ -17,7 +17,7 @@ from kvorum_server.discovery.answers import Answers
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.rate_limit import Counts
 from kvorum_server.discovery.records import KnownNode, View
-from kvorum_server.rpc.listener import PortInUse
+from kvorum_server.transport.listener import PortInUse
 from tests.kit.cluster import eventually, free_ports
 
 VIEW = View((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "10.0.0.2", 7400)), leader="n1")

@@ -8,7 +8,7 @@ from kvorum_proto import tls as module
 from kvorum_proto.tls import TlsFiles
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.options import load
-from kvorum_server.rpc.node_tls import open_tls
+from kvorum_server.transport.node_tls import open_tls
 from tests.kit.certificates import Authority
 
 

@@ -8,9 +8,9 @@ import pytest
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
 from kvorum_server.config import Config
 from kvorum_server.events import Bootstrapped, Event, PeerConnected, PeerDisconnected
-from kvorum_server.rpc.codec import MalformedFrame
-from kvorum_server.rpc.handshake import Self
-from kvorum_server.rpc.peer_streams import (
+from kvorum_server.peers.codec import MalformedFrame
+from kvorum_server.peers.handshake import Self
+from kvorum_server.peers.peer_streams import (
     FALLBACK_DIAL_SECONDS,
     RETRY_SECONDS_MAX,
     Dialling,

@@ -18,6 +18,12 @@ from kvorum_proto.kv_pb2 import ServerHello
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
 from kvorum_proto.stream import StreamBroken, dial
 from kvorum_proto.tls import Tls
+from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.client_calls import ClientCalls
+from kvorum_server.clients.client_streams import ClientStreams
+from kvorum_server.clients.cluster_calls import ClusterCalls
+from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Bootstrapped,
@@ -28,26 +34,20 @@ from kvorum_server.events import (
     Received,
 )
 from kvorum_server.gateway.gateway import Gateway
-from kvorum_server.host.cluster_view import Directory
 from kvorum_server.http.server import HttpServer
-from kvorum_server.rpc.backup import Backups
-from kvorum_server.rpc.client_calls import ClientCalls
-from kvorum_server.rpc.client_streams import ClientStreams
-from kvorum_server.rpc.cluster_calls import ClusterCalls
-from kvorum_server.rpc.codec import decode_frame
-from kvorum_server.rpc.handshake import Self
-from kvorum_server.rpc.listener import PortInUse
-from kvorum_server.rpc.node_tls import NodeDialler, open_tls
-from kvorum_server.rpc.peer_frames import (
+from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.node.routes import Server
+from kvorum_server.peers.codec import decode_frame
+from kvorum_server.peers.handshake import Self
+from kvorum_server.peers.peer_connections import EXCHANGE, Peers
+from kvorum_server.peers.peer_frames import (
     FRAME_BYTES_MAX,
     PEER_MESSAGE_BYTES_MAX,
     encode_packets,
 )
-from kvorum_server.rpc.peer_streams import PeerStreams
-from kvorum_server.rpc.peers import EXCHANGE, Peers
-from kvorum_server.rpc.server import Server
-from kvorum_server.rpc.sessions import Sessions
-from kvorum_server.rpc.watch_streams import WatchStreams
+from kvorum_server.peers.peer_streams import PeerStreams
+from kvorum_server.transport.listener import PortInUse
+from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.types import (
     AppendRequest,
     Configuration,
@@ -424,7 +424,7 @@ def refusal_in(log: Log) -> bool:
 
 async def test_who_waits_in_vain_to_be_dialled_asks_why(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each takes the other for a node with a smaller identity, which would have to dial."""
-    monkeypatch.setattr("kvorum_server.rpc.peer_streams.FALLBACK_DIAL_SECONDS", 0.02)
+    monkeypatch.setattr("kvorum_server.peers.peer_streams.FALLBACK_DIAL_SECONDS", 0.02)
 
     async with network(5, 6, bootstrapped=False) as nodes:
         for node, believed in zip(nodes, ((5, 1), (2, 6)), strict=True):

@@ -1,7 +1,7 @@
 """Peers that accept plaintext prevent enabling auth."""
 
 from kvorum_server.events import PeerConnected
-from kvorum_server.host.plaintext_peers import PlaintextPeers
+from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
 from kvorum_server.types import Contact
 
 

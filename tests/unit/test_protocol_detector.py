@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum_proto.stream import ANSWER, HEAD, MESSAGE_BYTES_MAX
-from kvorum_server.rpc.admission import Admission
-from kvorum_server.rpc.connection import Connection
-from kvorum_server.rpc.protocol_detector import OPENING_BYTES_MAX, Opening, ProtocolDetector
-from kvorum_server.rpc.strangers import Strangers
+from kvorum_server.transport.connection import Connection
+from kvorum_server.transport.protocol_detector import OPENING_BYTES_MAX, Opening, ProtocolDetector
+from kvorum_server.transport.tls_policy import Admission
+from kvorum_server.transport.unauthenticated import Strangers
 
 FRAME = HEAD.pack(5) + b"hello"
 

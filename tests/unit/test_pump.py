@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable
 
 import pytest
 
+from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._core.link import Link
 from kvorum._errors import (
@@ -31,12 +32,11 @@ from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS, OUTBOX_BYTES_MAX, Outbox
 from kvorum._operations import Get, Put, RecipeKey
-from kvorum._sync import Client
 from kvorum._types import PutResult
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
 from kvorum_proto.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
-from kvorum_server.rpc.context import ServicerContext
+from kvorum_server.transport.context import ServicerContext
 from tests.kit.cluster import NOBODY
 from tests.unit.dispatcher_setup import GROUP, SESSION, Setup, done
 from tests.unit.listener_setup import listening

@@ -8,9 +8,9 @@ import random
 import pytest
 
 from kvorum_server.config import Config
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import ProposeRefusal, Ready, Role
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.raft import Raft
+from kvorum_server.consensus.ready import ProposeRefusal, Ready, Role
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,

@@ -1,7 +1,7 @@
 """Read-index rounds: who shares one, what confirms it, and what dies with the leadership."""
 
-from kvorum_server.consensus.core import ReadReady
 from kvorum_server.consensus.reads import ReadRounds
+from kvorum_server.consensus.ready import ReadReady
 from kvorum_server.types import NO_ROUND, Configuration, ReadRound
 
 THREE = Configuration.initial((11, 12, 13))

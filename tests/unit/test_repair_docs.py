@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.rpc.listener import PortInUse
 from kvorum_server.state_machine import UnknownLevel
 from kvorum_server.storage import errors
 from kvorum_server.storage.rows import DamagedRows
+from kvorum_server.transport.listener import PortInUse
 from kvorum_server.types import Entry, EntryKind
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/backup-and-repair.md"

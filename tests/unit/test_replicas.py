@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_server.events import Bootstrapped, Received
-from kvorum_server.host.registry import Replicas
+from kvorum_server.multigroup.replica_registry import Replicas
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.types import (
     AppendRequest,

@@ -24,9 +24,9 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.tokens import TokenRange
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
-from kvorum_server.host.host import Host
 from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.kv.backup import REVISION_BUMP_DEFAULT, slices
+from kvorum_server.kv.group_view import REVISION_BUMP_DEFAULT, slices
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.offline.loading import RestoreRefused
 from kvorum_server.offline.restore import (
     STAGING_SUFFIX,

@@ -10,6 +10,7 @@ from kvorum_proto.kv_pb2 import (
     ClientFrame,
     EncodedServerFrame,
 )
+from kvorum_server.clients.client_streams import FRAME_BYTES_MAX
 from kvorum_server.config import Config
 from kvorum_server.events import (
     BackpressureOff,
@@ -19,8 +20,7 @@ from kvorum_server.events import (
     Proposed,
     Reply,
 )
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.client_streams import FRAME_BYTES_MAX
+from kvorum_server.transport.remote_caller import Caller
 from tests.unit.client_calls_setup import (
     Aborted,
     Context,

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_server.rpc.load_shedding import FairShareLimiter
+from kvorum_server.clients.load_shedding import FairShareLimiter
 
 LIMIT = 160
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.ready import Role
 from kvorum_server.events import CompareAsked, PeerConnected, TransferAsked
 from kvorum_server.replica.state_hash import shared_rows
 from kvorum_server.storage.errors import StateDamaged

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_server.rpc.strangers import Stranger, Strangers
+from kvorum_server.transport.unauthenticated import Stranger, Strangers
 
 
 class Crowd:

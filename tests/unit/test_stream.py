@@ -21,10 +21,10 @@ from kvorum_proto.stream import (
     StreamBroken,
     dial,
 )
-from kvorum_server.rpc import connection
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.frame_stream import FrameStream
-from kvorum_server.rpc.stream_tasks import drive
+from kvorum_server.transport import connection
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.stream_tasks import drive
 from tests.unit.listener_setup import listening
 
 ECHO = "Test/Echo"

@@ -3,9 +3,9 @@
 import pytest
 
 from kvorum_proto.command_pb2 import NOT_LEADER
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Received, Ticked
-from kvorum_server.host.membership import QUIET_REPORT_TICKS, REPORT_TICKS
+from kvorum_server.multigroup.membership import QUIET_REPORT_TICKS, REPORT_TICKS
 from kvorum_server.node.tick_clock import TickClock
 from kvorum_server.types import CATALOG_GROUP, Envelope, HeartbeatRequest
 from tests.unit.host_setup import CONFIG, PLENTY, Machine, Trio, get, put, trio

@@ -56,9 +56,16 @@ HOMES: dict[str, tuple[str, ...]] = {
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
     "dns": ("kvorum_proto.lookup", "kvorum_server.discovery"),
     "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
-    "grpc": ("kvorum_proto.grpc_stream", "kvorum_server.rpc", "kvorum_server.gateway.refusals"),
-    "grpc_health": ("kvorum_server.rpc",),
-    "grpc_reflection": ("kvorum_server.rpc",),
+    "grpc": (
+        "kvorum_proto.grpc_stream",
+        "kvorum_server.transport",
+        "kvorum_server.clients",
+        "kvorum_server.peers",
+        "kvorum_server.node.routes",
+        "kvorum_server.gateway.refusals",
+    ),
+    "grpc_health": ("kvorum_server.node.routes",),
+    "grpc_reflection": ("kvorum_server.node.routes",),
     "prometheus_client": ("kvorum_server.http.metrics",),
     "rich": ("kvorum_cli",),
     "rocksdict": ("kvorum_server.storage.cursor", "kvorum_server.storage.rocksdb"),
@@ -358,7 +365,7 @@ OFFENCES: tuple[tuple[Rule, str, str], ...] = (
     (nothing_is_mocked, "tests/x.py", "from unittest.mock import patch"),
     (no_test_is_skipped, "tests/x.py", "@pytest.mark.skip\ndef test_x(): assert x"),
     (every_test_asserts, "tests/unit/test_x.py", "def test_x():\n    f()\ndef f(): return 1"),
-    (dependencies_are_at_home, "server/kvorum_server/host/host.py", "import grpc"),
+    (dependencies_are_at_home, "server/kvorum_server/multigroup/replica_manager.py", "import grpc"),
 )
 
 

@@ -20,11 +20,11 @@ from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from kvorum_proto.stream import SpeaksNoTls, StreamBroken
 from kvorum_proto.tls import ANY_NODE, Tls, TlsFiles
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
-from kvorum_server.rpc.admission import Admission, PlainHosts
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.context import ServicerContext
-from kvorum_server.rpc.grpc_proxy import GRPC_SOCKET
-from kvorum_server.rpc.node_tls import DIALS
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
+from kvorum_server.transport.node_tls import DIALS
+from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.tls_policy import Admission, PlainHosts
 from tests.kit.certificates import Authority
 from tests.kit.cluster import free_ports
 from tests.unit.listener_setup import listening

@@ -9,7 +9,7 @@ import pytest
 from kvorum_server.config import Config
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.snapshot_stream import SnapshotReceiver, SnapshotSender, chain_checksum
-from kvorum_server.replica.snapshots import Transfers
+from kvorum_server.replica.snapshot_transfers import Transfers
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import SnapshotInstalled

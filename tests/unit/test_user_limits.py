@@ -10,12 +10,12 @@ from kvorum_proto.kv_pb2 import ServerHello, WatchCreate
 from kvorum_server.auth.accounts import Accounts
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import ADMIN_SHARE, LIMITS_LEVEL
+from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
 from kvorum_server.events import Disconnected, Proposed, WatchesAsked
-from kvorum_server.host.membership import REPORT_TICKS
-from kvorum_server.host.removed_users import COMMANDS_MAX, release_removed_users
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.owners import Owners
-from kvorum_server.rpc.client_streams import ClientStreams, TooManyStreams
+from kvorum_server.multigroup.membership import REPORT_TICKS
+from kvorum_server.multigroup.removed_users import COMMANDS_MAX, release_removed_users
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind

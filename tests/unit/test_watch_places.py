@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvorum_server.host.watching import Watcher
 from kvorum_server.kv.changes import Position
 from kvorum_server.kv.watch import Watch, WatchFilter, WatchGroup
+from kvorum_server.multigroup.watch_manager import Watcher
 from tests.unit.host_setup import GROUP
 
 END: Position = (20, 0)

@@ -15,6 +15,7 @@ from kvorum_proto.kv_pb2 import (
     WatchEvents,
     WatchFrame,
 )
+from kvorum_server.clients.client_streams import FRAME_BYTES_MAX, WIRE_VERSION
 from kvorum_server.config import Config
 from kvorum_server.events import (
     BackpressureOff,
@@ -23,7 +24,6 @@ from kvorum_server.events import (
     Watched,
     WatchesAsked,
 )
-from kvorum_server.rpc.client_streams import FRAME_BYTES_MAX, WIRE_VERSION
 from tests.unit.client_calls_setup import HELLO, Aborted, Context, Node, checked
 
 

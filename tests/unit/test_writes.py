@@ -1,6 +1,6 @@
 """What waits for a write leaves when it is durable, in order, and never before."""
 
-from kvorum_server.host.writes import Writes
+from kvorum_server.multigroup.writes import Writes
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.storage.record import ReplicaRetired
 

@@ -6,7 +6,7 @@ cluster has that name.
 
 from collections.abc import Mapping
 
-from kvorum_server.consensus.consensus_core import ConsensusCore
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.elections import Elections
 from kvorum_server.consensus.paxos import Paxos
 from kvorum_server.consensus.raft import Raft

@@ -26,7 +26,7 @@ from kvorum_server.types import (
 )
 
 if TYPE_CHECKING:
-    from kvorum_server.consensus.consensus_core import ConsensusCore
+    from kvorum_server.consensus.core import ConsensusCore
 
 
 class Elections(Protocol):

@@ -23,7 +23,7 @@ from kvorum_server.types import (
 )
 
 if TYPE_CHECKING:
-    from kvorum_server.consensus.consensus_core import ConsensusCore
+    from kvorum_server.consensus.core import ConsensusCore
 
 STEP_DOWN_TICKS_MAX = 3
 """When a leader steps down, its followers campaign within so many ticks, spread to avoid

@@ -12,7 +12,7 @@ from kvorum_server.consensus.quorum import has_quorum
 from kvorum_server.types import ReplicaId
 
 if TYPE_CHECKING:
-    from kvorum_server.consensus.consensus_core import ConsensusCore
+    from kvorum_server.consensus.core import ConsensusCore
 
 LOST_PROBES_MAX = 3
 """Who has left so many requests in a row unanswered takes none in: its log may be overlong."""

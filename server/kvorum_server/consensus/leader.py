@@ -7,11 +7,11 @@ older term never gets here. Section numbers are those of the Raft paper.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from kvorum_server.consensus.core import ProposeRefusal
 from kvorum_server.consensus.health import ReplicaHealth
 from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.consensus.progress import Progress, ProgressState
 from kvorum_server.consensus.quorum import has_quorum, quorum_index
+from kvorum_server.consensus.ready import ProposeRefusal
 from kvorum_server.types import (
     NO_ROUND,
     AppendRequest,
@@ -28,7 +28,7 @@ from kvorum_server.types import (
 )
 
 if TYPE_CHECKING:
-    from kvorum_server.consensus.consensus_core import ConsensusCore
+    from kvorum_server.consensus.core import ConsensusCore
 
 STUCK_TIMEOUTS = 3
 """Longest election timeouts without any write of our own becoming durable, or without a state,

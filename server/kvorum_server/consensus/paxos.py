@@ -8,7 +8,7 @@ on a log without gaps. What a user gains by it, and what it costs, is told in
 from collections.abc import Mapping
 
 from kvorum_server.consensus.candidate import Candidate
-from kvorum_server.consensus.consensus_core import ConsensusCore
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.log import Log
 from kvorum_server.consensus.quorum import can_elect
 from kvorum_server.types import (

@@ -9,7 +9,7 @@ that two who ask at the same time can split the votes of a term. All else is in
 
 from collections.abc import Mapping
 
-from kvorum_server.consensus.consensus_core import ConsensusCore
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.log import Log
 from kvorum_server.types import PreVoteRequest, ReplicaId, VoteRequest, VoteResponse
 

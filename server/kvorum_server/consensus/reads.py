@@ -7,8 +7,8 @@ state that has applied that index contains every write acknowledged before the r
 
 from dataclasses import dataclass, field
 
-from kvorum_server.consensus.core import ReadReady
 from kvorum_server.consensus.quorum import has_quorum
+from kvorum_server.consensus.ready import ReadReady
 from kvorum_server.types import NO_ROUND, Configuration, ReadRound, ReplicaId
 
 

@@ -10,8 +10,8 @@ clients to itself, who can do nothing. It has no view, and says so.
 """
 
 from kvorum_server.discovery.records import KnownNode, View
-from kvorum_server.host.host import Host
 from kvorum_server.initial_cluster import split_address
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.types import CATALOG_GROUP
 
 FIRST_PARTITION = 1

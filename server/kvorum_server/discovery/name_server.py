@@ -16,7 +16,7 @@ from kvorum_server.discovery.answers import QUERY_BYTES_MAX, Answers
 from kvorum_server.discovery.rate_limit import Counts, RateLimit, Verdict
 from kvorum_server.discovery.records import View
 from kvorum_server.initial_cluster import split_address
-from kvorum_server.rpc.listener import PortInUse
+from kvorum_server.transport.listener import PortInUse
 
 ZONE = Config().dns_zone
 FORMER_ZONE = "kvorum.test"

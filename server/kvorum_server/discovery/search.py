@@ -17,7 +17,7 @@ from kvorum_proto.lookup import look_up
 from kvorum_proto.stream import StreamBroken
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, discovery_name
-from kvorum_server.rpc.node_tls import NodeDialler
+from kvorum_server.transport.node_tls import NodeDialler
 from kvorum_server.types import OperatorLog
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)

@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING
 from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
 from kvorum_proto.store_pb2 import DESCRIPTOR
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.config import Config
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, on_behalf_of
 from kvorum_server.initial_cluster import is_everywhere, split_address
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.context import GrpcContext
-from kvorum_server.rpc.grpc_calls import ERROR_KEY
-from kvorum_server.rpc.guard import Refuse, status_of
-from kvorum_server.rpc.load_shedding import FairShareLimiter
-from kvorum_server.rpc.node_tls import NodeDialler
+from kvorum_server.transport.call_guard import Refuse, status_of
+from kvorum_server.transport.context import GrpcContext
+from kvorum_server.transport.grpc_calls import ERROR_KEY
+from kvorum_server.transport.node_tls import NodeDialler
+from kvorum_server.transport.remote_caller import Caller
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient

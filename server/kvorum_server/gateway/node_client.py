@@ -17,7 +17,7 @@ from kvorum._types import Bytes
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway.origin import ORIGIN
-from kvorum_server.rpc.node_tls import NodeDialler
+from kvorum_server.transport.node_tls import NodeDialler
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from grpc import StatusCode
 
 from kvorum import _errors as errors
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.rpc.grpc_calls import ERROR_KEY
+from kvorum_server.transport.grpc_calls import ERROR_KEY
 
 OLDEST_REVISION_KEY = "kvorum-oldest-revision"
 """With COMPACTED: the oldest revision that can still be read."""

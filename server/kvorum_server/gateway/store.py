@@ -32,7 +32,7 @@ from kvorum_proto import store_pb2 as api
 from kvorum_server.gateway.gateway import Shares
 from kvorum_server.gateway.refusals import LevelTooLow, line_of, metadata_of, refused
 from kvorum_server.kv.request_ids import DIGEST_BYTES, FIRST_LEVEL
-from kvorum_server.rpc.context import GrpcContext
+from kvorum_server.transport.context import GrpcContext
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)

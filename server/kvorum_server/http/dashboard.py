@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRefused, Logins
 from kvorum_server.http.answers import POLICY, refuse
 from kvorum_server.http.origins import flaw_in
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.guard import Guard
-from kvorum_server.rpc.logins import TOKEN_SECONDS, LoginRefused, Logins
+from kvorum_server.transport.call_guard import Guard
+from kvorum_server.transport.remote_caller import Caller
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient

@@ -8,7 +8,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
 
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.types import GroupId
 

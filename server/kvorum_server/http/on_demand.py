@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol, cast
 
 from kvorum_server.initial_cluster import split_address
-from kvorum_server.rpc.admission import Admission
-from kvorum_server.rpc.connection import Connection, FollowedProtocol
-from kvorum_server.rpc.strangers import STRANGERS_MAX, Strangers
 from kvorum_server.storage.errors import StorageError
+from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.tls_policy import Admission
+from kvorum_server.transport.unauthenticated import STRANGERS_MAX, Strangers
 
 CONNECTIONS_MAX = 256 + STRANGERS_MAX
 """On each port: files are for the log and the state. Who only looks whether the node lives stays a

@@ -4,8 +4,8 @@ from base64 import b64decode
 
 from aiohttp import web
 
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.connection import Connection, FollowedProtocol
+from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.remote_caller import Caller
 
 CALLER = "kvorum caller"
 TOKEN_COOKIE = "kvorum-token"

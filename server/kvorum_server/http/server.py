@@ -11,13 +11,13 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
+from kvorum_server.clients.logins import LoginRefused, Logins
 from kvorum_server.http.answers import refuse
 from kvorum_server.http.on_demand import CONNECTIONS_MAX
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
-from kvorum_server.rpc.guard import Refuse
-from kvorum_server.rpc.logins import LoginRefused, Logins
-from kvorum_server.rpc.strangers import STRANGERS_MAX
+from kvorum_server.transport.call_guard import Refuse
+from kvorum_server.transport.unauthenticated import STRANGERS_MAX
 from kvorum_server.types import OperatorLog
 
 CLOSE_SECONDS = 0.2

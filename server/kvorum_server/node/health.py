@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Collection, Iterator
 
-from kvorum_server.host.host import Host
 from kvorum_server.http.probes import Check
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 

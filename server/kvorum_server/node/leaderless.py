@@ -1,8 +1,8 @@
 """Tells an operator which groups of this node have no leader, and whom it does not reach."""
 
 from kvorum_proto.shorten import shorten
-from kvorum_server.host.host import Host
-from kvorum_server.rpc.peer_streams import PeerStreams
+from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog
 
 PATIENCE_TIMEOUTS = 3

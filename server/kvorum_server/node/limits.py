@@ -16,7 +16,7 @@ from typing import Any
 from kvorum_proto.stream import MESSAGE_BYTES_MAX
 from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.options import amount_of
-from kvorum_server.rpc.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
+from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADS_BYTES = 64 * KIB
 """Room for what a message has beside its contents, and a log beside its entries."""

@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterable, Mapping
 
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
 from kvorum_server.config import Config, ConfigError
-from kvorum_server.host.host import Host
 from kvorum_server.initial_cluster import InitialCluster, is_everywhere, parse_addresses
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.node.startup_checks import (
     address_of_member,
     check_first_start,
     check_restart,
     moved_members,
 )
+from kvorum_server.peers.handshake import Self
 from kvorum_server.placement.bootstrap import choices_of, choices_told, common_level, make_bootstrap
-from kvorum_server.rpc.handshake import Self
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
 

@@ -25,15 +25,19 @@ from kvorum_proto.cluster_pb2 import Activity
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_files import expand_home
 from kvorum_server.auth.auditor import Act
+from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.client_calls import ClientCalls
+from kvorum_server.clients.cluster_calls import ClusterCalls
+from kvorum_server.clients.logins import Logins
 from kvorum_server.compilation import compilation_warning
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.discovery.rate_limit import Counts
 from kvorum_server.gateway.gateway import Gateway
-from kvorum_server.host.host import Host
 from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.on_demand import HttpOnDemand
 from kvorum_server.initial_cluster import split_address
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.node.audit_log import AuditLog
 from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.health import Absences, Health
@@ -41,23 +45,19 @@ from kvorum_server.node.local_member import LocalMember, named_others
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps, LastBackups
 from kvorum_server.node.node_core import NodeCore
+from kvorum_server.node.routes import Server
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import leave_note, open_directory
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
 from kvorum_server.node.worker import Worker
-from kvorum_server.rpc.admission import PlainHosts
-from kvorum_server.rpc.backup import Backups
-from kvorum_server.rpc.client_calls import ClientCalls
-from kvorum_server.rpc.cluster_calls import ClusterCalls
-from kvorum_server.rpc.guard import Guard, Note
-from kvorum_server.rpc.logins import Logins
-from kvorum_server.rpc.node_tls import NodeDialler, open_tls
-from kvorum_server.rpc.peers import Peers
-from kvorum_server.rpc.server import Server
+from kvorum_server.peers.peer_connections import Peers
 from kvorum_server.storage.data_directory import Anchors, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.transport.call_guard import Guard, Note
+from kvorum_server.transport.node_tls import NodeDialler, open_tls
+from kvorum_server.transport.tls_policy import PlainHosts
 from kvorum_server.types import NodeId
 
 if TYPE_CHECKING:

@@ -12,6 +12,10 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from kvorum_proto.kv_pb2 import ServerHello
+from kvorum_server.clients.client_streams import ClientStreams
+from kvorum_server.clients.hello import HelloCache
+from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import MIB, Config
 from kvorum_server.events import (
     Appended,
@@ -22,18 +26,14 @@ from kvorum_server.events import (
     Stopping,
     Ticked,
 )
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.node.leaderless import LeaderlessGroups
 from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.node.startup_checks import doubt_about_address
 from kvorum_server.node.tick_clock import TickClock
+from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.placement.bootstrap import ignored_settings
-from kvorum_server.rpc.client_streams import ClientStreams
-from kvorum_server.rpc.hello import HelloCache
-from kvorum_server.rpc.peer_streams import PeerStreams
-from kvorum_server.rpc.sessions import Sessions
-from kvorum_server.rpc.watch_streams import WatchStreams
 from kvorum_server.storage.disk import Disk
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.wal import Position, WriteAheadLog

@@ -8,7 +8,7 @@ another cluster before him, and should hear so before it serves. Addresses are n
 nodes are who they are wherever they listen, and another address is where one has moved.
 
 Everything wrong is a ConfigError, one line with the remedy. What nodes find out about each other
-only when they meet is in ``rpc/handshake.py``.
+only when they meet is in ``peers/handshake.py``.
 """
 
 from collections.abc import Mapping

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvorum_server.config import Config
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,
     OpenLog,

@@ -20,13 +20,13 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.compilation import is_compiled
 from kvorum_server.config import Config
-from kvorum_server.consensus.core import Status
 from kvorum_server.consensus.quorum import election_quorum, write_quorum
+from kvorum_server.consensus.ready import Status
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
 
 if TYPE_CHECKING:
-    from kvorum_server.host.host import Host
+    from kvorum_server.multigroup.replica_manager import Host
     from kvorum_server.node.node import Node
 
 IS_COMPILED = is_compiled()

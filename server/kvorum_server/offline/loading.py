@@ -23,7 +23,7 @@ from kvorum_proto.backup_file import (
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.tokens import partition_of
 from kvorum_server.config import MIB, Config
-from kvorum_server.kv.backup import (
+from kvorum_server.kv.group_view import (
     contradiction,
     impossible,
     impossible_lease,

@@ -28,7 +28,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
-from kvorum_server.kv.backup import revision_after
+from kvorum_server.kv.group_view import revision_after
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.offline import ToolRefused
 from kvorum_server.offline.log_check import LogCheck, newest_configuration

@@ -26,7 +26,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.kv.backup import COUNTER_MAX, REVISION_BUMP_DEFAULT
+from kvorum_server.kv.group_view import COUNTER_MAX, REVISION_BUMP_DEFAULT
 from kvorum_server.offline import ToolOptions, path_of, refuse
 from kvorum_server.offline.loading import Loading, Report, RestoredGroup, RestoreRefused
 from kvorum_server.placement.bootstrap import (
@@ -240,8 +240,8 @@ def _write_log(
     """The log of a node that was born, and then installed a snapshot of each of its groups.
 
     It has the bootstrap record and one installed snapshot for each group, at an index that the old
-    cluster never reached (see ``kv/backup.py``): what a running node would have left behind. The
-    catalog has no rows: as in every new cluster it makes them from the bootstrap record.
+    cluster never reached (see ``kv/group_view.py``): what a running node would have left behind.
+    The catalog has no rows: as in every new cluster it makes them from the bootstrap record.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, place in places.items():

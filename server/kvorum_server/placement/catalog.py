@@ -517,7 +517,7 @@ def _first_level(bootstrap: Bootstrap) -> int:
     if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
         return bootstrap.level
     # An older release may build the same rows from this record, and it ignores `level`. The nodes
-    # raise the level through the log instead (see `host/membership.py`).
+    # raise the level through the log instead (see `multigroup/membership.py`).
     return USERS_FIRST_LEVEL if bootstrap.HasField("users") else INITIAL_LEVEL
 
 

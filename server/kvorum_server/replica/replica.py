@@ -11,12 +11,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
 from kvorum_server.config import Config
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import ProposeRefusal, Ready
+from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.consensus.ready import ProposeRefusal, Ready
 from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
-from kvorum_server.replica.snapshots import Transfers
+from kvorum_server.replica.snapshot_transfers import Transfers
 from kvorum_server.replica.state_check import Comparison
 from kvorum_server.replica.timing import LogMoments
 from kvorum_server.state_machine import StateMachine, UnknownLevel

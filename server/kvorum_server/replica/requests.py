@@ -25,9 +25,9 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
-from kvorum_server.auth.judge import Judge
+from kvorum_server.auth.authorizer import Judge
 from kvorum_server.config import Config
-from kvorum_server.consensus.core import ProposeRefusal
+from kvorum_server.consensus.ready import ProposeRefusal
 from kvorum_server.events import Asked, Proposed
 from kvorum_server.replica.batching import (
     Admitted,
@@ -54,7 +54,7 @@ NOBODY = 0
 """The connection of commands that the node itself proposes; real ones count from 1."""
 
 NODES = -1
-"""The connection of all nodes that ask for something (``host/group_requests.py``)."""
+"""The connection of all nodes that ask for something (``multigroup/group_requests.py``)."""
 
 
 @dataclass(slots=True)

@@ -30,8 +30,8 @@ A violation raises :class:`Violation`; the simulation reports it with its seed.
 
 from collections.abc import Iterable
 
-from kvorum_server.consensus.core import Role
-from kvorum_server.consensus.core import Status as ConsensusStatus
+from kvorum_server.consensus.ready import Role
+from kvorum_server.consensus.ready import Status as ConsensusStatus
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.record import (
     EntriesAppended,

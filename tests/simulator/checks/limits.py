@@ -11,8 +11,8 @@ its own, so they are tested with the shell.
 from collections.abc import Iterator
 
 from kvorum_server.config import KIB, Config
-from kvorum_server.consensus.consensus_core import LOG_OVERRUN
-from kvorum_server.host.group_requests import CONCLUSIONS_MAX
+from kvorum_server.consensus.core import LOG_OVERRUN
+from kvorum_server.multigroup.group_requests import CONCLUSIONS_MAX
 from kvorum_server.replica.replica import Replica
 from tests.simulator.checks.checkers import require
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from kvorum_server.consensus.core import Role, Status
+from kvorum_server.consensus.ready import Role, Status
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.record import (
     EntriesAppended,

@@ -20,12 +20,12 @@ from random import Random
 
 from kvorum_proto.command_pb2 import Placement
 from kvorum_server.config import Config
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import Role
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.quorum import can_elect, has_quorum
-from kvorum_server.host import membership
-from kvorum_server.host.membership import FORGOTTEN_TIMEOUTS
+from kvorum_server.consensus.ready import Role
+from kvorum_server.multigroup import membership
+from kvorum_server.multigroup.membership import FORGOTTEN_TIMEOUTS
 from kvorum_server.replica.replica import REQUESTS
 from kvorum_server.types import (
     AppendRequest,

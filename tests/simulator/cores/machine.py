@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
-from kvorum_server.consensus.core import Ready
 from kvorum_server.consensus.leader import Leader
+from kvorum_server.consensus.ready import Ready
 from kvorum_server.types import (
     Configuration,
     Entry,

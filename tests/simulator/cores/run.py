@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from kvorum_proto.command_pb2 import Placement, Seat
-from kvorum_server.consensus.core import Role
 from kvorum_server.consensus.quorum import can_serve
+from kvorum_server.consensus.ready import Role
 from kvorum_server.types import Configuration, Entry, EntryKind, NodeId, ReplicaId
 from tests.simulator.cores.group import Group, Packet
 from tests.simulator.cores.machine import Machine

@@ -12,10 +12,10 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from kvorum_server.consensus import consensus_core, follower
+from kvorum_server.consensus import core as consensus_core
+from kvorum_server.consensus import follower
 from kvorum_server.consensus.candidate import Candidate
-from kvorum_server.consensus.consensus_core import ConsensusCore
-from kvorum_server.consensus.core import ReadReady
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.elections import Voter
 from kvorum_server.consensus.follower import Follower
 from kvorum_server.consensus.health import ReplicaHealth
@@ -24,8 +24,9 @@ from kvorum_server.consensus.log import Log, entry_bytes
 from kvorum_server.consensus.progress import Progress, ProgressState
 from kvorum_server.consensus.quorum import quorum_index
 from kvorum_server.consensus.reads import ReadRounds
-from kvorum_server.host import host
-from kvorum_server.host.leadership import hand_over
+from kvorum_server.consensus.ready import ReadReady
+from kvorum_server.multigroup import replica_manager as host
+from kvorum_server.multigroup.leadership import hand_over
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import (
     AppendRequest,

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from kvorum_proto.command_pb2 import LeaseExpire, Result, Submission
-from kvorum_server.consensus.consensus_core import ConsensusCore
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.scan import Budget

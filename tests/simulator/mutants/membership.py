@@ -14,8 +14,8 @@ import pytest
 
 from kvorum_server.consensus import quorum
 from kvorum_server.consensus.health import ReplicaHealth
-from kvorum_server.host import membership
-from kvorum_server.host.reconcile import Step, next_step
+from kvorum_server.multigroup import membership
+from kvorum_server.multigroup.reconcile import Step, next_step
 from kvorum_server.types import Configuration, ReplicaId
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvorum_server.consensus import quorum
-from kvorum_server.consensus.consensus_core import ConsensusCore
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.paxos import LogRecovery, Paxos
 from kvorum_server.consensus.quorum import majority
 from kvorum_server.types import ConsensusMessage, HardState, ReplicaId, VoteResponse

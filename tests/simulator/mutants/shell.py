@@ -7,11 +7,11 @@ patch lasts, and its docstring says the mistake in one sentence.
 import pytest
 
 from kvorum_proto.peer_pb2 import PeerHello
+from kvorum_server.clients.client_streams import ClientStream
+from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.node.log_writer import LogWriter
-from kvorum_server.rpc import peer_streams
-from kvorum_server.rpc.client_streams import ClientStream
-from kvorum_server.rpc.handshake import Self, judge
-from kvorum_server.rpc.load_shedding import FairShareLimiter
+from kvorum_server.peers import peer_streams
+from kvorum_server.peers.handshake import Self, judge
 
 
 def confirm_what_is_only_appended(patch: pytest.MonkeyPatch) -> None:

@@ -1,10 +1,10 @@
 """Mutants that keep every result correct but starve a request or a kind of upkeep under load."""
 
 from kvorum._transactions import global_read_lock, retries
-from kvorum_server.host import group_requests
 from kvorum_server.kv.intents import Intents
 from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.multigroup import group_requests
 from kvorum_server.replica.requests import Requests
 
 

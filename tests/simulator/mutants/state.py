@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from kvorum_server.consensus.core import Ready
+from kvorum_server.consensus.ready import Ready
 from kvorum_server.events import Effects
-from kvorum_server.host.checkpoints import Checkpoints
-from kvorum_server.host.host import Host
 from kvorum_server.kv.request_ids import RequestIds
 from kvorum_server.kv.session import STALE, Session, SessionTable
+from kvorum_server.multigroup.checkpoints import Checkpoints
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.node import limits
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvorum_server.host.watching import Watching
 from kvorum_server.kv.changes import Change, Changes, Position
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import Watches, WatchGroup
+from kvorum_server.multigroup.watch_manager import Watching
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import GroupId
 

@@ -18,8 +18,8 @@ from itertools import groupby
 from typing import Any
 
 from kvorum_proto.command_pb2 import CommandBatch
-from kvorum_server.rpc.codec import decode_frame, encode_frame
-from kvorum_server.rpc.peer_streams import PeerStream
+from kvorum_server.peers.codec import decode_frame, encode_frame
+from kvorum_server.peers.peer_streams import PeerStream
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,

@@ -14,7 +14,7 @@ import pytest
 from kvorum_proto import command_pb2
 from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Proposed, Ticked
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.storage.disk import DiskFull
 from kvorum_server.storage.errors import WalDamage

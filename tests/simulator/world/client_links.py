@@ -11,9 +11,9 @@ from typing import Any
 
 from kvorum_proto.certificate_names import Names
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.node.node_core import NodeCore
-from kvorum_server.rpc.caller import Caller
-from kvorum_server.rpc.client_streams import ClientStream
+from kvorum_server.transport.remote_caller import Caller
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.scheduler import Action, Scheduler
 from tests.simulator.world.streams import Stream, StreamFrame, refuse

@@ -18,11 +18,11 @@ from dataclasses import replace
 
 from kvorum_server.config import Config
 from kvorum_server.events import Bootstrapped, Event, Received
-from kvorum_server.host.host import Host
+from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.state_opening import is_state_damage
-from kvorum_server.rpc.peer_streams import PeerStream
+from kvorum_server.peers.peer_streams import PeerStream
 from kvorum_server.storage.disk import DiskFull
 from kvorum_server.storage.errors import NoRoom, StorageError
 from kvorum_server.storage.lost_state import without_states

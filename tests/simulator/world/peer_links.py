@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from kvorum_proto.stream import StreamBroken
-from kvorum_server.rpc.codec import MalformedFrame, decode_frame, encode_frame
-from kvorum_server.rpc.peer_frames import ENVELOPE_BYTES, envelope_bytes
-from kvorum_server.rpc.peer_streams import REFUSED, Dialling, PeerStream, RefusedByPeer, Verdict
+from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
+from kvorum_server.peers.peer_frames import ENVELOPE_BYTES, envelope_bytes
+from kvorum_server.peers.peer_streams import REFUSED, Dialling, PeerStream, RefusedByPeer, Verdict
 from kvorum_server.types import Contact, Envelope
 from tests.simulator.checks.checkers import require
 from tests.simulator.options import Options

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from google.protobuf.message import DecodeError
 
 from kvorum_proto import kv_pb2
-from kvorum_server.rpc.codec import MalformedFrame, decode_frame, encode_frame
+from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
 from tests.simulator.clients.bare_client import Asker
 from tests.simulator.world.frames import ClientBytes, Frame, PeerFrame
 from tests.simulator.world.node import Node

@@ -1,0 +1,132 @@
+"""What one client may ask of one group, at the moment of a turn."""
+
+from collections.abc import Callable, Iterable
+
+from kvorum_proto.command_pb2 import PERMISSION_DENIED, Error, Query, Result, Submission
+from kvorum_server.auth.permission_checks import (
+    judge_catalog_command,
+    judge_command,
+    judge_query,
+    may_renew,
+)
+from kvorum_server.auth.permissions import Rights
+from kvorum_server.auth.subjects import EVERYTHING
+from kvorum_server.auth.user_limits import UNSTORED_SESSION
+from kvorum_server.config import UINT64_MAX, Config
+from kvorum_server.types import CATALOG_GROUP, GroupId
+
+
+class Judge:
+    """``number`` is that of the user; ``keys_of_lease`` tells the keys that the group has, and
+    ``denied`` hears of each refusal. ``password_owner`` is the user's name if it has a password.
+    """
+
+    __slots__ = (
+        "_config",
+        "_denied",
+        "_group",
+        "_keys_of_lease",
+        "_number",
+        "_password_owner",
+        "_rights",
+    )
+
+    def __init__(
+        self,
+        rights: Rights,
+        number: int,
+        group: GroupId,
+        keys_of_lease: Callable[[int], Iterable[bytes]],
+        denied: Callable[[Submission | Query, Error], None],
+        config: Config,
+        password_owner: str = "",
+    ) -> None:
+        self._config = config
+        self._password_owner = password_owner
+        self._number = number
+        self._denied = denied
+        self._rights = rights
+        self._group = group
+        self._keys_of_lease = keys_of_lease
+
+    def strike_lost_leases(self, submission: Submission) -> bool:
+        """Puts 0, which is no lease, for what the user must let end; whether there is any."""
+        leases = submission.lease_keep_alive.leases
+        kept = [
+            lease if may_renew(self._rights, lease, self._keys_of_lease) else 0 for lease in leases
+        ]
+        if kept == leases:
+            return False
+        leases[:] = kept
+        return True
+
+    def signature(self, submission: Submission) -> int:
+        """In whose name a command is logged. Who may write everything ends the leases of others,
+        which obey their owners else: they are ended by nobody in particular.
+        """
+        if submission.HasField("lease_revoke") and self._rights.may_write(*EVERYTHING):
+            return 0
+        return self._number
+
+    def set_limits(self, submission: Submission) -> bool:
+        """Replace the ``limits`` of a command with this user's; return whether that changed it."""
+        config, is_administrator = self._config, self._rights.is_administrator
+        had_limits = submission.HasField("limits")
+        if had_limits:
+            submission.ClearField("limits")
+        if submission.HasField("session_open"):
+            submission.limits.sessions_max = min(config.user_sessions_max, UINT64_MAX)
+            submission.limits.is_administrator = is_administrator
+        elif config.user_leases_max and not is_administrator and _may_grant_lease(submission):
+            submission.limits.leases_max = min(config.user_leases_max, UINT64_MAX)
+        else:
+            return had_limits
+        return True
+
+    def drop_session(self, submission: Submission) -> bool:
+        """Remove the unstored session from a command; return whether it had one.
+
+        The user can only read, so applying a retry again is harmless. Once the user may write, the
+        id stays: apply reports it as expired, and the client opens a stored session.
+        """
+        if submission.session != UNSTORED_SESSION or self._rights.needs_session:
+            return False
+        submission.session = submission.sequence = submission.acknowledged_below = 0
+        return True
+
+    def unstored_session(self, submission: Submission) -> bytes | None:
+        """Return the result for a user that opens a session and needs none; otherwise None."""
+        if self._rights.needs_session or not submission.HasField("session_open"):
+            return None
+        result = Result()
+        result.session_open.session = UNSTORED_SESSION
+        result.session_open.idle_ms = self._config.session_idle_ms
+        result.session_open.window = self._config.session_window
+        return result.SerializeToString()
+
+    def command(self, submission: Submission) -> Error | None:
+        """Why a command must not be logged."""
+        if self._group == CATALOG_GROUP:
+            change = submission.set_password
+            # A user may replace its password, but not add one: that would outlive its certificate.
+            if change.name and change.name == self._password_owner and change.HasField("password"):
+                return None
+            reason = judge_catalog_command(self._rights, submission)
+        else:
+            reason = judge_command(self._rights, submission, self._keys_of_lease)
+        return self._refuse(submission, reason) if reason else None
+
+    def query(self, query: Query) -> Error | None:
+        """Why a query must not be answered."""
+        reason = judge_query(self._rights, query, self._keys_of_lease)
+        return self._refuse(query, reason) if reason else None
+
+    def _refuse(self, asked: Submission | Query, reason: str) -> Error:
+        error = Error(code=PERMISSION_DENIED, message=reason)
+        self._denied(asked, error)
+        return error
+
+
+def _may_grant_lease(submission: Submission) -> bool:
+    arm = submission.WhichOneof("command")
+    return arm in ("lease_grant", "txn") or (arm == "put" and submission.put.ttl_ms > 0)

@@ -1,0 +1,279 @@
+"""What all streams of clients have in common: a number, a hello, a limit, and how they fall behind.
+
+The Host knows a client by the number of its stream, so numbers are given out here, for sessions
+(``sessions.py``) and for watches (``watch_streams.py``) alike. A stream begins with a hello of the
+client, which is checked before anything else in it is looked at; the node's own is the answer, and
+comes again when it has changed.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable
+
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
+from kvorum_proto.kv_pb2 import ClientFrame, ServerHello, WatchFrame
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceeded_limit
+from kvorum_server.config import Config
+from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
+from kvorum_server.multigroup.access import Access
+from kvorum_server.transport.frame_stream import FrameStream, Item
+from kvorum_server.transport.remote_caller import Caller
+
+WIRE_VERSION = 1
+CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
+FRAME_BYTES_MAX = 1024 * 1024
+
+CONGESTED_PART = 4
+"""A client is congested when this part of what may wait for it does wait."""
+
+CALLERS_KEPT = 1000
+"""Who has left is remembered for the audit log until so many have come after."""
+
+NEVER = 1 << 64
+"""Later than any log time."""
+
+NO_VERSION = -1
+"""No hello has such a version; that of a node without a cluster has 0."""
+
+
+class BadFrame(ValueError):
+    """Bytes from a client that are no frame, or a frame that its stream must not carry."""
+
+
+class TooManyStreams(Exception):
+    """The node serves as many clients as it may; the message says so."""
+
+
+class ClientStreams:
+    """The streams of clients on one node. ``hello`` is what the node says of itself at present,
+    ``access`` knows its users.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        post: Callable[[Event], None],
+        hello: Callable[[], ServerHello],
+        access: Access,
+    ) -> None:
+        self.access = access
+        self._judged_by = access.version
+        self.config = config
+        self.post = post
+        self.hello = hello
+        self._last_number = 0
+        self._greeted: dict[int, int | None] = {}
+        """The number of the user, or None without auth, by stream that has sent its hello."""
+        self._by_user: Counter[int | None] = Counter()
+        self._callers: dict[int, Caller] = {}
+        self._left: deque[int] = deque()
+        self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
+        self._next_expiry = NEVER
+
+    def __len__(self) -> int:
+        """How many there are whose client has said hello."""
+        return len(self._greeted)
+
+    def open(self, caller: Caller) -> int:
+        """The number of a new stream."""
+        self._last_number += 1
+        self._callers[self._last_number] = caller
+        return self._last_number
+
+    def caller_of(self, number: int) -> Caller | None:
+        """Who has opened a stream; None when it is long gone."""
+        return self._callers.get(number)
+
+    def have_other_rights(self) -> bool:
+        """Whether somebody may have lost a right since this was asked last."""
+        before, self._judged_by = self._judged_by, self.access.version
+        return before != self._judged_by
+
+    def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
+        """Call `check` when the token of stream `number` expires at `log_time`."""
+        self._expiries[number] = log_time, check
+        self._next_expiry = min(self._next_expiry, log_time)
+
+    def expire_tokens(self) -> None:
+        """End the streams whose token has expired; called once per tick."""
+        now = self.access.log_time
+        if now < self._next_expiry:
+            return
+        expired = [number for number, (end, _) in self._expiries.items() if end <= now]
+        for _, check in [self._expiries.pop(number) for number in expired]:
+            check()
+        self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
+
+    def greet(self, number: int, identity: Identity | None) -> None:
+        """Count a stream that has sent its hello. Raises TooManyStreams."""
+        limit, rights = self.config.client_connections_max, self.access.known_rights(identity)
+        user = None if identity is None else identity.number
+        own_max = 0 if rights is None else self.config.user_connections_max
+        reason = "user_connections_max"
+        if rights is not None and rights.is_empty:
+            own_max = max(1, min(own_max or limit, limit // 4, UNPRIVILEGED_CONNECTIONS_MAX))
+            reason = "the limit for a user without permissions"
+        exceeded = exceeded_limit(
+            len(self._greeted),
+            limit,
+            self._by_user[user],
+            own_max,
+            is_administrator=rights is not None and rights.is_administrator,
+        )
+        if exceeded == "total":
+            raise TooManyStreams(f"this node serves its limit of {limit} clients")
+        if exceeded == "user":
+            raise TooManyStreams(
+                f"this user has {own_max} connections to this node ({reason}); close unused clients"
+            )
+        self._greeted[number] = user
+        self._by_user[user] += 1
+
+    def close(self, number: int) -> None:
+        """A stream is over: the Host lets go what it has for it."""
+        if number in self._greeted:
+            user = self._greeted.pop(number)
+            self._by_user[user] -= 1
+            if not self._by_user[user]:
+                del self._by_user[user]
+        self._expiries.pop(number, None)
+        self._left.append(number)
+        if len(self._left) > CALLERS_KEPT:
+            del self._callers[self._left.popleft()]
+        self.post(Disconnected(number))
+
+    def check_hello(self, frame: ClientFrame | WatchFrame) -> None:
+        """Checks the hello that must come first. Raises BadFrame."""
+        if not frame.HasField("hello"):
+            raise BadFrame("the first frame of a stream must carry a hello")
+        if frame.hello.wire_version != WIRE_VERSION:
+            raise BadFrame(
+                f"client wire version {frame.hello.wire_version}; this node speaks {WIRE_VERSION}: "
+                "use a client of the server's version"
+            )
+        if frame.hello.namespace or frame.hello.credential:
+            raise BadFrame("this version knows no namespaces and no credentials; leave them out")
+        ours = self.hello().cluster_id
+        if ours and frame.hello.cluster_id not in (b"", ours):
+            raise BadFrame(
+                f"the client wants cluster {frame.hello.cluster_id.hex()}, this node belongs to "
+                f"{ours.hex()}; check the endpoints"
+            )
+
+
+class ClientStream(FrameStream[Item]):
+    """One stream of a client."""
+
+    __slots__ = (
+        "_caller",
+        "_is_congested",
+        "_streams",
+        "_told_version",
+        "bytes_max",
+        "dismissal",
+        "identity",
+        "number",
+    )
+
+    def __init__(self, streams: ClientStreams, caller: Caller) -> None:
+        super().__init__()
+        self.number = streams.open(caller)
+        self._caller = caller
+        self.identity: Identity | None = None
+        """The user at the time of the hello; None if auth was disabled then."""
+        self.dismissal: Error | None = None
+        """Why the node has ended the stream: it does not know the client any more."""
+        self.bytes_max = streams.config.client_outbox_bytes_max
+        """What may wait for the client."""
+        self._streams = streams
+        self._is_congested = False
+        self._told_version: int | None = None
+        """Version of the table in the hello that the client has seen last; None: it has not said
+        hello yet."""
+
+    @property
+    def is_greeted(self) -> bool:
+        """Whether the client has said hello."""
+        return self._told_version is not None
+
+    def judge_again(self) -> None:
+        """End the stream if its token or its user is not valid after a change of the accounts."""
+        if not self.is_greeted:
+            return
+        if self.identity is not None:
+            self._check_token()
+        refusal = self._streams.access.refuse(self.identity, None)
+        if refusal is None or refusal.code != UNAUTHENTICATED or self.dismissal is not None:
+            return
+        if self.identity is None:
+            # The client may have a password that it has not sent, so its certificate is no proof.
+            self._ask_to_reconnect("auth was enabled; connect again")
+        else:
+            self.dismissal = refusal
+            self.close()
+
+    def _check_token(self) -> None:
+        end = self._streams.access.token_end(self._caller.token)
+        if isinstance(end, Error):
+            self._ask_to_reconnect(end.message)
+        elif end is not None:
+            self._streams.expire_at(self.number, end, self._check_token)
+
+    def _ask_to_reconnect(self, reason: str) -> None:
+        """End the stream with a code that clients retry; the new stream is authenticated again."""
+        self.identity = None
+        self.dismissal = Error(code=UNAVAILABLE, message=reason)
+        self.close()
+
+    def greet(self, frame: ClientFrame | WatchFrame) -> None:
+        """The first frame: its hello is checked, and answered.
+
+        Raises BadFrame and TooManyStreams.
+        """
+        self._streams.check_hello(frame)
+        found = self._streams.access.identify(self._caller.names.user, self._caller.token)
+        self._streams.greet(self.number, None if isinstance(found, Error) else found)
+        self._told_version = NO_VERSION
+        if isinstance(found, Error):  # the accounts have changed since the stream was opened
+            self._ask_to_reconnect(found.message)
+        elif found is not None:
+            self.identity = found
+            self._check_token()
+        self.nudge()
+
+    def news(self) -> ServerHello | None:
+        """The node's hello, unless the client has seen it already."""
+        hello = self._streams.hello()
+        if self._told_version == hello.table.version:
+            return None
+        self._told_version = hello.table.version
+        identity = self.identity
+        if identity is None:
+            return hello
+        own = ServerHello()
+        own.CopyFrom(hello)
+        own.principal = identity.number
+        return own
+
+    def note_backlog(self, bytes_max: int) -> None:
+        """The Host is to leave this client alone for a while if more than this waits for it."""
+        if self.waiting_bytes > bytes_max and not self._is_congested:
+            self._is_congested = True
+            self._streams.post(BackpressureOn(self.number))
+
+    def written(self) -> None:
+        """The transport has taken what had waited for the client."""
+        if self._is_congested:
+            self._is_congested = False
+            self._streams.post(BackpressureOff(self.number))
+
+    def end(self) -> None:
+        """The stream is over."""
+        self._streams.close(self.number)
+
+
+def check_size(data: bytes) -> None:
+    """Raises BadFrame for a frame that is too large to be parsed."""
+    if len(data) > CLIENT_MESSAGE_BYTES_MAX:
+        raise BadFrame(f"a frame of {len(data)} bytes; at most {CLIENT_MESSAGE_BYTES_MAX}")

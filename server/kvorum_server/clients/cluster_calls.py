@@ -1,0 +1,67 @@
+"""What operators can call on a node: Cluster.Status, TransferLeadership and CompareStates."""
+
+from collections.abc import Callable
+
+import grpc
+from google.protobuf.message import DecodeError
+
+from kvorum_proto.cluster_pb2 import (
+    CompareRequest,
+    CompareResponse,
+    StatusRequest,
+    StatusResponse,
+    TransferRequest,
+    TransferResponse,
+)
+from kvorum_server.events import CompareAsked, Event, TransferAsked
+from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.transport.context import ServicerContext
+
+
+class ClusterCalls:
+    """Runs on the node's event loop; each call takes one message and returns one."""
+
+    def __init__(
+        self,
+        *,
+        directory: Directory,
+        status: Callable[[StatusRequest], StatusResponse],
+        post: Callable[[Event], None],
+    ) -> None:
+        self._directory = directory
+        self._status = status
+        self._post = post
+
+    async def status(self, request: bytes, context: ServicerContext) -> bytes:
+        """Handler of ``Cluster.Status``."""
+        try:
+            question = StatusRequest.FromString(request)
+        except DecodeError as error:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a StatusRequest: {error}")
+        return self._status(question).SerializeToString()
+
+    async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
+        """Handler of ``Cluster.TransferLeadership``."""
+        try:
+            message = TransferRequest.FromString(request)
+        except DecodeError as error:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a TransferRequest: {error}")
+        directory = self._directory
+        members = {name: identity for identity, (name, _) in directory.addresses().items()}
+        target = members.get(message.target)
+        if message.target and target is None:
+            await context.abort(grpc.StatusCode.NOT_FOUND, f"no member is named {message.target!r}")
+        self._post(TransferAsked(message.group, target))
+        leader = directory.name_of(directory.leader_of(message.group))
+        return TransferResponse(leader=leader).SerializeToString()
+
+    async def compare(self, request: bytes, context: ServicerContext) -> bytes:
+        """Handler of ``Cluster.CompareStates``."""
+        try:
+            CompareRequest.FromString(request)
+        except DecodeError as error:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a CompareRequest: {error}")
+        self._post(CompareAsked())
+        groups = self._status(StatusRequest()).groups
+        led = [group.group for group in groups if group.role == "leader"]
+        return CompareResponse(groups=led).SerializeToString()

@@ -1,0 +1,76 @@
+"""What clients are told first: the cluster's id, who this node is, and where to ask for what.
+
+The hello is looked at now and then and made anew only when something in it may have changed: the
+catalog, or who leads a group. When its partition table or the members did, the table gets the next
+version, which every reply frame carries, and clients are told the new one. Versions count per
+process: they say "newer", not what. Which nodes hold a group is known everywhere, since it is in
+the catalog; who leads it, only where it is held.
+"""
+
+from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
+from kvorum_proto.tokens import TokenRange
+from kvorum_server.clients.client_streams import WIRE_VERSION
+from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
+
+
+class HelloCache:
+    """The present hello of one node."""
+
+    def __init__(self, host: Host, name: str) -> None:
+        self._host = host
+        self._name = name
+        self._known: tuple[tuple[int, int], dict[GroupId, ReplicaId | None]] | None = None
+        self.hello = ServerHello()
+        self.refresh()
+
+    def refresh(self) -> bool:
+        """Brings the hello up to date; whether the catalog or a leader has changed."""
+        host = self._host
+        bootstrap = host.bootstrap
+        if bootstrap is None:
+            return False
+        catalog = host.replicas.get(CATALOG_GROUP)
+        known = (catalog.applied if catalog is not None else (0, 0), host.directory.leaders())
+        if known == self._known:
+            return False
+        self._known = known
+        addresses = {
+            identity: address for identity, (_, address) in host.directory.addresses().items()
+        }
+        partitions = [
+            self._partition(number, bootstrap.partitions, addresses)
+            for number in range(bootstrap.partitions)
+        ]
+        present = self.hello
+        if (
+            partitions != present.table.partitions
+            or [*addresses.values()] != present.addresses
+            or host.directory.level != present.level
+        ):
+            self.hello = ServerHello(
+                wire_version=WIRE_VERSION,
+                cluster_id=bootstrap.cluster_id,
+                member=host.identity,
+                name=self._name,
+                table=PartitionTable(
+                    version=present.table.version + 1,
+                    partitions=partitions,
+                    catalog_index=known[0][0],
+                ),
+                addresses=addresses.values(),
+                address=addresses.get(host.identity, ""),
+                level=host.directory.level,
+            )
+        return True
+
+    def _partition(self, number: int, partitions: int, addresses: dict[NodeId, str]) -> Partition:
+        directory, group = self._host.directory, number + 1
+        tokens = TokenRange.of_partition(number, partitions)
+        return Partition(
+            group=group,
+            token_first=tokens.first,
+            token_last=tokens.last,
+            leader=addresses.get(directory.leader_of(group) or 0, ""),
+            replicas=[addresses[one] for one in directory.holders(group) if one in addresses],
+        )

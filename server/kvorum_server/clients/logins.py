@@ -1,0 +1,265 @@
+"""Auth.Login: a password for a token, once for each client and not for each of its connections.
+
+Checking a password takes a core for a tenth of a second, so it happens in a thread, one after the
+other, and what was right is remembered: a thousand programs of one user that start together cost
+one check. Whoever guesses waits (``auth/attempts.py``).
+"""
+
+import asyncio
+import dataclasses
+import hmac
+import math
+import secrets
+import time
+from collections import OrderedDict
+from functools import partial
+from typing import TypeAlias
+
+import grpc
+from google.protobuf.message import DecodeError
+
+from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
+from kvorum_proto.command_pb2 import Error, PasswordHash, User
+from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, is_password
+from kvorum_proto.shorten import shorten
+from kvorum_proto.stream import WRONG_PASSWORD
+from kvorum_proto.user_claim import claimed_user
+from kvorum_server.auth.attempts import Attempts, source_of
+from kvorum_server.auth.tokens import RESCUE, Identity
+from kvorum_server.multigroup.access import RESCUE_ROLE, Access
+from kvorum_server.transport.call_guard import Note, status_of
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.remote_caller import Caller
+
+TOKEN_SECONDS = 3600
+WAITING_MAX = 256
+"""Logins that wait for their check; who comes then is told to try again."""
+REMEMBERED_MAX = 1000
+
+Attempt: TypeAlias = tuple[str, bytes, bytes]
+"""The user name, the stored hash of its password, and a keyed digest of the given password."""
+
+
+class LoginRefused(Exception):
+    """Why somebody gets no token, with the status of gRPC for it."""
+
+    def __init__(self, status: grpc.StatusCode, reason: str) -> None:
+        super().__init__(reason)
+        self.status = status
+
+    @property
+    def is_wrong(self) -> bool:
+        """Whether it is about the password, and no time would help."""
+        return self.status is grpc.StatusCode.UNAUTHENTICATED
+
+
+class Logins:
+    """Runs on the node's event loop."""
+
+    def __init__(self, access: Access, note: Note) -> None:
+        self._access = access
+        self._note = note
+        self._attempts = Attempts()
+        self._checking = asyncio.Lock()
+        self._waiting = 0
+        self._latest: dict[str, asyncio.Task[bool]] = {}
+        """The last pending attempt of each source."""
+        self._secret = secrets.token_bytes(32)
+        self._known: OrderedDict[Attempt, bool] = OrderedDict()
+        """Whether they were right, the latest last."""
+        self._nobodys: PasswordHash | None = None
+
+    async def login(self, request: bytes, context: ServicerContext) -> bytes:
+        """Handler of ``Auth.Login``."""
+        try:
+            asked = LoginRequest.FromString(request)
+        except DecodeError:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a LoginRequest")
+        try:
+            token = self.issue(await self.check(asked.user, asked.password, context.caller))
+        except LoginRefused as refusal:
+            await context.abort(refusal.status, str(refusal))
+        return LoginResponse(token=token, seconds=TOKEN_SECONDS).SerializeToString()
+
+    async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
+        """Handle ``Auth.WhoAmI``."""
+        try:
+            asked = WhoAmIRequest.FromString(request)
+        except DecodeError:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a WhoAmIRequest")
+        enabled, caller = self._access.counts, context.caller
+        try:
+            name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
+        except LoginRefused as refusal:
+            user = asked.login.user or caller.names.user
+            self._tell(user, caller, "refused", str(refusal), act="whoami")
+            await context.abort(refusal.status, str(refusal))
+        roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
+        response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
+        return response.SerializeToString()
+
+    def _user_of(self, caller: Caller) -> tuple[str, str]:
+        """Return the caller's user and how it was proved. Raise LoginRefused for a bad token."""
+        identity = self._access.identify(caller.names.user, caller.token)
+        if isinstance(identity, Error) and not caller.token:
+            return "", ""
+        error = identity if isinstance(identity, Error) else self._access.refuse(identity, None)
+        if error is not None:
+            raise LoginRefused(status_of(error), error.message)
+        if not isinstance(identity, Identity):
+            raise LoginRefused(
+                grpc.StatusCode.UNAVAILABLE, "this node has no current copy of the users; retry"
+            )
+        if identity == RESCUE:
+            return identity.name, "token"
+        return identity.name, "password" if identity.password_version else "certificate"
+
+    async def _preview(self, asked: WhoAmIRequest, caller: Caller) -> tuple[str, str]:
+        """Return what `_user_of` will return once auth is enabled."""
+        if asked.HasField("login"):
+            _check_encrypted(caller)
+            identity = await self._verify(asked.login.user, asked.login.password, caller.host)
+            return identity.name, "password"
+        name = caller.names.user
+        # A token takes precedence over the certificate, and none survives enabling auth.
+        is_proved = name and (not caller.token or claimed_user(caller.token) == name)
+        return (name, "certificate") if is_proved else ("", "")
+
+    def issue(self, identity: Identity) -> str:
+        """A token for somebody who was checked. Raises LoginRefused without a key to sign it: a
+        check takes a while, and a cluster that is recovered draws another one.
+        """
+        self._check_key()
+        return self._access.issue(identity, TOKEN_SECONDS)
+
+    async def caller(self, name: str, password: str, caller: Caller) -> Caller:
+        """The same caller with the token that its password is worth. Raises LoginRefused."""
+        if not self._access.counts:
+            return caller
+        return dataclasses.replace(
+            caller, token=self.issue(await self.check(name, password, caller))
+        )
+
+    async def check(self, name: str, password: str, caller: Caller) -> Identity:
+        """The user whose password this is. Raises LoginRefused."""
+        try:
+            identity = await self._check(name, password, caller)
+        except LoginRefused as refusal:
+            self._tell(name, caller, "refused", str(refusal))
+            raise
+        self._tell(name, caller, "done")
+        return identity
+
+    def _tell(
+        self, name: str, caller: Caller, outcome: str, reason: str = "", act: str = "login"
+    ) -> None:
+        self._note(
+            user=shorten(name),
+            address=caller.address,
+            act=act,
+            about={},
+            outcome=outcome,
+            reason=reason,
+        )
+
+    async def _check(self, name: str, password: str, caller: Caller) -> Identity:
+        if not self._access.counts:
+            raise LoginRefused(
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "rights do not count in this cluster: no login is needed",
+            )
+        _check_encrypted(caller)
+        self._check_key()
+        return await self._verify(name, password, caller.host)
+
+    def _check_key(self) -> None:
+        if not self._access.can_issue:
+            raise LoginRefused(
+                grpc.StatusCode.UNAVAILABLE, "the catalog has no leader yet; try again"
+            )
+
+    async def _verify(self, name: str, password: str, host: str) -> Identity:
+        """Return the user who has this password. Raise LoginRefused.
+
+        The attempts of one source are decided in order, and the delay is checked before the cache.
+        Otherwise a guess that matches a cached password would bypass the delay.
+        """
+        self._check_delay(host)
+        user, source = self._access.user(name), source_of(host)
+        digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
+        attempt = name, b"" if user is None else user.password.hash, digest
+        is_right = None if source in self._latest else self._known.get(attempt)
+        if is_right is None:
+            if self._waiting >= WAITING_MAX:
+                raise LoginRefused(
+                    grpc.StatusCode.RESOURCE_EXHAUSTED, "too many logins at once; try again"
+                )
+            previous = self._latest.get(source)
+            task = asyncio.ensure_future(self._decide(previous, attempt, user, password, host))
+            self._latest[source] = task
+            self._waiting += 1
+            task.add_done_callback(partial(self._decided, source))
+            # A wrong password counts even if the caller disconnects before the response.
+            is_right = await asyncio.shield(task)
+        if user is None or not is_right:
+            raise LoginRefused(grpc.StatusCode.UNAUTHENTICATED, WRONG_PASSWORD)
+        return Identity(user.number, user.name, user.password_version)
+
+    def _check_delay(self, host: str) -> None:
+        if pause := self._attempts.pause(host, time.monotonic()):
+            raise LoginRefused(
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                f"too many wrong passwords from {host}; try again in {math.ceil(pause)} s",
+            )
+
+    async def _decide(
+        self,
+        previous: "asyncio.Task[bool] | None",
+        attempt: Attempt,
+        user: User | None,
+        password: str,
+        host: str,
+    ) -> bool:
+        """Return whether the password is right, after the `previous` attempt of the same source.
+
+        A repeated wrong password is not counted again, because many programs may have an old one.
+        """
+        if previous is not None:
+            await asyncio.wait([previous])
+        self._check_delay(host)
+        if attempt in self._known:
+            return self._known[attempt]
+        async with self._checking:
+            if attempt in self._known:  # another source has just sent the same password
+                return self._known[attempt]
+            self._known[attempt] = is_right = await self._is_right(user, password)
+        if not is_right:
+            self._attempts.failed(host, time.monotonic())
+        while len(self._known) > REMEMBERED_MAX:
+            self._known.popitem(last=False)
+        return is_right
+
+    def _decided(self, source: str, task: "asyncio.Task[bool]") -> None:
+        self._waiting -= 1
+        if self._latest.get(source) is task:
+            del self._latest[source]
+        if not task.cancelled():
+            task.exception()  # the caller may have disconnected
+
+    async def _is_right(self, user: User | None, password: str) -> bool:
+        """Takes as long for a user who is none: names are not to be found out."""
+        if len(password) > PASSWORD_BYTES_MAX:
+            return False
+        if self._nobodys is None:
+            self._nobodys = await asyncio.to_thread(hash_password, secrets.token_hex())
+        has_one = user is not None and user.HasField("password")
+        known = user.password if user is not None and has_one else self._nobodys
+        return await asyncio.to_thread(is_password, password, known) and has_one
+
+
+def _check_encrypted(caller: Caller) -> None:
+    if not (caller.is_encrypted or caller.is_local):
+        raise LoginRefused(
+            grpc.StatusCode.FAILED_PRECONDITION,
+            "a password must not travel in the clear: connect by TLS",
+        )

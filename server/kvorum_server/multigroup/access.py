@@ -1,0 +1,305 @@
+"""Whether a request may be served, by the rights of who makes it.
+
+Rights stand in the catalog, of which every node has a copy. So a leader judges what it admits, and
+whoever serves a query or a watch judges that, by what this copy says at the moment. A copy that
+hears nothing from its leader may miss that a right was taken away: after BLIND_MS the node refuses
+rather than trusts it.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+
+from kvorum_proto.command_pb2 import (
+    PERMISSION_DENIED,
+    UNAUTHENTICATED,
+    UNAVAILABLE,
+    Error,
+    Grant,
+    RevokedCertificate,
+    Role,
+    User,
+)
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.user_claim import claimed_user
+from kvorum_server.auth.accounts import CAPABILITIES, Accounts
+from kvorum_server.auth.auditor import Auditor
+from kvorum_server.auth.authorizer import Judge
+from kvorum_server.auth.permission_checks import judge_capability, judge_watch
+from kvorum_server.auth.permissions import Capability, Rights
+from kvorum_server.auth.tokens import (
+    RESCUE_NUMBER,
+    Identity,
+    TokenRefused,
+    make_token,
+    read_token,
+    token_end,
+)
+from kvorum_server.config import Config
+from kvorum_server.events import Asked, Proposed
+from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.replica.replica import Replica
+from kvorum_server.types import CATALOG_GROUP, GroupId
+
+BLIND_MS = 10_000
+"""How long a node goes by what it knew of users when it hears nothing new."""
+FRESH_MS = 1000
+NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
+
+RESCUE_ROLE = Role(
+    name="(rescue)",
+    grants=[Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)],
+    capabilities=CAPABILITIES,
+)
+UNLIMITED = Rights.of([RESCUE_ROLE])
+
+
+class Access:
+    """Of one Host, whose replicas these are. ``is_guarded``: whether the node lets nobody in but by
+    TLS; only there can rights count, so that others need not wait until they know whether they do.
+    """
+
+    def __init__(
+        self,
+        replicas: Mapping[GroupId, Replica],
+        directory: Directory,
+        auditor: Auditor,
+        *,
+        is_guarded: bool,
+    ) -> None:
+        self.config = Config()
+        """The node's options with its cluster's settings; the Host sets it before any replica."""
+        self.auditor = auditor
+        self._replicas = replicas
+        self._directory = directory
+        self._is_guarded = is_guarded
+        self._heard_at: int | None = None
+        self._now = 0
+        self._compiled: dict[int, Rights] = {}
+        self._compiled_of: Accounts | None = None
+        self._compiled_version = 0
+
+    def tick(self, now: int) -> None:
+        """Looks whether the copy of the catalog is one to go by."""
+        self._now = now
+        replica = self._replicas.get(CATALOG_GROUP)
+        if replica is not None and (replica.is_leader or replica.is_fresh(FRESH_MS)):
+            self._heard_at = now
+
+    @property
+    def version(self) -> tuple[int, bool]:
+        """Another one when somebody may have lost a right."""
+        accounts = self._accounts
+        return (0 if accounts is None else accounts.version), self._is_blind
+
+    @property
+    def counts(self) -> bool:
+        """Whether rights count in this cluster, or may do: a node that has just begun, or joined,
+        does not know before it has heard from the leader of the catalog, and one whose copy of the
+        catalog is lost does not know any more.
+        """
+        accounts = self._accounts
+        if accounts is not None and accounts.enabled:
+            return True
+        return self._is_guarded and (accounts is None or self._heard_at is None)
+
+    @property
+    def _accounts(self) -> Accounts | None:
+        catalog = self._directory.catalog
+        return None if catalog is None else catalog.accounts
+
+    @property
+    def _is_blind(self) -> bool:
+        if self._accounts is None or self._heard_at is None:
+            return True
+        return self._now - self._heard_at > BLIND_MS
+
+    @property
+    def log_time(self) -> int:
+        """Of the catalog, milliseconds."""
+        replica = self._replicas.get(CATALOG_GROUP)
+        return 0 if replica is None else replica.log_time
+
+    # --- Who it is ---
+
+    def identify(self, name: str, token: str) -> Identity | Error | None:
+        """Who shows this token, or the certificate of this user; None where nobody is asked.
+
+        Who has both is whom the token names: programs of several users may share a machine.
+        """
+        accounts = self._accounts
+        if accounts is None or not accounts.enabled:
+            return None
+        claimed = claimed_user(token)
+        if claimed is not None and claimed != name:
+            reason = (
+                f"the client names the user {claimed!r} but has no password or certificate for it; "
+                "give a user and its password"
+            )
+            return Error(code=UNAUTHENTICATED, message=reason)
+        if token and claimed is None:
+            try:
+                return read_token(accounts, token, self.log_time)
+            except TokenRefused as refusal:
+                return Error(code=UNAUTHENTICATED, message=str(refusal))
+        user = accounts.users.get(name)
+        if user is not None:
+            return Identity(user.number, user.name)
+        if name:
+            reason = f"the certificate is of {name!r}, who is no user of this cluster"
+        else:
+            reason = (
+                "this cluster asks who you are: give a user and its password, or a certificate "
+                "that names a user"
+            )
+        return Error(code=UNAUTHENTICATED, message=reason)
+
+    @property
+    def revoked_certificates(self) -> Mapping[str, RevokedCertificate]:
+        """The revoked certificates by serial number; a change replaces the mapping."""
+        accounts = self._accounts
+        return NONE_REVOKED if accounts is None else accounts.revoked_certificates
+
+    def is_revoked(self, serial: str) -> bool:
+        """Return whether the certificate with this serial number is revoked."""
+        return serial in self.revoked_certificates
+
+    def is_removed_node(self, name: str) -> bool:
+        """Return whether a node was removed and no node of its name was added since."""
+        catalog = self._directory.catalog
+        if catalog is None:
+            return False
+        roster = catalog.roster
+        is_present = roster.named(name) is not None or name in roster.expected
+        return not is_present and any(one.name == name for one in roster.removed.values())
+
+    def token_end(self, token: str) -> int | Error | None:
+        """Return the log time at which a token expires, or why it is invalid.
+
+        The result is None if auth is disabled or `token` is not a token.
+        """
+        accounts = self._accounts
+        if accounts is None or not accounts.enabled or not token or claimed_user(token) is not None:
+            return None
+        try:
+            return token_end(accounts, token, self.log_time)
+        except TokenRefused as refusal:
+            return Error(code=UNAUTHENTICATED, message=str(refusal))
+
+    def roles_of(self, name: str) -> list[Role]:
+        """Return the roles of a user; none if there is no such user."""
+        accounts, user = self._accounts, self.user(name)
+        return [] if accounts is None or user is None else accounts.roles_of(user)
+
+    def name_of(self, number: int) -> str:
+        """The name of the user of a number; empty when there is none any more."""
+        accounts = self._accounts
+        return "" if accounts is None or not number else accounts.name_of(number) or f"#{number}"
+
+    def user(self, name: str) -> User | None:
+        """The user of a name."""
+        accounts = self._accounts
+        return None if accounts is None else accounts.users.get(name)
+
+    @property
+    def can_issue(self) -> bool:
+        """Whether there is a key to sign tokens with: a moment after rights begin to count."""
+        accounts = self._accounts
+        return accounts is not None and bool(accounts.state.token_key)
+
+    def issue(self, identity: Identity, seconds: int) -> str:
+        """A token for somebody who has proved who it is."""
+        accounts = self._accounts
+        assert accounts is not None
+        return make_token(accounts, identity, self.log_time + seconds * 1000)
+
+    def rights(self, identity: Identity | None, *, as_known: bool = False) -> Rights | Error:
+        """What somebody may do now; the error says why there is nothing. ``as_known``: also by what
+        may be old.
+        """
+        accounts = self._accounts
+        has_forgotten = accounts is None and self._heard_at is not None
+        if has_forgotten or (self._is_blind and not as_known):
+            return Error(
+                code=UNAVAILABLE,
+                message="this node has not heard lately who may do what; ask another one",
+            )
+        if accounts is None or not accounts.enabled:
+            return UNLIMITED
+        if identity is None:
+            return Error(code=UNAUTHENTICATED, message="this cluster asks who you are: log in")
+        if identity.number == RESCUE_NUMBER:
+            return UNLIMITED
+        user = accounts.users.get(identity.name)
+        if user is None or user.number != identity.number:
+            return Error(code=UNAUTHENTICATED, message=f"{identity.name!r} is a user no more")
+        if identity.password_version and identity.password_version != user.password_version:
+            reason = f"{identity.name!r} has another password: log in again"
+            return Error(code=UNAUTHENTICATED, message=reason)
+        return self._rights_of(accounts, identity)
+
+    def known_rights(self, identity: Identity | None) -> Rights | None:
+        """Return a user's permissions as last known, for its limits; None if there is no user."""
+        rights = None if identity is None else self.rights(identity, as_known=True)
+        return rights if isinstance(rights, Rights) else None
+
+    def _rights_of(self, accounts: Accounts, identity: Identity) -> Rights:
+        """Compiled once, and again when anything about users has changed."""
+        if self._compiled_of is not accounts or self._compiled_version != accounts.version:
+            self._compiled_of, self._compiled_version = accounts, accounts.version
+            self._compiled.clear()
+        rights = self._compiled.get(identity.number)
+        if rights is None:
+            roles = accounts.roles_of(accounts.users[identity.name])
+            rights = self._compiled[identity.number] = Rights.of(roles)
+        return rights
+
+    # --- What it may do ---
+
+    def judge(self, asked: Proposed | Asked, replica: Replica) -> Judge | Error | None:
+        """For requests to a replica; None: nobody is asked. An error is for each of them."""
+        if not self.counts:
+            return None
+        identity = asked.identity
+        rights = self.rights(identity)
+        if isinstance(rights, Error):
+            return rights
+        is_catalog = replica.group == CATALOG_GROUP
+        user = self.user(identity.name) if is_catalog and identity is not None else None
+        return Judge(
+            rights,
+            0 if identity is None else identity.number,
+            replica.group,
+            replica.machine.keys_of_lease,
+            partial(self.auditor.denied, asked.connection, identity),
+            self.config,
+            user.name if user is not None and user.HasField("password") else "",
+        )
+
+    def refuse_watch(
+        self, connection: int, identity: Identity | None, created: WatchCreate
+    ) -> Error | None:
+        """Why somebody may not watch a range, or not any more."""
+        if not self.counts:
+            return None
+        rights = self.rights(identity)
+        if isinstance(rights, Error):
+            return rights
+        reason = judge_watch(rights, created)
+        if not reason:
+            return None
+        error = Error(code=PERMISSION_DENIED, message=reason)
+        self.auditor.denied(connection, identity, created, error)
+        return error
+
+    def refuse(self, identity: Identity | None, capability: Capability | None) -> Error | None:
+        """Why somebody may not do what takes a capability; None: any user may. The status is there
+        also when the catalog has no leader, for those who had the right to it.
+        """
+        if not self.counts:
+            return None
+        rights = self.rights(identity, as_known=capability in (None, "status"))
+        if isinstance(rights, Error):
+            return rights
+        if capability and (reason := judge_capability(rights, capability)):
+            return Error(code=PERMISSION_DENIED, message=reason)
+        return None

@@ -1,0 +1,661 @@
+"""A node without sockets, disk and clock: all its replicas, moved by turns.
+
+``effects = host.turn(now, events)`` is everything a shell can do with it.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import Protocol
+
+from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_server.auth.auditor import Auditor
+from kvorum_server.config import Config
+from kvorum_server.consensus.ready import Randomness
+from kvorum_server.events import (
+    Appended,
+    Asked,
+    BackpressureOff,
+    BackpressureOn,
+    Bootstrapped,
+    CompareAsked,
+    Disconnected,
+    Effects,
+    Event,
+    Flushed,
+    JoinRequested,
+    PeerConnected,
+    PeerDisconnected,
+    Proposed,
+    Received,
+    Stopping,
+    Ticked,
+    TransferAsked,
+    WatchesAsked,
+)
+from kvorum_server.kv.group_view import GroupView
+from kvorum_server.kv.lease import timestamp_command
+from kvorum_server.multigroup.access import Access
+from kvorum_server.multigroup.checkpoints import Checkpoints
+from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.group_requests import Calls
+from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
+from kvorum_server.multigroup.membership import Membership, SecretSource
+from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
+from kvorum_server.multigroup.replica_registry import Replicas
+from kvorum_server.multigroup.watch_manager import Watching
+from kvorum_server.multigroup.writes import Writes
+from kvorum_server.placement.bootstrap import initial_configurations
+from kvorum_server.replica.batching import error_result
+from kvorum_server.replica.outbox import Outbox, TurnBudget
+from kvorum_server.replica.replica import Replica
+from kvorum_server.replica.requests import NODES
+from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.record import BootstrapRecord
+from kvorum_server.storage.recovery import Recovered
+from kvorum_server.storage.room import resume_bytes
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    Envelope,
+    GroupAnswer,
+    GroupCall,
+    GroupId,
+    NodeId,
+    ReplicaRemoved,
+)
+
+
+def _is_guarded(config: Config) -> bool:
+    """Whether a node lets nobody in but by TLS."""
+    return bool(config.tls_certificate) and config.tls_plain == "refused"
+
+
+class HostRandomness(Randomness, SecretSource, Protocol):
+    """Where all chance of a node comes from."""
+
+
+class Host:
+    """All replicas of a node. Every method but ``turn`` only looks."""
+
+    def __init__(
+        self, *, config: Config, engine: Engine, recovered: Recovered, randomness: HostRandomness
+    ) -> None:
+        self.config = config
+        self.identity: NodeId = recovered.identity
+        self.boot = recovered.boot
+        self.bootstrap: Bootstrap | None = None
+        self.has_bootstrapped = recovered.bootstrap is not None
+        """Whether the bootstrap record of the cluster is durable here: only then is it passed
+        on."""
+        self.disk_full = False
+        self.stopping = False
+        self.peers: set[NodeId] = set()
+        self._plaintext_peers = PlaintextPeers()
+        self._now = 0
+        self._log_time_at_stop: dict[GroupId, int] = {}
+        self._last_collected: GroupId = 0
+        self._engine_is_behind = False
+        self._is_calm = False
+        """Whether all replicas could do without a tick when they were looked at last."""
+        self._active: dict[GroupId, Replica] = {}
+        self._overlay = Overlay(engine)
+        self._replicas = Replicas(
+            config=config,
+            overlay=self._overlay,
+            recovered=recovered,
+            randomness=randomness,
+            leader_address=lambda group: self.directory.leader_address(group),
+            quorum_without=lambda identity: self._membership.quorum_without(identity),
+            unguarded=self._unguarded,
+        )
+        self.replicas = self._replicas.by_group
+        self.directory = Directory(self.replicas)
+        self._calls = Calls(
+            identity=self.identity,
+            directory=self.directory,
+            peers=self.peers,
+            activate=self._activate,
+        )
+        self._membership = Membership(
+            identity=self.identity,
+            config=config,
+            replicas=self._replicas,
+            directory=self.directory,
+            peers=self.peers,
+            calls=self._calls,
+            secrets=randomness,
+        )
+        self._level = self.directory.level
+        """What a turn admits under a level goes into entries of that level."""
+        self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
+        self.access = Access(
+            self.replicas, self.directory, self._auditor, is_guarded=_is_guarded(config)
+        )
+        self._watching = Watching(config, self.replicas, self.access)
+        self._writes = Writes()
+        self._checkpoints = Checkpoints(config, self.replicas)
+        if recovered.bootstrap is not None:
+            self._recover(recovered)
+
+    def moved_to(self, address: str) -> None:
+        """Others reach this node at an address that the catalog may not have yet."""
+        self._membership.address = address
+
+    # --- Start ---
+
+    def _recover(self, recovered: Recovered) -> None:
+        assert recovered.bootstrap is not None
+        self._begin(Bootstrap.FromString(recovered.bootstrap))
+        for recovered_replica in recovered.replicas.values():
+            self._replicas.add(recovered_replica)
+
+    def _begin(self, bootstrap: Bootstrap) -> None:
+        self.bootstrap = bootstrap
+        self._replicas.begin(bootstrap)
+        self.config = self.access.config = self._replicas.config
+
+    def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
+        """Takes the bootstrap record of the cluster and creates this node's replicas."""
+        if self.bootstrap is not None:
+            assert self.bootstrap == bootstrap, "the bootstrap record is never replaced"
+            return
+        self._begin(bootstrap)
+        outbox.records.append(BootstrapRecord(bootstrap.SerializeToString(deterministic=True)))
+        outbox.when_durable.append(self._bootstrap_is_durable)
+        for group, configuration in initial_configurations(bootstrap).items():
+            replica = configuration.replica_of(self.identity)
+            if replica is not None:
+                self._replicas.create(group, replica, configuration, outbox)
+
+    def _bootstrap_is_durable(self) -> None:
+        self.has_bootstrapped = True
+
+    # --- The turn ---
+
+    def turn(
+        self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
+    ) -> Effects:
+        """Takes in what has happened up to ``now`` (monotonic milliseconds, sampled after the
+        events). ``moment`` is the same in seconds, by a finer clock, and so long has the
+        first event waited: both are for figures alone.
+
+        1.  It takes in the events that have arrived since the last turn,
+        2.  lets every replica propose what was admitted, as one log entry,
+        3.  drains the consensus cores: messages that may leave, records for the write-ahead log,
+        4.  applies what is committed and durable, for all groups into one overlay; when messages or
+            records of this turn wait to leave, the next turn does it, at once (see ``_apply``),
+        5.  writes the overlay to the engine, once,
+        6.  answers queries, tells watches what has happened, moves snapshots a step, asks for a
+            checkpoint when one is due.
+
+        Messages that promise what a write makes durable wait in ``_writes``: they have no way out
+        before the shell says ``Appended``.
+        """
+        outbox = Outbox(
+            budget=TurnBudget.of(self.config),
+            auditor=self._auditor,
+            records=self._replicas.take_unwritten(),
+            moment=moment,
+            arrived_at=moment - waited,
+        )
+        self._now = now
+        self._level = self.directory.level
+        for replica in self._active.values():
+            replica.at(now)
+        for envelope in self._calls.take_own():
+            self._receive(self.identity, envelope, outbox)
+        for event in events:
+            self._take(event, outbox)
+        active = self._active.values()
+        for replica in active:
+            if replica.requests.has_new:
+                replica.requests.propose(replica, self._level, outbox)
+        self._drain(list(active), outbox)
+        self._drain(self._apply(outbox), outbox)
+        if len(self._overlay):
+            self._checkpoints.rows_changed()
+        self._overlay.flush()
+        for replica in active:
+            if replica.is_leader:
+                self._calls.run_deferred_requests(replica, outbox)
+            replica.comparison.take_view(self._overlay.engine, replica.space)
+            if replica.requests.readers.waiting:
+                replica.requests.readers.serve(replica, outbox)
+            if replica.transfers.are_under_way:
+                self._transfer_rows(replica, outbox)
+        self._watching.serve(now, outbox)
+        self._calls.answer(outbox)
+        self._checkpoints.ask_when_due(now)
+        effects = self._effects(outbox)
+        self._let_rest()
+        effects.again = self.has_work
+        return effects
+
+    def absorb(self, event: Event, moment: float) -> Event | None:
+        """Takes in, between two turns, what seldom calls for one: answers to a leader, and a write
+        that no message waits for. What is left of the event needs a turn, and so does what has come
+        of the rest (``has_work``).
+        """
+        if isinstance(event, Received):
+            for place, envelope in enumerate(event.envelopes):
+                if not self._absorbs_message(event.peer, envelope):
+                    return Received(event.peer, event.envelopes[place:]) if place else event
+            return None
+        is_taken_in = isinstance(event, Appended) and self._absorbs_write(event.write, moment)
+        return None if is_taken_in else event
+
+    def _absorbs_message(self, peer: NodeId, envelope: Envelope) -> bool:
+        replica = self.replicas.get(envelope.group)
+        if replica is None or replica.replica != envelope.target_replica:
+            return False
+        replica.consensus.rest_until(self._replicas.ticks)
+        if not replica.absorbs(peer, envelope):
+            return False
+        self._activate_if_due(replica)
+        return True
+
+    def _absorbs_write(self, number: int, moment: float) -> bool:
+        for write in self._writes.until(number):
+            if write.then:
+                return False
+            for held in write.held:
+                replica = self.replicas.get(held.group)
+                if replica is None or replica.replica != held.replica or held.messages:
+                    return False
+        if any(replica.has_due_backlog for replica in self.replicas.values()):
+            return False  # it waits for the disk
+        for write in self._writes.confirm(number):
+            for held in write.held:
+                replica = self.replicas[held.group]
+                replica.confirm(held, moment)
+                self._activate_if_due(replica)
+        return True
+
+    def _activate_if_due(self, replica: Replica) -> None:
+        if replica.consensus.has_ready():
+            self._activate(replica)
+        else:
+            # At the next tick a follower may have to hear that what it holds is committed.
+            self._is_calm = self._is_calm and replica.consensus.may_rest(1)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a turn is due although nothing more has happened."""
+        return bool(self._active) or self._watching.has_work or self._calls.has_work
+
+    @property
+    def rest_ticks(self) -> int:
+        """In how many of the next ticks nothing is due: the shell may call ``rest`` before its next
+        event in place of ``Ticked`` for each. Never those in which leaders of this node send
+        heartbeats. Who leads nothing is woken by those of others before its rest is over, and
+        begins another: the leader of one group must not put off the election of another.
+        """
+        if self.bootstrap is None or self.stopping or self.disk_full or not self._is_calm:
+            return 0
+        if self._active or self._writes or self._calls.are_under_way:
+            return 0
+        beats = [replica.consensus.beat_ticks for replica in self.replicas.values()]
+        every = min(filter(None, beats), default=0)
+        if every:
+            rest = every - 1 - self._replicas.ticks % every
+        else:
+            rest = 2 * self.config.heartbeat_ticks + 1
+            for replica in self.replicas.values():
+                rest = min(rest, replica.consensus.times_out_at - self._replicas.ticks - 1)
+        return max(0, min(rest, self._membership.rest_ticks))
+
+    def rest(self, ticks: int) -> None:
+        """So many ticks have passed in which nothing was due; between two turns."""
+        self._replicas.ticks += ticks
+        self._membership.rest(ticks)
+
+    def _let_rest(self) -> None:
+        """Only replicas that have something left to do take part in the next turn by themselves."""
+        ticks = 2 * self.config.heartbeat_ticks + 2
+        self._is_calm = (
+            self._is_calm
+            and not self._writes
+            and all(replica.may_rest(ticks) for replica in self._active.values())
+        )
+        busy = [
+            replica
+            for replica in self._active.values()
+            if replica.has_work or (replica.has_due_backlog and not self._is_held_up(replica))
+        ]
+        # Another one begins each turn, since what a turn may do is shared by all groups.
+        self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
+
+    def _apply(self, outbox: Outbox) -> list[Replica]:
+        """Applies what is committed, after what others wait for has left; returns who did.
+
+        Applying a large entry takes milliseconds. Messages and records of this turn leave first:
+        the next turn, which follows at once, applies. A follower also lets its write become durable
+        and be acknowledged before: the leader waits for that, nobody for what a follower applies.
+        It does not apply at all while its engine is behind; a leader's clients are refused instead.
+        """
+        leaving = bool(outbox.records or outbox.urgent or outbox.messages)
+        applying = []
+        for replica in self._active.values():
+            if replica.has_due_backlog:
+                held_up = leaving or self._is_held_up(replica)
+                if self._engine_is_behind and not replica.is_leader:
+                    continue
+                if not held_up or not replica.wait_with_backlog():
+                    replica.apply(outbox)
+                    applying.append(replica)
+        return applying
+
+    def _is_held_up(self, replica: Replica) -> bool:
+        return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
+
+    def _activate(self, replica: Replica) -> Replica:
+        """A replica that an event concerns takes part in the turn; the others cost nothing."""
+        if self._active.get(replica.group) is not replica:
+            self._wake(replica)
+            self._active[replica.group] = replica
+        return replica
+
+    def _wake(self, replica: Replica) -> None:
+        replica.consensus.rest_until(self._replicas.ticks)
+        replica.at(self._now)
+
+    def _activate_all(self) -> list[Replica]:
+        return [self._activate(replica) for replica in self.replicas.values()]
+
+    def _take(self, event: Event, outbox: Outbox) -> None:
+        match event:
+            case Received():
+                for envelope in event.envelopes:
+                    self._receive(event.peer, envelope, outbox)
+            case Appended():
+                self._confirm(event.write, outbox)
+            case Proposed():
+                replica = self._find(event.connection, event.group, event.ids, outbox)
+                if replica is not None:
+                    judge = None
+                    if event.connection != NODES:
+                        judge = self.access.judge(event, replica)
+                    replica.requests.submit(replica, event, self._level, judge, outbox)
+            case Asked():
+                replica = self._find(event.connection, event.group, event.ids, outbox)
+                if replica is not None:
+                    judge = self.access.judge(event, replica)
+                    replica.requests.ask(replica, event, judge, outbox)
+            case Ticked():
+                self._tick(event, outbox)
+            case PeerConnected():
+                self.peers.add(event.peer)
+                self._plaintext_peers.connected(event)
+                self._hint(event.peer, connected=True)
+            case PeerDisconnected():
+                self.peers.discard(event.peer)
+                self._hint(event.peer, connected=False)
+            case WatchesAsked():
+                self._watching.ask(event, outbox)
+            case Disconnected():
+                self._watching.disconnect(event.connection)
+                for replica in self.replicas.values():
+                    replica.requests.forget(event.connection)
+            case BackpressureOn():
+                self._watching.pause(event.connection)
+                for replica in self.replicas.values():
+                    replica.requests.readers.pause(event.connection)
+            case BackpressureOff():
+                self._watching.resume(event.connection)
+                for replica in self._activate_all():
+                    replica.requests.readers.resume(event.connection)
+            case Flushed():
+                self._activate_all()
+                self._checkpoints.done(event.flush, outbox)
+            case Bootstrapped():
+                self._bootstrap(event.bootstrap, outbox)
+                self._activate_all()
+            case JoinRequested():
+                self._activate_all()
+                self._membership.join_requested(event, outbox)
+            case TransferAsked():
+                self._transfer(event.group, event.target)
+            case CompareAsked():
+                for replica in self._activate_all():
+                    replica.comparison.ask()
+            case Stopping():
+                self.stopping = True
+                self._save_log_time(outbox)
+                self._hand_over()
+
+    def _find(
+        self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox
+    ) -> Replica | None:
+        """The replica that a request is meant for, or a refusal for each of its ids."""
+        replica = self.replicas.get(group)
+        if replica is None:
+            if self.bootstrap is None:
+                result = error_result(
+                    UNAVAILABLE, "the cluster is not complete yet; start its other initial nodes"
+                )
+            else:
+                result = error_result(
+                    WRONG_GROUP,
+                    f"this node holds no replica of group {group}; refresh the table",
+                    leader=self.directory.holder_address(group),
+                )
+            outbox.reply(connection, group, list(ids), [result] * len(ids), 0, 0, 0)
+            return None
+        return self._activate(replica)
+
+    def _receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
+        if isinstance(envelope.message, (GroupCall, GroupAnswer)):
+            request = self._calls.receive(peer, envelope, outbox)
+            if request is not None:
+                self._take(request, outbox)
+            return
+        replica = self.replicas.get(envelope.group)
+        target = envelope.target_replica
+        is_gone = self._replicas.is_gone(envelope.group, target)
+        if not is_gone and (replica is None or replica.replica != target):
+            replica = self._membership.begin(peer, envelope, outbox)
+        if replica is not None and replica.replica == target:
+            if self._active.get(replica.group) is replica:
+                replica.step(peer, envelope, outbox)
+                return
+            self._wake(replica)
+            replica.step(peer, envelope, outbox)
+            if not replica.is_done(outbox):
+                self._active[replica.group] = replica
+        elif is_gone and not isinstance(envelope.message, ReplicaRemoved):
+            outbox.send_message(
+                peer,
+                envelope.group,
+                envelope.target_replica,
+                envelope.source_replica,
+                ReplicaRemoved(envelope.target_replica),
+            )
+
+    def _unguarded(self) -> str:
+        """Return why auth cannot be enabled now, or an empty string."""
+        members = self.directory.contacts()
+        return self._membership.unguarded() or self._plaintext_peers.obstacle(members)
+
+    def _hint(self, peer: NodeId, *, connected: bool) -> None:
+        for replica in self._activate_all():
+            other = replica.consensus.configuration.replica_of(peer)
+            if other is None:
+                continue
+            if connected:
+                replica.consensus.connection_restored(other)
+            else:
+                replica.consensus.connection_lost(other)
+
+    def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
+        """Empties the consensus objects; what waits for no write under way may go at once."""
+        while replicas:
+            for replica in replicas:
+                while replica.consensus.has_ready():
+                    replica.drain(outbox)
+            replicas = []
+            if outbox.held and not outbox.records and not self._writes:
+                held, outbox.held = outbox.held, []
+                for waiting in held:
+                    replica = self._active[waiting.group]
+                    replica.durable(waiting, outbox)
+                    replicas.append(replica)
+
+    def _confirm(self, write: int, outbox: Outbox) -> None:
+        for done in self._writes.confirm(write):
+            for held in done.held:
+                replica = self.replicas.get(held.group)
+                if replica is not None and replica.replica == held.replica:
+                    self._activate(replica).durable(held, outbox)
+            for action in done.then:
+                action()
+        for replica in self.replicas.values():
+            if replica.has_due_backlog:
+                self._activate(replica)
+
+    def _effects(self, outbox: Outbox) -> Effects:
+        effects = Effects(append=self._writes.begin(outbox))
+        self._checkpoints.count(outbox.records)
+        effects.flush = self._checkpoints.begin()
+        outbox.into(effects)
+        effects.acts = self._auditor.take()
+        return effects
+
+    # --- Ticks, disk space, leadership ---
+
+    def _tick(self, tick: Ticked, outbox: Outbox) -> None:
+        self._engine_is_behind, free_bytes = tick.engine_is_behind, tick.free_bytes
+        reserve = self.config.disk_reserve_bytes
+        resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
+        if free_bytes < max(1, reserve):
+            self.disk_full = True
+        elif free_bytes >= resume:
+            self.disk_full = False
+        self._replicas.ticks += 1
+        self.access.tick(self._now)
+        self._watching.judge_again(outbox)
+        self._calls.tick()
+        sending = sum(replica.transfers.is_sending for replica in self.replicas.values())
+        ticks = self._replicas.ticks
+        self._is_calm = True
+        for replica in self.replicas.values():
+            replica.transfers.sharers = sending
+            replica.requests.stopping = self.stopping
+            replica.consensus.watched = self._watching.is_watched(replica.group)
+            replica.free_bytes, replica.resume_bytes = free_bytes, resume
+            replica.consensus.rest_until(ticks - 1)
+            if replica.tick(self._now, self.disk_full, self.peers, outbox):
+                self._activate(replica)
+            elif self._is_calm:
+                self._is_calm = replica.may_rest(2 * self.config.heartbeat_ticks + 2)
+            if replica.is_leader:
+                self._calls.run_deferred_requests(replica, outbox)
+            if self.disk_full:
+                leave_full_disk(self._activate(replica), self.peers)
+        if self._collect_garbage():
+            self._is_calm = False
+        self._checkpoints.watch(disk_full=self.disk_full)
+        if self.stopping:
+            self._hand_over()
+        else:
+            for replica in self._membership.tick(outbox):
+                if replica.consensus.has_ready() or replica.requests.has_new:
+                    self._activate(replica)
+            for group, replica in list(self._active.items()):
+                if self.replicas.get(group) is not replica:
+                    del self._active[group]
+
+    def _collect_garbage(self) -> bool:
+        """A slice of what compaction has forgotten, of one group a tick: the groups take turns.
+        False when there is none.
+        """
+        groups = sorted(self.replicas)
+        last = bisect_right(groups, self._last_collected)
+        for group in groups[last:] + groups[:last]:
+            self._last_collected = group
+            replica = self.replicas[group]
+            if not replica.consensus.rebuilding and replica.machine.collect_garbage():
+                return True
+        return False
+
+    def _transfer(self, group: GroupId, target: NodeId | None) -> None:
+        replica = self.replicas.get(group)
+        if replica is not None:
+            hand_over(self._activate(replica), self.peers, target)
+
+    def _save_log_time(self, outbox: Outbox) -> None:
+        """Have an entry appended in every group with leases, because the node is about to stop.
+
+        If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
+        leases regain the time since that entry.
+        """
+        for replica in self._activate_all():
+            if replica.consensus.rebuilding or not replica.machine.status().leases:
+                continue
+            self._log_time_at_stop[replica.group] = replica.log_time
+            if replica.is_leader:
+                replica.requests.submit_own(timestamp_command())
+                # The entry must be appended now: a transfer of leadership blocks proposals.
+                replica.requests.propose(replica, self._level, outbox)
+            elif replica.consensus.leader is not None:
+                self._calls.ask(replica.group, timestamp_command(), outbox)
+
+    def _hand_over(self) -> None:
+        """The node is about to stop: other nodes should lead."""
+        for replica in self._activate_all():
+            if replica.is_leader and not hand_over(replica, self.peers, None):
+                replica.consensus.step_down()
+
+    def _transfer_rows(self, replica: Replica, outbox: Outbox) -> None:
+        """Moves snapshots a step; one that has arrived in full is flushed before its install."""
+        for space in replica.transfers.take_abandoned():
+            self._overlay.engine.drop(space)
+        replica.transfers.produce(replica, outbox)
+        receiver = replica.transfers.arrived()
+        if receiver is not None:
+            self._checkpoints.after_flush(
+                lambda outbox: self._replicas.install(replica, receiver, outbox)
+            )
+
+    # --- Looking ---
+
+    def view(self, group: GroupId) -> GroupView | None:
+        """The items of a group, between two turns; None where its state is not here or lost."""
+        replica = self.replicas.get(group)
+        if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
+            return None
+        return GroupView(group, replica.space, self._overlay.engine.snapshot())
+
+    @property
+    def was_removed(self) -> bool:
+        """Whether this node was a member and is one no more: no group has a replica here."""
+        return CATALOG_GROUP in self._replicas.retired and not self.replicas
+
+    @property
+    def watches(self) -> int:
+        """How many watches clients have on this node."""
+        return self._watching.count
+
+    @property
+    def leads(self) -> bool:
+        """Whether any replica of this node is a leader."""
+        return any(replica.is_leader for replica in self.replicas.values())
+
+    @property
+    def has_saved_log_time(self) -> bool:
+        """Whether the log time at ``Stopping`` is durable for every group with leases."""
+        return not (self._log_time_at_stop and self._writes) and all(
+            self.replicas[group].consensus.log.last_stamp >= log_time
+            for group, log_time in self._log_time_at_stop.items()
+            if group in self.replicas
+        )
+
+    def check_invariants(self) -> None:
+        """Raises AssertionError when the node contradicts itself; between turns."""
+        assert len(self._overlay) == 0, "a turn writes its rows"
+        self._writes.check_invariants()
+        self._watching.check_invariants()
+        spaces = [replica.space for replica in self.replicas.values()]
+        assert len(set(spaces)) == len(spaces), "no two replicas share a space"
+        for replica in self.replicas.values():
+            replica.check_invariants()

@@ -1,0 +1,260 @@
+"""The replicas of one node: how they come to be, from a log, from a bootstrap record, or by a
+leader's message.
+
+A replica is three things that must agree, and only here are they put together: a consensus core
+with what the write-ahead log holds, a state machine on the rows of a *space*, and the bookkeeping
+between them.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.tokens import TokenRange
+from kvorum_server.config import Config
+from kvorum_server.consensus import PROTOCOLS, ConsensusCore
+from kvorum_server.consensus.ready import Randomness
+from kvorum_server.kv.cache import RowCache
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.placement.bootstrap import with_cluster_settings
+from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.replica import Replica
+from kvorum_server.replica.snapshot_stream import SnapshotReceiver
+from kvorum_server.replica.snapshot_transfers import Transfers
+from kvorum_server.state_machine import StateMachine
+from kvorum_server.storage.errors import StateDamaged, WalDamage
+from kvorum_server.storage.lost_state import start_over
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.record import (
+    Record,
+    ReplicaCreated,
+    ReplicaRetired,
+    SnapshotInstalled,
+    StateRebuilt,
+)
+from kvorum_server.storage.recovery import Recovered, RecoveredReplica
+from kvorum_server.storage.segment import segment_name
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    Configuration,
+    EntryKind,
+    GroupId,
+    HardState,
+    NodeId,
+    ReplicaId,
+)
+
+
+class Replicas:
+    """All replicas of a node, ``by_group``; a node holds at most one of each group.
+
+    An id that was removed once never comes back (``retired``), however late a message is.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        overlay: Overlay,
+        recovered: Recovered,
+        randomness: Randomness,
+        leader_address: Callable[[GroupId], str],
+        quorum_without: Callable[[NodeId], str],
+        unguarded: Callable[[], str],
+    ) -> None:
+        self.by_group: dict[GroupId, Replica] = {}
+        self.retired: dict[GroupId, ReplicaId] = dict(recovered.retired)
+        self.config = config
+        self.bootstrap: Bootstrap | None = None
+        self.ticks = 0
+        self._overlay = overlay
+        self._cache = RowCache(config.row_cache_bytes)
+        self._boot = recovered.boot
+        self._log_end = recovered.end
+        self._randomness = randomness
+        self._leader_address = leader_address
+        self._quorum_without = quorum_without
+        self._unguarded = unguarded
+        self._last_transfer = recovered.boot << 32
+        self._unwritten: list[Record] = []
+        """What a start has found out and the write-ahead log does not say yet."""
+        found = recovered.replicas.values()
+        named = {replica.space for replica in found if not replica.state_lost}
+        spaces = overlay.engine.spaces()
+        for space in spaces:
+            if space not in named:
+                overlay.engine.drop(space)
+        # A crash may bring back what was dropped just now: no new replica may begin there.
+        self._last_space = max([0, *spaces, *(replica.space for replica in found)])
+
+    # --- How they come and go ---
+
+    def begin(self, bootstrap: Bootstrap) -> None:
+        """The bootstrap record of the cluster is known: from now on there may be replicas."""
+        self.bootstrap = bootstrap
+        self.config = with_cluster_settings(self.config, bootstrap)
+
+    def add(self, recovered: RecoveredReplica) -> Replica:
+        """A replica as the write-ahead log has it. Raises StateDamaged when its rows are older
+        than they must be, and WalDamage when they are newer: entries were durable before they
+        were applied.
+        """
+        assert self.bootstrap is not None
+        group = recovered.group
+        if recovered.state_lost:
+            recovered, records = start_over(recovered, self._new_space())
+            self._unwritten += records
+        machine = self._make_machine(group, recovered.space)
+        applied = machine.status().applied_index
+        promised = max(recovered.checkpoint_index, recovered.log_start[0])
+        if applied < promised and not recovered.state_lost:
+            raise StateDamaged(group, applied, recovered.checkpoint_index)
+        last_index = recovered.log_start[0] + len(recovered.entries)
+        if applied > last_index and not recovered.state_lost:
+            reason = f"group {group} ends at entry {last_index}, but its state has entry {applied}"
+            raise WalDamage(segment_name(self._log_end.segment), self._log_end.offset, reason)
+        consensus = ConsensusCore(
+            elections=PROTOCOLS[self.bootstrap.protocol],
+            replica=recovered.replica,
+            boot=self._boot,
+            config=self.config,
+            randomness=self._randomness,
+            configuration=recovered.configuration,
+            hard_state=recovered.hard_state,
+            log_start=recovered.log_start,
+            log_start_stamp=recovered.log_start_stamp,
+            entries=recovered.entries,
+            applied=applied,
+            rebuilding=recovered.state_lost,
+            ticks=self.ticks,
+        )
+        applied_configuration = (recovered.log_start[0], recovered.configuration)
+        for entry in recovered.entries:
+            if entry.kind is EntryKind.CONFIGURATION and entry.index <= applied:
+                applied_configuration = (entry.index, Configuration.decode(entry.payload))
+        replica = Replica(
+            group=group,
+            replica=recovered.replica,
+            space=recovered.space,
+            consensus=consensus,
+            machine=machine,
+            applied_configuration=applied_configuration,
+            log_start=recovered.log_start[0],
+            transfers=Transfers(
+                overlay=self._overlay,
+                config=self.config,
+                new_transfer=self._new_transfer,
+                new_space=self._new_space,
+            ),
+            leader_address=lambda: self._leader_address(group),
+            config=self.config,
+            skipped=recovered.skipped,
+        )
+        self.by_group[group] = replica
+        return replica
+
+    def create(
+        self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
+    ) -> Replica:
+        """An empty replica; ``configuration`` is in force before its first entry.
+
+        The bootstrap record asks for it, or the message of a leader whose configuration names a
+        replica of a larger id on this node: then it begins as a learner, and grants no vote.
+        """
+        assert group not in self.by_group, "a node holds one replica of a group"
+        assert replica > self.retired.get(group, 0), "a removed replica never comes back"
+        space = self._new_space()
+        outbox.records.append(ReplicaCreated(group, replica, space, configuration))
+        return self.add(
+            RecoveredReplica(
+                group=group,
+                replica=replica,
+                space=space,
+                hard_state=HardState(),
+                log_start=(0, 0),
+                log_start_stamp=0,
+                configuration=configuration,
+                entries=[],
+                checkpoint_index=0,
+            )
+        )
+
+    def retire(self, replica: Replica, outbox: Outbox) -> None:
+        """A replica is gone for good; its rows go when that is durable."""
+        assert self.by_group[replica.group] is replica
+        del self.by_group[replica.group]
+        self.retired[replica.group] = replica.replica
+        outbox.records.append(ReplicaRetired(replica.group, replica.replica))
+        replica.close(outbox)
+        for space in (replica.space, *replica.transfers.take_abandoned()):
+            outbox.when_durable.append(partial(self._overlay.engine.drop, space))
+
+    def install(self, replica: Replica, receiver: SnapshotReceiver, outbox: Outbox) -> None:
+        """The rows of a snapshot are durable in their space: switch over, if still worth it.
+
+        Not if another transfer has taken its place meanwhile: its rows missed this flush.
+        """
+        if self.by_group.get(replica.group) is not replica:
+            return
+        if replica.transfers.receiver is not receiver:
+            return
+        consensus, meta = replica.consensus, receiver.meta
+        keeps_log = consensus.rebuilding and consensus.rebuild(meta)
+        if not keeps_log and not consensus.install(meta):
+            replica.transfers.abandon()
+            return
+        replica.transfers.receiver = None
+        place = replica.group, replica.replica, receiver.space
+        outbox.records.append(
+            StateRebuilt(*place, meta.index) if keeps_log else SnapshotInstalled(*place, meta)
+        )
+        old_space = replica.space
+        machine = self._make_machine(replica.group, receiver.space)
+        replica.install(receiver.space, machine, meta, keeps_log=keeps_log)
+        outbox.when_durable.append(lambda: self._overlay.engine.drop(old_space))
+        outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
+
+    def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
+        """Whether this node will never hold a replica, because it has known one of a larger id."""
+        present = self.by_group.get(group)
+        known = self.retired.get(group, 0) if present is None else present.replica - 1
+        return replica <= known
+
+    def _make_machine(self, group: GroupId, space: int) -> StateMachine:
+        """The state machine of a group, on the rows of a space."""
+        assert self.bootstrap is not None
+        if group == CATALOG_GROUP:
+            return CatalogMachine(
+                space=space,
+                overlay=self._overlay,
+                config=self.config,
+                bootstrap=self.bootstrap,
+                quorum_without=self._quorum_without,
+                unguarded=self._unguarded,
+            )
+        partitions = self.bootstrap.partitions
+        return KvMachine(
+            space=space,
+            overlay=self._overlay,
+            config=self.config,
+            group=group,
+            tokens=TokenRange.of_partition(group - 1, partitions) if partitions > 1 else None,
+            cache=self._cache,
+        )
+
+    def take_unwritten(self) -> list[Record]:
+        """The records that the next write begins with."""
+        records, self._unwritten = self._unwritten, []
+        return records
+
+    def _new_transfer(self) -> int:
+        self._last_transfer += 1
+        return self._last_transfer
+
+    def _new_space(self) -> int:
+        """Spaces are numbered by the node and never used twice while it runs; one that no record
+        names holds garbage and is deleted at start.
+        """
+        self._last_space += 1
+        return self._last_space

@@ -1,0 +1,1 @@
+"""The streams between nodes: dialling, the handshake, and the encoding of messages."""

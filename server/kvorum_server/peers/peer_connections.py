@@ -1,0 +1,198 @@
+"""Drives the streams between nodes with asyncio; what is decided is in ``peer_streams.py``."""
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable, Coroutine
+
+import grpc
+
+from kvorum_proto.peer_pb2 import PeerHello
+from kvorum_proto.stream import Stream, StreamBroken
+from kvorum_server.peers.codec import MalformedFrame
+from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
+from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, Verdict
+from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext, Transport
+from kvorum_server.transport.framed_calls import FramedCall
+from kvorum_server.transport.node_tls import AnyStream, NodeDialler
+from kvorum_server.transport.stream_tasks import drive
+from kvorum_server.types import Contact, NodeId
+
+EXCHANGE = "Peer/Exchange"
+HELLO_SECONDS_MAX = 2.0
+REFUSAL_SECONDS_MAX = 1.0
+
+EXPECTED = (*STREAM_ERRORS, MalformedFrame, RefusedByPeer)
+"""What may end a stream; all else is a bug."""
+
+
+class Peers:
+    """The tasks that dial and serve them. Runs on the node's event loop."""
+
+    def __init__(
+        self,
+        fail: Callable[[BaseException], None],
+        transport: str = "frames",
+        dialler: NodeDialler | None = None,
+    ) -> None:
+        self.streams: PeerStreams
+        self._fail = fail
+        self._transport = transport
+        self._dialler = dialler or NodeDialler()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closing = False
+        self._transports: dict[NodeId, Transport] = {}
+        self._only_frames: set[str] = set()
+        """Addresses of nodes of release 0.1, which take no peers by gRPC."""
+
+    def round_trips(self) -> dict[NodeId, float]:
+        """How many seconds a packet takes to each peer and back, where that is known."""
+        times = {
+            identity: transport.round_trip_seconds()
+            for identity, transport in self._transports.items()
+            if isinstance(transport, Stream | FramedCall)
+        }
+        return {identity: seconds for identity, seconds in times.items() if seconds is not None}
+
+    def close_revoked(self) -> None:
+        """Close the streams that this node has dialled if the peer's certificate is revoked."""
+        for transport in self._transports.values():
+            if isinstance(transport, AnyStream) and self._dialler.is_revoked(
+                transport.names.serial
+            ):
+                self._spawn(transport.close())
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """What our own tasks do not expect is a bug, and a node with a bug does not go on."""
+        self._tasks.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            self._fail(error)
+
+    async def close(self) -> None:
+        """Ends all streams."""
+        self._is_closing = True
+        self.streams.close()
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # --- Dialling ---
+
+    def dial(self, address: str) -> None:
+        """Begins to keep a stream to whom an address belongs."""
+        self._spawn(self._keep(Dialling(self.streams, address, random.random)))
+
+    async def _keep(self, dialling: Dialling) -> None:
+        while (pause := dialling.pause()) is not None:
+            await asyncio.sleep(pause)
+            contact = dialling.contact()
+            if contact is not None:
+                dialling.ended(await self._dial_once(contact))
+
+    async def _dial_once(self, contact: Contact) -> NodeId:
+        """One stream from hello to end; with whom it stood, 0 when it did not."""
+        try:
+            stream = await self._open(contact.address)
+        except StreamBroken as broken:
+            self.streams.failed(contact, broken.status, str(broken))
+            return 0
+        verdict = Verdict(PeerHello())
+        try:
+            await stream.write(self.streams.hello(contact))
+            first = await _first_of(stream)
+            if first is None:
+                return 0
+            verdict = self.streams.answered(contact, first, stream.names.node)
+            if verdict.last_frame:
+                await _say_and_leave(stream, verdict.last_frame)
+            if not verdict.stands:
+                return 0
+            verdict = await self._exchange(verdict.peer, stream)
+            return verdict.peer.identity
+        except StreamBroken as broken:
+            if broken.status == "UNIMPLEMENTED":
+                self._only_frames.add(contact.address)
+            self.streams.failed(contact, broken.status, str(broken))
+            return 0
+        except asyncio.CancelledError:
+            verdict = Verdict(verdict.peer, status="ABORTED", reason="the node stops")
+            raise
+        finally:
+            if verdict.status:
+                await stream.leave(verdict.status, verdict.reason)
+            else:
+                await stream.close()
+
+    async def _open(self, address: str) -> AnyStream:
+        return await self._dialler.open(
+            address,
+            EXCHANGE,
+            transport="frames" if address in self._only_frames else self._transport,
+            frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
+        )
+
+    # --- Accepting ---
+
+    async def accept(self, _: object, context: ServicerContext) -> None:
+        """Handler of ``Peer.Exchange``."""
+        first = await context.read()
+        if not isinstance(first, bytes) or self._is_closing:
+            return
+        verdict = self.streams.accept(first, context.caller.names.node)
+        if not verdict.status:
+            await context.write(self.streams.answer(verdict))
+            if not verdict.stands:
+                return
+            try:
+                verdict = await self._exchange(verdict.peer, context)
+            finally:
+                if not self._is_closing:
+                    self._spawn(self._await_redial(verdict.peer.identity))
+        if verdict.status:
+            await context.abort(grpc.StatusCode[verdict.status], verdict.reason)
+
+    async def _await_redial(self, identity: NodeId) -> None:
+        """The other side dials: give it the time of one attempt before its silence counts."""
+        await asyncio.sleep(self.streams.grace_seconds(random.random()))
+        self.streams.report_lost(identity)
+
+    # --- Both ---
+
+    async def _exchange(self, peer: PeerHello, transport: Transport) -> Verdict:
+        """A stream from its beginning to its end, and how this node ends it."""
+        stream = self.streams.begin(peer)
+        verdicts: list[Verdict] = []
+        self._transports[peer.identity] = transport
+        self.close_revoked()  # a revocation may have arrived during the hellos
+        for error in await drive(
+            stream, transport, lambda error: verdicts.append(self.streams.end(stream, error))
+        ):
+            if not isinstance(error, EXPECTED):
+                raise error
+        if self._transports.get(peer.identity) is transport:
+            del self._transports[peer.identity]
+        return verdicts[0]
+
+
+async def _first_of(stream: AnyStream) -> bytes | None:
+    """What the other side says first. Raises StreamBroken."""
+    try:
+        async with asyncio.timeout(HELLO_SECONDS_MAX):
+            return await stream.read()
+    except TimeoutError:
+        raise StreamBroken(f"it did not say hello within {HELLO_SECONDS_MAX:g} s") from None
+
+
+async def _say_and_leave(stream: AnyStream, frame: bytes) -> None:
+    """The other side may stop at once: that its stream breaks then changes nothing for us."""
+    with contextlib.suppress(TimeoutError, StreamBroken):
+        async with asyncio.timeout(REFUSAL_SECONDS_MAX):
+            await stream.write(frame)
+            await stream.leave()

@@ -1,0 +1,139 @@
+"""Calls of our own programs, who speak in frames: each has a connection of its own."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from functools import partial
+from typing import NoReturn, TypeAlias
+
+import grpc
+
+from kvorum_proto.stream import (
+    END,
+    HEAD,
+    MESSAGE_BYTES_MAX,
+    SLOW_READER_MS_MAX,
+    UNTAKEN_MS_MAX,
+    Stream,
+)
+from kvorum_server.transport.call_guard import Refuse, status_of
+from kvorum_server.transport.connection import Connection
+from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.transport.protocol_detector import Opening
+from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.tls_policy import PEER_SERVICE
+
+Handler: TypeAlias = Callable[[None, ServicerContext], Awaitable[None]]
+"""Of a stream; what comes first is gRPC's iterator of requests, which nobody uses."""
+
+
+class Aborted(Exception):
+    """A handler has ended its stream with a status; the caller knows."""
+
+
+class FramedCall:
+    """A stream of frames as its handler sees it; the same as a gRPC call."""
+
+    def __init__(self, stream: Stream, caller: Caller, answered: Callable[[], None]) -> None:
+        self.caller = caller
+        self._stream = stream
+        self._answered: Callable[[], None] | None = answered
+        self.read = stream.read
+        self.deliver_to = stream.deliver_to
+        self.peer = stream.peer
+        self.round_trip_seconds = stream.round_trip_seconds
+
+    async def write(self, frame: bytes, /) -> None:
+        """See ``Stream``."""
+        self._answer()
+        await self._stream.write(frame)
+
+    def post(self, frame: bytes, /) -> None:
+        """See ``Stream``."""
+        self._answer()
+        self._stream.post(frame)
+
+    def _answer(self) -> None:
+        """Whoever gets an answer is known from the first one on."""
+        if self._answered is not None:
+            answered, self._answered = self._answered, None
+            answered()
+
+    @property
+    def is_full(self) -> bool:
+        """See ``Stream``."""
+        return self._stream.is_full
+
+    async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
+        """Ends the stream with a status and one line; never returns."""
+        self._stream.end(code.name, details)
+        raise Aborted(details)
+
+
+class FrameServer:
+    """Runs the handlers of streams, which are named by methods such as ``KV/Session``."""
+
+    def __init__(
+        self,
+        handlers: Mapping[str, Handler],
+        *,
+        frame_bytes_max: int,
+        spawn: Callable[[Coroutine[None, None, None]], object],
+        refuse: Refuse,
+    ) -> None:
+        self.handlers = handlers
+        self._refuse = refuse
+        self._frame_bytes_max = frame_bytes_max
+        self._spawn = spawn
+
+    def serve(
+        self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
+    ) -> Stream:
+        """Takes over a connection with what has come since its first line."""
+        is_node = opening.method.startswith(PEER_SERVICE)
+        is_whole = _is_whole(rest)
+        if is_whole:
+            connection.heard()
+        stream = Stream(
+            frame_bytes_max=self._frame_bytes_max if is_whole else MESSAGE_BYTES_MAX,
+            untaken_ms_max=UNTAKEN_MS_MAX if is_node else SLOW_READER_MS_MAX,
+        )
+        transport.set_protocol(stream)
+        stream.connection_made(transport)
+        stream.data_received(rest)
+        self._spawn(self._serve(connection, stream, opening))
+        return stream
+
+    async def _serve(self, connection: Connection, stream: Stream, opening: Opening) -> None:
+        """One stream from its first frame until the other side has heard its end."""
+        call = FramedCall(
+            stream, connection.calls(opening.token), partial(connection.served, opening.method)
+        )
+        try:
+            with contextlib.suppress(Aborted, *STREAM_ERRORS):
+                if flaw := connection.flaw(opening.method):
+                    await call.abort(grpc.StatusCode.UNAUTHENTICATED, flaw)
+                if error := self._refuse(opening.method, call.caller):
+                    await call.abort(status_of(error), error.message)
+                await self._handle(stream, call, opening.method)
+            await stream.leave()
+        finally:
+            await stream.close()
+
+    async def _handle(self, stream: Stream, call: FramedCall, method: str) -> None:
+        """Runs the handler, for no longer than the connection stands."""
+        handler = self.handlers.get(method)
+        if handler is None:
+            await call.abort(grpc.StatusCode.UNIMPLEMENTED, f"no method {method!r}")
+        handling = asyncio.ensure_future(handler(None, call))
+        try:
+            await asyncio.wait((handling, stream.lost), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            handling.cancel()
+            await asyncio.wait((handling,))
+        if not handling.cancelled():
+            handling.result()
+
+
+def _is_whole(frame: bytes) -> bool:
+    return len(frame) >= HEAD.size and len(frame) >= HEAD.size + (HEAD.unpack_from(frame)[0] & ~END)
