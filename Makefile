@@ -26,7 +26,7 @@ WHEELS_VENV   := .venv-wheels
 WHEELS_READY  := $(WHEELS_VENV)/.installed
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
-# Of hatch_build.py, for a build without isolation.
+# Of tools/build/hatch_build.py, for a build without isolation.
 BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
 PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 
@@ -56,7 +56,7 @@ $(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 
 # Node and protocol out of a wheel; client and command line are those of the editable installation.
 # What could not be compiled is not up to date: there may be a compiler the next time.
-$(BUILT): $(SERVER) hatch_build.py build_core.py $(NODE_SOURCES)
+$(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
 	@rm -rf $(COMPILED).new
 	@$(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
 	@cd $(COMPILED).new && ../bin/python -m zipfile -e *.whl . && rm -rf *.whl *.dist-info kvorum kvorum_cli
@@ -77,7 +77,7 @@ $(PROTO_READY): requirements/proto.txt
 
 # The dependencies of pyproject.toml, each in the oldest version that it allows, around a compiled
 # kvorum; what builds it and runs the tests is new. grpcio of that age has no wheel for Python 3.13.
-$(OLDEST_READY): pyproject.toml requirements/dev.txt hatch_build.py build_core.py $(SOURCES)
+$(OLDEST_READY): pyproject.toml requirements/dev.txt tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call find_python,$(PROTO_PYTHONS),13,The oldest dependencies need a Python 3.11 or 3.12.); \
 	"$$python" -m venv $(OLDEST_VENV)
 	@$(OLDEST_VENV)/bin/python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
@@ -94,7 +94,7 @@ $(OLDEST_READY): pyproject.toml requirements/dev.txt hatch_build.py build_core.p
 	@touch $@
 
 # What is measured is what a wheel would install, its turns compiled if there is a C compiler.
-$(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml hatch_build.py build_core.py $(SOURCES)
+$(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
 	"$$python" -m venv $(BENCH_VENV)
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
@@ -184,7 +184,7 @@ bench: $(BENCH_READY) ## Measure on this machine, beside what else is installed 
 
 .PHONY: wheels
 wheels: $(WHEELS_READY) ## Build compiled wheels for Python 3.11 to 3.13 into dist/ and start a node from each
-	@$(WHEELS_VENV)/bin/python build_wheels.py
+	@$(WHEELS_VENV)/bin/python tools/build/build_wheels.py
 
 .PHONY: lock
 lock: ## Take the newest versions that pyproject.toml allows into requirements/dev.txt

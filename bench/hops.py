@@ -2,7 +2,7 @@
 
 Nothing of kvorum but its streams takes part. One process returns what it gets, the other one waits
 for it before it sends again, over a stream of gRPC and over one of ours
-(``kvorum_proto/stream.py``), in turns.
+(``kvorum_proto/wire/stream.py``), in turns.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ import grpc
 import grpc.aio
 import uvloop
 
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, dial
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, dial
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.socket_directory import SocketDirectory

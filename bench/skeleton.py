@@ -29,8 +29,8 @@ import uvloop
 
 from kvorum_proto.command_pb2 import Result, Submission
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
-from kvorum_proto.stream import dial
-from kvorum_proto.tokens import TOKENS
+from kvorum_proto.wire.stream import dial
+from kvorum_proto.wire.tokens import TOKENS
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.clients.request_streams import Sessions

@@ -2,9 +2,9 @@
 directory.
 
 ``ca.pem`` is for everybody, ``ca.key`` stays where certificates are made. Whom the others name is
-told by ``kvorum_proto/tls.py``. A CA of somebody else does as well: ``ca.pem`` may hold several,
-and the one that ``ca.key`` belongs to signs; what links it to its root goes into each certificate's
-file.
+told by ``kvorum_proto/net/tls.py``. A CA of somebody else does as well: ``ca.pem`` may hold
+several, and the one that ``ca.key`` belongs to signs; what links it to its root goes into each
+certificate's file.
 
 Import this module where it is used: it needs a package that only nodes bring.
 """
@@ -32,8 +32,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.certificate_names import NODE_SUFFIX, format_serial, node_host
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
 
 BACKDATED = timedelta(minutes=5)
 """Clocks may be behind by so much."""

@@ -28,7 +28,7 @@ from kvorum_cli.exits import OutputClosed, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.endpoints import parse_endpoint
+from kvorum_proto.net.endpoints import parse_endpoint
 from kvorum_proto.user_files import expand_home
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT
-from kvorum_proto.certificate_names import parse_san_patterns
+from kvorum_proto.net.certificate_names import parse_san_patterns
 from kvorum_server.types import FEATURE_LEVEL
 
 KIB = 1024

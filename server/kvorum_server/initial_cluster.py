@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Self
 
-from kvorum_proto import endpoints
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.endpoints import DnsName, parse_endpoint
+from kvorum_proto.net import endpoints
+from kvorum_proto.net.endpoints import DnsName, parse_endpoint
 from kvorum_server.config import ConfigError
 
 HASH_BYTES = 16

@@ -144,5 +144,5 @@ def test_the_build_gets_the_sources_and_nothing_else() -> None:
     tops = {Path(file).parts[0] for file in tracked.stdout.splitlines()}
     assert allowed <= tops
     wheel = re.findall(r'"(\w+)/kvorum\w*"', (ROOT / "pyproject.toml").read_text())
-    assert {*wheel, "pyproject.toml", "hatch_build.py", "build_core.py", "requirements"} <= allowed
+    assert {*wheel, "pyproject.toml", "tools", "requirements"} <= allowed
     assert not any(fnmatch.fnmatch(one, "tests*") for one in allowed)

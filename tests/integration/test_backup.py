@@ -29,14 +29,14 @@ from kvorum._cluster.backup import STEP_SECONDS_MIN
 from kvorum_cli.commands.backup import _revisions
 from kvorum_cli.commands.restore import Options, restore_here, restore_one
 from kvorum_cli.main import run
-from kvorum_proto.backup_file import (
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.wire.backup_file import (
     BackupReader,
     BackupWriter,
     ItemsBlock,
     encode_item,
     read_through,
 )
-from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from tests.integration.test_cli import up
 from tests.kit.cluster import (
     NOBODY,

@@ -26,7 +26,7 @@ from kvorum import (
 from kvorum_cli.certificates import Certificate, read_certificates
 from kvorum_cli.exits import Exit
 from kvorum_proto import store_pb2 as api
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.discovery.search import belongs_to_cluster
 from kvorum_server.transport.node_tls import NodeDialler
 from tests.kit.cluster import (

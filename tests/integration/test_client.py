@@ -33,7 +33,7 @@ from kvorum import (
 from kvorum._cluster.status import cluster_status
 from kvorum._core.scan import items
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.stream import dial
+from kvorum_proto.wire.stream import dial
 from tests.kit.cluster import NOBODY, PATIENCE_SECONDS, Cluster, eventually, python_path
 
 

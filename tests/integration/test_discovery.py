@@ -11,8 +11,8 @@ from dns.asyncresolver import Resolver
 
 from kvorum import AsyncClient, KvorumError, Unavailable
 from kvorum._io.environment import ask_dns
-from kvorum_proto.endpoints import Answer, DnsName, Record
-from kvorum_proto.lookup import look_up
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
+from kvorum_proto.net.lookup import look_up
 from tests.integration.dns_server import SERVICE, DnsServer
 from tests.kit.cluster import NOBODY, Cluster, eventually
 from tests.kit.shell import Shell

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, PermissionDenied, Unauthenticated
-from kvorum_proto import stream
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
-from kvorum_proto.tls import TlsFiles
+from kvorum_proto.net.tls import TlsFiles
+from kvorum_proto.wire import stream
 from tests.integration.history import History, work
 from tests.integration.released import RELEASES, build_release, raise_level
 from tests.integration.test_certificate_access import client_with, expect_status_error, serial_of

@@ -11,7 +11,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvorum_proto import grpc_stream, stream
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest
 from kvorum_proto.cluster_pb2 import (
@@ -22,7 +21,8 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, WatchFrame
 from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire import grpc_stream, stream
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.call_guard import TAKES, Anybody
 from tests.kit.grpcurl import told_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster

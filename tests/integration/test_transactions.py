@@ -34,7 +34,7 @@ TRANSFERS = 15
 
 DIES_BEFORE_IT_DECIDES = """
 from kvorum._transactions.coordinator import Coordinator
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 prepared = Coordinator._prepared
 def stop(self, answers):
     prepared(self, answers)

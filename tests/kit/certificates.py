@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvorum_proto.certificate_names import node_host
-from kvorum_proto.tls import TlsFiles
+from kvorum_proto.net.certificate_names import node_host
+from kvorum_proto.net.tls import TlsFiles
 
 DAY = datetime.timedelta(days=1)
 HERE = ("localhost", "127.0.0.1")

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kvorum import TLS, AsyncClient
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from tests.kit.certificates import Authority
 from tests.kit.cluster import PATIENCE_SECONDS, Cluster

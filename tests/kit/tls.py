@@ -3,7 +3,7 @@
 import ssl
 from dataclasses import dataclass
 
-from kvorum_proto.certificate_names import Names, names_in
+from kvorum_proto.net.certificate_names import Names, names_in
 
 
 @dataclass(frozen=True)

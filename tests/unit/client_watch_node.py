@@ -24,7 +24,7 @@ from kvorum_proto.kv_pb2 import (
     WatchFrame,
     WatchProgress,
 )
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 
 GROUPS = (1, 2)
 REVISION = 10

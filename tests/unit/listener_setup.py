@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 
-from kvorum_proto.stream import MESSAGE_BYTES_MAX
-from kvorum_proto.tls import Tls
+from kvorum_proto.net.tls import Tls
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.socket_directory import SocketDirectory

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.auth.auditor import ACTS_MAX, KEYS_MAX, Auditor, described, written
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.node.audit_log import WAITING_MAX, AuditLog

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum_proto.backup_file import (
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupTrailer
+from kvorum_proto.wire.backup_file import (
     BLOCK_HEAD,
     DIGEST_BYTES,
     FORMAT,
@@ -30,7 +31,6 @@ from kvorum_proto.backup_file import (
     encode_lease,
     read_through,
 )
-from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupTrailer
 
 HEADER = BackupHeader(
     cluster_id=b"c" * 16,

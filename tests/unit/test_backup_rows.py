@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvorum_proto.backup_file import BackupItem, BackupLease, ItemsBlock, LeasesBlock
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.command_pb2 import (
     Compare,
@@ -18,6 +17,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.wire.backup_file import BackupItem, BackupLease, ItemsBlock, LeasesBlock
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import (
     GroupView,

@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable
 import grpc
 import pytest
 
-from kvorum_proto.backup_file import ItemsBlock, checksum_of
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP
+from kvorum_proto.wire.backup_file import ItemsBlock, checksum_of
 from kvorum_server.clients.backup_service import Backups
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView

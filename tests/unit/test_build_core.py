@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from build_core import MODULES, with_constructors
 from kvorum_server.native_value import NativeValue
+from tools.build.build_core import MODULES, with_constructors
 
 pytestmark = pytest.mark.interpreted
 

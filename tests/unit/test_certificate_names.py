@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_proto.certificate_names import Names, names_in, parse_san_patterns, parse_serial
+from kvorum_proto.net.certificate_names import Names, names_in, parse_san_patterns, parse_serial
 from kvorum_server.config import ConfigError
 from kvorum_server.options import load
 

@@ -17,9 +17,9 @@ from kvorum_cli.commands.cert import told
 from kvorum_cli.commands.doctor import of_own_certificate
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
-from kvorum_proto.certificate_expiry import DAY_SECONDS
-from kvorum_proto.certificate_names import Names, node_host
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.net.certificate_expiry import DAY_SECONDS
+from kvorum_proto.net.certificate_names import Names, node_host
+from kvorum_proto.net.tls import Tls, TlsFiles
 from tests.kit.cluster import NOBODY
 from tests.kit.tls import shake_hands
 

@@ -11,7 +11,7 @@ from kvorum_cli.commands.ring import json_ring, ring_parts
 from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import NodeShare, RingView
 from kvorum_cli.views.table import console, print_renderables
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from tests.unit.test_cli_table import CATALOG, DATA, NODE
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from kvorum import AsyncClient, Busy, KvorumError, Unavailable, WrongGroup
 from kvorum._cluster.backup import _Backup
-from kvorum_proto.backup_file import checksum_of, encode_item, encode_lease, read_through
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, WRONG_GROUP, Error
+from kvorum_proto.wire.backup_file import checksum_of, encode_item, encode_lease, read_through
 from kvorum_server.transport.context import ServicerContext
 from tests.unit.listener_setup import listening
 

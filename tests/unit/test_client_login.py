@@ -12,9 +12,9 @@ from kvorum._io import login as module
 from kvorum._io.channel import UNAUTHENTICATED
 from kvorum._io.login import LoggedIn, Login, login_of
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
-from kvorum_proto.stream import StreamBroken
-from kvorum_proto.tls import WANTS_TLS
+from kvorum_proto.net.tls import WANTS_TLS
 from kvorum_proto.user_claim import claim_of
+from kvorum_proto.wire.stream import StreamBroken
 
 
 class Node:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 from kvorum._cluster.status import cluster_status, leader_of
 from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
-from kvorum_proto.stream import dial
+from kvorum_proto.wire.stream import dial
 from kvorum_server.transport.context import ServicerContext
 from tests.unit.listener_setup import listening
 

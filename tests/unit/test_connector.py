@@ -13,9 +13,9 @@ from kvorum import TLS, AsyncClient, Client, InvalidRequest, Unavailable
 from kvorum._io.channel import request
 from kvorum._io.connector import Connector, Security, tls_of
 from kvorum_cli.certificates import make_ca, make_node, make_user
-from kvorum_proto.endpoints import Answer, DnsName, Record
-from kvorum_proto.stream import ANSWER, HEAD, StreamBroken
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
+from kvorum_proto.net.tls import Tls, TlsFiles
+from kvorum_proto.wire.stream import ANSWER, HEAD, StreamBroken
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ELSEWHERE = "127.0.0.2"

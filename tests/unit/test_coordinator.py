@@ -37,7 +37,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsQuery,
 )
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import FORGET_STEP_MS
 from tests.unit.kv_harness import Harness

@@ -6,7 +6,7 @@ from hypothesis import strategies as some
 
 from kvorum._core.endpoints import parse_address, parse_endpoints
 from kvorum._errors import InvalidRequest
-from kvorum_proto.endpoints import DnsName, Endpoint, parse_endpoint, split_address
+from kvorum_proto.net.endpoints import DnsName, Endpoint, parse_endpoint, split_address
 
 LABELS = some.from_regex(r"[a-z0-9_]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True)
 NAMES = some.lists(LABELS, min_size=2, max_size=5).map(".".join).filter(lambda name: name[0] > "9")

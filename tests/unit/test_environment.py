@@ -7,7 +7,7 @@ import pytest
 from kvorum._client import AsyncClient
 from kvorum._errors import Unavailable
 from kvorum._io.environment import Environment
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 
 
 class DeadStream:

@@ -8,8 +8,8 @@ import grpc.aio
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest
-from kvorum_proto.grpc_stream import dial
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.grpc_stream import dial
+from kvorum_proto.wire.stream import StreamBroken
 from tests.kit.cluster import NOBODY, free_ports
 from tests.unit.test_stream import ECHO, echo
 

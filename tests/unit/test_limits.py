@@ -8,7 +8,7 @@ from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import SessionOpenResult, SetMember
 from kvorum_proto.kv_pb2 import ClientFrame, Proposal
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_proto.stream import MESSAGE_BYTES_MAX
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.kv.rows import LEASE_ROW

@@ -15,7 +15,7 @@ import grpc.aio
 import pytest
 import uvloop
 
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, dial
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, dial
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.grpc_calls import CallerInterceptor
 from kvorum_server.transport.grpc_proxy import GRPC_SOCKET

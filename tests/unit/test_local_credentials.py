@@ -11,8 +11,8 @@ from kvorum_cli.certificates import make_ca, make_node
 from kvorum_cli.local.cluster import LocalCluster, Wanted, load_manifest
 from kvorum_cli.local.credentials import ADMIN, certify, files_of_node, files_of_user, user_name
 from kvorum_cli.local.supervisor import json_cluster
-from kvorum_proto.certificate_names import Names
-from kvorum_proto.tls import Tls, TlsFiles
+from kvorum_proto.net.certificate_names import Names
+from kvorum_proto.net.tls import Tls, TlsFiles
 from tests.kit.tls import shake_hands
 
 

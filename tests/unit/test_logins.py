@@ -4,7 +4,7 @@ import grpc
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.certificate_names import Names
+from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
 from kvorum_server.auth.authorizer import Judge

@@ -10,7 +10,7 @@ from kvorum import AsyncClient, Client, Unavailable
 from kvorum._io.channel import LookUp
 from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
-from kvorum_proto.endpoints import Answer, DnsName, Record
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
 from tests.kit.cluster import NOBODY
 from tests.unit.test_pump import Node, serving
 

@@ -14,7 +14,7 @@ from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, WatchCreate, WatchEvent
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
 from tests.kit.cluster import NOBODY

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto import tls as module
-from kvorum_proto.tls import TlsFiles
+from kvorum_proto.net import tls as module
+from kvorum_proto.net.tls import TlsFiles
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.options import load
 from kvorum_server.transport.node_tls import open_tls

@@ -15,9 +15,9 @@ from aiohttp import web
 
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.kv_pb2 import ServerHello
+from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
-from kvorum_proto.stream import StreamBroken, dial
-from kvorum_proto.tls import Tls
+from kvorum_proto.wire.stream import StreamBroken, dial
 from kvorum_server.clients.backup_service import Backups
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import ClientStreams

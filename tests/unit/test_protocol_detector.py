@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvorum_proto.stream import ANSWER, HEAD, MESSAGE_BYTES_MAX
+from kvorum_proto.wire.stream import ANSWER, HEAD, MESSAGE_BYTES_MAX
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.protocol_detector import OPENING_BYTES_MAX, Opening, ProtocolDetector
 from kvorum_server.transport.tls_policy import Admission

@@ -35,7 +35,7 @@ from kvorum._operations import Get, Put, RecipeKey
 from kvorum._types import PutResult
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
 from kvorum_server.transport.context import ServicerContext
 from tests.kit.cluster import NOBODY
 from tests.unit.dispatcher_setup import GROUP, SESSION, Setup, done

@@ -14,7 +14,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.queries import Queries

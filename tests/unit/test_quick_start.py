@@ -17,7 +17,7 @@ SLOW = (
 OF_ONE_VERB = ("kvorum_cli.commands.backup", "kvorum_cli.local", "kvorum_cli.guarded")
 RARE_PARTS = (
     *("kvorum._blocking", "kvorum._cluster", "kvorum._recipes", "kvorum._transactions"),
-    *("kvorum._kv.lease", "kvorum._kv.watch", "kvorum_proto.lookup"),
+    *("kvorum._kv.lease", "kvorum._kv.watch", "kvorum_proto.net.lookup"),
 )
 
 

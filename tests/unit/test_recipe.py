@@ -4,7 +4,7 @@ import pytest
 
 from kvorum import InvalidRequest
 from kvorum._recipes.recipe import NAME_BYTES_MAX, recipe_prefix
-from kvorum_proto.tokens import token_of
+from kvorum_proto.wire.tokens import token_of
 
 
 @pytest.mark.parametrize("name", ["nightly", "a{b", "a}b", "{}", "{user/7}/edit", "é", "a/b"])

@@ -16,8 +16,8 @@ from kvorum._core.resolution import (
     Resolution,
     in_order,
 )
-from kvorum_proto.endpoints import Answer, DnsName, Record
 from kvorum_proto.kv_pb2 import PartitionTable, ServerHello
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
 
 NAME = DnsName("srv", "_kvorum._tcp.kvorum.test")
 DOWN = Answer(trouble="cannot be looked up")

@@ -10,7 +10,9 @@ from random import Random
 
 import pytest
 
-from kvorum_proto.backup_file import (
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.wire.backup_file import (
     BackupItem,
     BackupLease,
     BackupWriter,
@@ -19,9 +21,7 @@ from kvorum_proto.backup_file import (
     encode_item,
     encode_lease,
 )
-from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
-from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster

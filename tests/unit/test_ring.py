@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum_proto.tokens import TOKENS
+from kvorum_proto.wire.tokens import TOKENS
 from kvorum_server.placement.ring import RingNode, distance, place
 from kvorum_server.types import GroupId, NodeId
 

@@ -9,7 +9,7 @@ from kvorum._errors import InvalidRequest, SeveralPartitions
 from kvorum._operations import Field, Put, Txn, write_txn
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import Partition, PartitionTable
-from kvorum_proto.tokens import TOKENS, TokenRange
+from kvorum_proto.wire.tokens import TOKENS, TokenRange
 
 
 def table_of(count: int) -> RoutingTable:

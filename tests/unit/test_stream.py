@@ -11,7 +11,7 @@ import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_proto.stream import (
+from kvorum_proto.wire.stream import (
     ANSWER,
     HEAD,
     MESSAGE_BYTES_MAX,

@@ -15,7 +15,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionsQuery,
 )
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 from tests.unit.kv_harness import Harness
 from tests.unit.test_coordinator import CONFIG, IDENTITY, LOST, OTHER, PRIMARY, answer_of
 from tests.unit.test_transaction import puts

@@ -54,10 +54,10 @@ HOMES: dict[str, tuple[str, ...]] = {
     "aiohttp": ("kvorum_server.http",),
     "click": ("kvorum_cli",),
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
-    "dns": ("kvorum_proto.lookup", "kvorum_server.discovery"),
+    "dns": ("kvorum_proto.net.lookup", "kvorum_server.discovery"),
     "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
     "grpc": (
-        "kvorum_proto.grpc_stream",
+        "kvorum_proto.wire.grpc_stream",
         "kvorum_server.transport",
         "kvorum_server.clients",
         "kvorum_server.peers",

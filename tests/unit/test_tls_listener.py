@@ -14,11 +14,11 @@ from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from kvorum_proto import grpc_stream, stream
-from kvorum_proto.certificate_names import Names
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
-from kvorum_proto.stream import SpeaksNoTls, StreamBroken
-from kvorum_proto.tls import ANY_NODE, Tls, TlsFiles
+from kvorum_proto.net.certificate_names import Names
+from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
+from kvorum_proto.wire import grpc_stream, stream
+from kvorum_proto.wire.stream import SpeaksNoTls, StreamBroken
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
@@ -171,7 +171,7 @@ async def test_the_inner_grpc_server_answers_nobody_else(authority: Authority) -
 async def test_new_certificates_are_taken_up_while_streams_go_on(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvorum_proto.tls.LOOK_SECONDS", 0.0)
+    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
 
     async def tell(_: object, call: ServicerContext) -> None:
         seen.append(call.caller)
@@ -202,7 +202,7 @@ async def test_new_certificates_are_taken_up_while_streams_go_on(
 async def test_dialling_during_half_finished_renewal_uses_previous_files(
     transport: str, fault: str, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvorum_proto.tls.LOOK_SECONDS", 0.0)
+    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
     files, warnings = authority.node("n2"), list[str]()
     tls = Tls(files, warnings.append)
     authority.node("n2")

@@ -9,17 +9,17 @@ import grpc
 import grpc.aio
 import pytest
 
-from kvorum_proto import grpc_stream
-from kvorum_proto import stream as stream_module
-from kvorum_proto.certificate_names import names_in, node_host
-from kvorum_proto.stream import (
+from kvorum_proto.net.certificate_names import names_in, node_host
+from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
+from kvorum_proto.wire import grpc_stream
+from kvorum_proto.wire import stream as stream_module
+from kvorum_proto.wire.stream import (
     ANSWER,
     MESSAGE_BYTES_MAX,
     Stream,
     StreamBroken,
     dial,
 )
-from kvorum_proto.tls import ANY_NODE, Tls, TlsFiles
 from tests.kit.certificates import Authority
 
 pytestmark = pytest.mark.parametrize(

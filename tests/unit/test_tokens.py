@@ -7,7 +7,7 @@ from pathlib import Path
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_proto.tokens import TOKENS, TokenRange, tag_of, token_of
+from kvorum_proto.wire.tokens import TOKENS, TokenRange, tag_of, token_of
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/partitions.md"
 

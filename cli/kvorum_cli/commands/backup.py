@@ -36,7 +36,7 @@ from kvorum_proto.user_files import private_opener
 if TYPE_CHECKING:
     from kvorum import BackupSummary
     from kvorum_cli.commands.restore import Show
-    from kvorum_proto.backup_file import BackupContents, BackupReader
+    from kvorum_proto.wire.backup_file import BackupContents, BackupReader
 
 NODES_MAX = 15
 REVISION_BUMP_MAX = 1 << 48
@@ -164,7 +164,7 @@ def inspect(file: Path) -> None:
 
 def _read(file: Path) -> BackupContents:
     """What a whole and undamaged file holds. Raises Stop."""
-    from kvorum_proto.backup_file import BackupError, read_through
+    from kvorum_proto.wire.backup_file import BackupError, read_through
 
     try:
         with file.open("rb") as opened, _shown("reading") as show:
@@ -180,7 +180,7 @@ def _read(file: Path) -> BackupContents:
 
 
 def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
-    from kvorum_proto.backup_file import FORMAT
+    from kvorum_proto.wire.backup_file import FORMAT
 
     header = contents.header
     return {
@@ -215,7 +215,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     from datetime import UTC, datetime
 
     from kvorum_cli.views.table import human_size
-    from kvorum_proto.backup_file import FORMAT
+    from kvorum_proto.wire.backup_file import FORMAT
 
     header = contents.header
     created = datetime.fromtimestamp(header.created_ms / 1000, UTC)

@@ -230,7 +230,7 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
     """Return the serial number and the name of the certificate that the arguments select."""
-    from kvorum_proto.certificate_names import parse_serial
+    from kvorum_proto.net.certificate_names import parse_serial
 
     if file is None and serial is not None:
         try:

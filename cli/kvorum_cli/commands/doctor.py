@@ -13,7 +13,7 @@ import click
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, Verb, call, settings, tls_paths
 from kvorum_cli.views.output import as_typed, write_json, write_line
-from kvorum_proto.certificate_expiry import describe_remaining, is_renewal_due
+from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient, ClusterStatus, Problem

@@ -27,8 +27,8 @@ from pathlib import Path
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, Wanted, require_server
-from kvorum_proto.backup_file import BackupError, BackupReader
 from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 Show = Callable[[str, int, int | None], None]
 """Told what has been done: in words, in bytes, and of how many bytes."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from kvorum import KvorumError
 from kvorum_cli.settings import ENDPOINTS_VARIABLE, Settings
-from kvorum_proto.endpoints import is_literal, split_address
+from kvorum_proto.net.endpoints import is_literal, split_address
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable

@@ -40,12 +40,12 @@ from kvorum._io.channel import failure_of, responses
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum._types import BackupSummary
-from kvorum_proto.backup_file import BackupWriter, checksum_of
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
+from kvorum_proto.wire.stream import StreamBroken
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from kvorum._io.login import UNIMPLEMENTED
 from kvorum._kv.key_value import KeyValue
 from kvorum._types import Grant, Identity
 from kvorum_proto.auth_pb2 import WhoAmIRequest, WhoAmIResponse
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 
 NODE_SECONDS_MIN = 1.0
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from kvorum._types import ClusterStatus, NodeStatus, Problem
-from kvorum_proto.certificate_expiry import describe_remaining, is_renewal_due
+from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 
 CATALOG_GROUP = 0
 FILES_MIN = 4096

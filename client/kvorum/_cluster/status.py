@@ -22,7 +22,7 @@ from kvorum._types import (
     StateComparison,
 )
 from kvorum_proto import cluster_pb2 as wire
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 
 COMPARE_POLL_SECONDS = 0.1
 LEADER_POLL_SECONDS = 0.05

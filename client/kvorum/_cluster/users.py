@@ -15,7 +15,6 @@ from kvorum._errors import InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key, as_text, range_of
 from kvorum._types import Accounts, Bytes
-from kvorum_proto.certificate_names import parse_serial
 from kvorum_proto.command_pb2 import (
     ChangeRole,
     Grant,
@@ -24,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     RevokeCertificate,
     Submission,
 )
+from kvorum_proto.net.certificate_names import parse_serial
 
 
 async def accounts(self: KeyValue, *, timeout: float | None = None) -> Accounts:

@@ -14,8 +14,8 @@ from kvorum._core.node_health import NodeHealth
 from kvorum._core.resolution import Resolution
 from kvorum._core.route import REDIRECTS_MAX, Route
 from kvorum_proto.command_pb2 import WRONG_GROUP, Error
-from kvorum_proto.endpoints import Answer, DnsName, Endpoint
 from kvorum_proto.kv_pb2 import ServerHello
+from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
 
 SEARCH_SECONDS = 0.010
 """A step of the search for a leader takes this long, and up to twice as long by jitter."""

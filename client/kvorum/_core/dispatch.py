@@ -37,8 +37,8 @@ from kvorum._errors import (
 )
 from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.endpoints import Endpoint
 from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
+from kvorum_proto.net.endpoints import Endpoint
 
 SWEEP_SECONDS = 0.050
 """How often all deadlines are looked at; a timer for each call would cost more than the call."""

@@ -3,13 +3,13 @@ DNS has some.
 
 An address is ``host:port``. It is also the identity of a link, so each is kept once. What cannot be
 an endpoint is refused here, where the user still sees which part of the text it was; whether a node
-answers there is found out later. The forms are those of ``kvorum_proto.endpoints``.
+answers there is found out later. The forms are those of ``kvorum_proto.net.endpoints``.
 """
 
 from collections.abc import Sequence
 
 from kvorum._errors import InvalidRequest
-from kvorum_proto.endpoints import Endpoint, parse_endpoint
+from kvorum_proto.net.endpoints import Endpoint, parse_endpoint
 
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 """Where ``kvorum up`` starts a cluster."""

@@ -9,7 +9,7 @@ becomes of DNS: an address too many costs a failed connection, none at all would
 
 from collections.abc import Callable, Iterable, Sequence
 
-from kvorum_proto.endpoints import Answer, DnsName, Record
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
 
 TTL_SECONDS_MIN, TTL_SECONDS_MAX = 1.0, 300.0
 """For how long an answer counts at least and at most, whatever DNS says."""

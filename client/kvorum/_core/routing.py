@@ -1,9 +1,9 @@
 """Which groups serve a key, a range, or the keys of a txn.
 
 The table comes from the nodes, which partition a key belongs to from its token
-(``kvorum_proto.tokens``). Since no key ever changes its partition, and each partition is served by
-one group for ever, a table that was read once stays right: only where the replicas are changes, and
-that is known to ``directory``.
+(``kvorum_proto.wire.tokens``). Since no key ever changes its partition, and each partition is
+served by one group for ever, a table that was read once stays right: only where the replicas are
+changes, and that is known to ``directory``.
 """
 
 from bisect import bisect_right
@@ -11,7 +11,7 @@ from bisect import bisect_right
 from kvorum._errors import InvalidRequest, SeveralPartitions
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable
-from kvorum_proto.tokens import TOKENS, TokenRange, tag_of, token_of
+from kvorum_proto.wire.tokens import TOKENS, TokenRange, tag_of, token_of
 
 CATALOG_GROUP = 0
 """The group of members and settings; it owns no keys."""

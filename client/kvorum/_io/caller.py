@@ -23,8 +23,8 @@ from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
 from kvorum._operations import as_timeout
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
-from kvorum_proto.endpoints import Endpoint
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.net.endpoints import Endpoint
 
 STEP_CALLS_MAX = 16_384
 """Of a method that makes many calls: how many it has under way. A node takes no more at once."""

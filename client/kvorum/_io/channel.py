@@ -1,8 +1,8 @@
 """How the library reaches nodes: a stream of frames, and calls to single nodes.
 
 Bytes go in and out: messages are encoded and parsed elsewhere, and how frames travel is told in
-``kvorum_proto/stream.py``. When a stream breaks, its connection goes with it, and the dispatcher
-alone decides when to dial again.
+``kvorum_proto/wire/stream.py``. When a stream breaks, its connection goes with it, and the
+dispatcher alone decides when to dial again.
 """
 
 import asyncio
@@ -17,10 +17,8 @@ from kvorum._errors import (
     Unauthenticated,
     Unavailable,
 )
-from kvorum_proto.endpoints import Answer, DnsName
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
-from kvorum_proto.stream import Stream as Connection
-from kvorum_proto.tls import (
+from kvorum_proto.net.endpoints import Answer, DnsName
+from kvorum_proto.net.tls import (
     EXPIRED,
     NOT_VALID_YET,
     SPEAKS_NO_TLS,
@@ -28,6 +26,8 @@ from kvorum_proto.tls import (
     WANTS_TLS,
     WRONG_HOST,
 )
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
+from kvorum_proto.wire.stream import Stream as Connection
 
 REMEDIES = {
     WANTS_TLS: "name its CA in KVORUM_TLS_CA",
@@ -77,7 +77,7 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """One end of an open stream, see ``kvorum_proto/stream.py``."""
+    """One end of an open stream, see ``kvorum_proto/wire/stream.py``."""
 
     async def read(self) -> bytes | None:
         """The next frame; None when the node has nothing more to say. Raises StreamBroken."""

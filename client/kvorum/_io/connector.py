@@ -12,14 +12,14 @@ from kvorum._errors import InvalidRequest
 from kvorum._io.channel import Dialled, LookUp, Transport
 from kvorum._io.login import LoggedIn, Login
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.endpoints import Answer, DnsName
-from kvorum_proto.stream import StreamBroken, dial
-from kvorum_proto.tls import (
+from kvorum_proto.net.endpoints import Answer, DnsName
+from kvorum_proto.net.tls import (
     WRONG_HOST,
     Tls,
     TlsError,
     TlsFiles,
 )
+from kvorum_proto.wire.stream import StreamBroken, dial
 
 Path: TypeAlias = str | os.PathLike[str]
 
@@ -86,7 +86,7 @@ class Connector:
         try:
             if self._transport == "frames":
                 return await dial(address, method, **options)
-            from kvorum_proto import grpc_stream  # grpcio, which few programs need
+            from kvorum_proto.wire import grpc_stream  # grpcio, which few programs need
 
             return await grpc_stream.dial(address, method, **options)
         except StreamBroken as broken:

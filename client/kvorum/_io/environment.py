@@ -18,14 +18,14 @@ from kvorum._io.connector import Connector
 from kvorum._io.login import Login
 from kvorum_proto.clock import boot_time
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.endpoints import Answer, DnsName
-from kvorum_proto.stream import dial
-from kvorum_proto.tls import Tls
+from kvorum_proto.net.endpoints import Answer, DnsName
+from kvorum_proto.net.tls import Tls
+from kvorum_proto.wire.stream import dial
 
 
 async def ask_dns(name: DnsName) -> Answer:
     """Asks the servers of the system, or the one that the name comes with."""
-    from kvorum_proto.lookup import look_up  # dnspython, which few programs need
+    from kvorum_proto.net.lookup import look_up  # dnspython, which few programs need
 
     return await look_up(name)
 

@@ -21,9 +21,9 @@ from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.clock import boot_time
 from kvorum_proto.password_file import read_password_file
-from kvorum_proto.stream import WRONG_PASSWORD, StreamBroken
 from kvorum_proto.user_claim import claim_of
 from kvorum_proto.user_files import expand_home
+from kvorum_proto.wire.stream import WRONG_PASSWORD, StreamBroken
 
 M = TypeVar("M", bound=Message)
 

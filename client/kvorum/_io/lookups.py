@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from kvorum._core.directory import Directory
 from kvorum._io.channel import LookUp
-from kvorum_proto.endpoints import Answer, DnsName
+from kvorum_proto.net.endpoints import Answer, DnsName
 
 
 class Lookups:

@@ -30,8 +30,8 @@ from kvorum_proto.kv_pb2 import (
     ServerHello,
     WatchedFrame,
 )
-from kvorum_proto.stream import Stream as Connection
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import Stream as Connection
+from kvorum_proto.wire.stream import StreamBroken
 
 WIRE_VERSION = 1
 OPENING_SECONDS = 2.0

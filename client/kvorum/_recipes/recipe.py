@@ -11,7 +11,7 @@ The layout is part of the contract with other client libraries.
 from kvorum._errors import InvalidRequest
 from kvorum._operations import RecipeKey, as_bytes
 from kvorum._types import Bytes
-from kvorum_proto.tokens import tag_of
+from kvorum_proto.wire.tokens import tag_of
 
 NAME_BYTES_MAX = 1024
 

@@ -34,7 +34,7 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 
 NUMBER_BYTES = 16
 

@@ -19,7 +19,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 
 
 class Phase(enum.Enum):

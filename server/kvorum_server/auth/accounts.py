@@ -9,7 +9,6 @@ from dataclasses import field
 from typing import Self, TypeVar
 
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.certificate_names import parse_serial
 from kvorum_proto.command_pb2 import (
     AddUser,
     AuthState,
@@ -24,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import Refused
 
 M = TypeVar("M", User, Role, AuthState)

@@ -25,7 +25,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
-from kvorum_proto.transaction_ids import text_of
+from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, TO_THE_END, subject_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId

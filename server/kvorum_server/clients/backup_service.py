@@ -23,10 +23,10 @@ from collections.abc import Callable, Iterator
 import grpc
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.backup_file import checksum_of
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, Error
+from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView, Slice, slices
 from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext

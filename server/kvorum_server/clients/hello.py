@@ -8,7 +8,7 @@ the catalog; who leads it, only where it is held.
 """
 
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.clients.client_streams import WIRE_VERSION
 from kvorum_server.multigroup.replica_manager import Host
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId

@@ -22,8 +22,8 @@ from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, Wh
 from kvorum_proto.command_pb2 import Error, PasswordHash, User
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, is_password
 from kvorum_proto.shorten import shorten
-from kvorum_proto.stream import WRONG_PASSWORD
 from kvorum_proto.user_claim import claimed_user
+from kvorum_proto.wire.stream import WRONG_PASSWORD
 from kvorum_server.auth.attempts import Attempts, source_of
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.multigroup.access import RESCUE_ROLE, Access

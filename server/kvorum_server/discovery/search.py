@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
-from kvorum_proto.lookup import look_up
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.net.lookup import look_up
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, discovery_name
 from kvorum_server.transport.node_tls import NodeDialler

@@ -30,7 +30,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     Txn,
 )
-from kvorum_proto.tokens import TokenRange, tag_of
+from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_server.config import Config
 from kvorum_server.kv.refusal import Refusal, check_token
 from kvorum_server.kv.request_ids import check_request

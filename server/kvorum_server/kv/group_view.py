@@ -10,8 +10,8 @@ has nothing to do with this one.
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from kvorum_proto.backup_file import BackupItem, BackupLease, encode_item, encode_lease
 from kvorum_proto.backup_pb2 import BackupGroup
+from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
 from kvorum_server.kv.mvcc import FIRST_REVISION
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION
 from kvorum_server.storage.engine import EngineSnapshot

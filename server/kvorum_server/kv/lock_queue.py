@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Submission
-from kvorum_proto.transaction_ids import RESERVATION_MS_MAX, ticket_of
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.footprint import (
     PLAIN_WRITES,

@@ -30,8 +30,8 @@ from kvorum_proto.command_pb2 import (
     Txn,
     UserLimits,
 )
-from kvorum_proto.tokens import TokenRange
-from kvorum_proto.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
+from kvorum_proto.wire.tokens import TokenRange
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config

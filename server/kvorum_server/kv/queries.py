@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Validate,
 )
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.kv.footprint import footprint_of_range
 from kvorum_server.kv.history import History

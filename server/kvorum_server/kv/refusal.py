@@ -7,7 +7,7 @@ Nothing else is ever caught there: any other exception is a bug and stops the no
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 
 
 class Refusal(Exception):

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
-from kvorum_proto.transaction_ids import ticket_of
+from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.refusal import Refusal

@@ -33,7 +33,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsResult,
 )
-from kvorum_proto.transaction_ids import RESERVATION_LEVEL, ticket_of
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import Decisions
 from kvorum_server.kv.footprint import footprint_of_part

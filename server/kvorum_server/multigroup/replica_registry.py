@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_proto.tokens import TokenRange
+from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
 from kvorum_server.consensus.ready import Randomness

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from kvorum_proto.certificate_names import format_serial
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.tls import Tls
+from kvorum_proto.net.certificate_names import format_serial
+from kvorum_proto.net.tls import Tls
 
 
 @dataclass(frozen=True, slots=True)

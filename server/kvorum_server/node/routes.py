@@ -16,8 +16,8 @@ from grpc_health.v1._async import HealthServicer
 from grpc_reflection.v1alpha import reflection
 
 from kvorum_proto import auth_pb2, cluster_pb2, kv_pb2, store_pb2
-from kvorum_proto.certificate_names import parse_san_patterns
-from kvorum_proto.tls import Tls
+from kvorum_proto.net.certificate_names import parse_san_patterns
+from kvorum_proto.net.tls import Tls
 from kvorum_server.clients.backup_service import Backups
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls

@@ -14,7 +14,7 @@ only when they meet is in ``peers/handshake.py``.
 from collections.abc import Mapping
 
 from kvorum_proto.agreement import flaw_in_write_quorum
-from kvorum_proto.endpoints import is_literal
+from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, is_everywhere, split_address

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
 
-from kvorum_proto.backup_file import (
+from kvorum_proto.backup_pb2 import BackupGroup
+from kvorum_proto.wire.backup_file import (
     BackupItem,
     BackupLease,
     BackupReader,
@@ -20,8 +21,7 @@ from kvorum_proto.backup_file import (
     ItemsBlock,
     LeasesBlock,
 )
-from kvorum_proto.backup_pb2 import BackupGroup
-from kvorum_proto.tokens import partition_of
+from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.group_view import (
     contradiction,

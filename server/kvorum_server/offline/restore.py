@@ -17,12 +17,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.backup_file import (
+from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.wire.backup_file import (
     BackupError,
     BackupReader,
 )
-from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
-from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 import grpc
 
 from kvorum_proto.peer_pb2 import PeerHello
-from kvorum_proto.stream import Stream, StreamBroken
+from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
 from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, Verdict

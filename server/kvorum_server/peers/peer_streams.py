@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.endpoints import is_literal
+from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerFrame, PeerHello
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS

@@ -16,7 +16,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import TypeVar
 
-from kvorum_proto.tokens import TOKENS
+from kvorum_proto.wire.tokens import TOKENS
 from kvorum_server.types import GroupId, NodeId
 
 POINTS = 128

@@ -25,7 +25,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_proto.transaction_ids import RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.authorizer import Judge
 from kvorum_server.auth.user_limits import LIMITS_LEVEL

@@ -5,8 +5,8 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from kvorum_proto.certificate_names import names_in
-from kvorum_proto.stream import written
+from kvorum_proto.net.certificate_names import names_in
+from kvorum_proto.wire.stream import written
 from kvorum_server.transport.call_guard import Anybody, taken_by
 from kvorum_server.transport.remote_caller import Caller
 from kvorum_server.transport.tls_policy import Admission

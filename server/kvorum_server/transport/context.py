@@ -12,7 +12,7 @@ from typing import NoReturn, Protocol
 import grpc
 import grpc.aio
 
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.remote_caller import Caller
 
 STREAM_ERRORS = (StreamBroken, grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)

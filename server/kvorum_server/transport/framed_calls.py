@@ -8,7 +8,7 @@ from typing import NoReturn, TypeAlias
 
 import grpc
 
-from kvorum_proto.stream import (
+from kvorum_proto.wire.stream import (
     END,
     HEAD,
     MESSAGE_BYTES_MAX,

@@ -17,8 +17,8 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Protocol
 
-from kvorum_proto.stream import LEAVE_SECONDS_MAX
-from kvorum_proto.tls import Tls
+from kvorum_proto.net.tls import Tls
+from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Refuse

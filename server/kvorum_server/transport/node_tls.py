@@ -4,11 +4,11 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 
-from kvorum_proto import grpc_stream, stream
-from kvorum_proto.certificate_names import Names, names_in, node_host
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.stream import MESSAGE_BYTES_MAX, SpeaksNoTls, Stream, StreamBroken
-from kvorum_proto.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
+from kvorum_proto.net.certificate_names import Names, names_in, node_host
+from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
+from kvorum_proto.wire import grpc_stream, stream
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, SpeaksNoTls, Stream, StreamBroken
 from kvorum_server.config import Config, ConfigError
 
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream

@@ -1,15 +1,15 @@
 """Finds out by its first words what somebody speaks who has connected.
 
 Our own programs begin with ``kvorum/1`` and the method that they want, and speak in frames
-(``kvorum_proto/stream.py``). Browsers, probes and Prometheus begin with a method of HTTP/1.1. Who
-begins otherwise speaks HTTP/2, and so gRPC.
+(``kvorum_proto/wire/stream.py``). Browsers, probes and Prometheus begin with a method of HTTP/1.1.
+Who begins otherwise speaks HTTP/2, and so gRPC.
 """
 
 import asyncio
 from typing import Protocol, cast
 
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_proto.stream import ANSWER, END, HEAD, MESSAGE_BYTES_MAX
+from kvorum_proto.wire.stream import ANSWER, END, HEAD, MESSAGE_BYTES_MAX
 from kvorum_server.transport.connection import (
     FIRST_REQUEST_SECONDS,
     FIRST_WORDS_SECONDS,

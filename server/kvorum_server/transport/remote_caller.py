@@ -2,8 +2,8 @@
 
 from ipaddress import ip_address
 
-from kvorum_proto.certificate_names import Names
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.net.certificate_names import Names
 from kvorum_server.initial_cluster import split_address
 
 NO_NAMES = Names()

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeAlias
 
-from kvorum_proto.stream import Stream
+from kvorum_proto.wire.stream import Stream
 from kvorum_server.transport.context import Transport
 from kvorum_server.transport.frame_stream import FrameStream
 from kvorum_server.transport.framed_calls import FramedCall

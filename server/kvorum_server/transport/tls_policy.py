@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from kvorum_proto.certificate_names import SanPattern
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.net.certificate_names import SanPattern
 from kvorum_server.transport.remote_caller import Caller
 
 PEER_SERVICE = "Peer/"

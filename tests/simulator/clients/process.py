@@ -27,7 +27,7 @@ from kvorum._client import AsyncClient
 from kvorum._errors import KvorumError
 from kvorum._io.environment import Environment
 from kvorum._kv.lease_keeper import LOOK_SECONDS
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.world.frames import ClientBytes, Frame
 from tests.simulator.world.network import Network

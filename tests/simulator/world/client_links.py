@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from kvorum_proto.certificate_names import Names
+from kvorum_proto.net.certificate_names import Names
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.node.node_core import NodeCore

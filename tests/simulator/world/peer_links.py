@@ -14,7 +14,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kvorum_proto.stream import StreamBroken
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
 from kvorum_server.peers.peer_frames import ENVELOPE_BYTES, envelope_bytes
 from kvorum_server.peers.peer_streams import REFUSED, Dialling, PeerStream, RefusedByPeer, Verdict

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from dataclasses import field
 
-from kvorum_proto.certificate_names import NODE_SUFFIX
 from kvorum_proto.deferred_dataclass import dataclass
+from kvorum_proto.net.certificate_names import NODE_SUFFIX
 
 LOOK_SECONDS = 1.0
 """Between two looks at whether the files have changed."""

@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent
+ROOT = Path(__file__).resolve().parents[2]
 DIST = ROOT / "dist"
 PORTS = range(21_000, 32_000)
 """Below those that a system gives to whoever connects somewhere."""

@@ -19,7 +19,7 @@ from dns.rdatatype import AAAA, SRV, A, RdataType
 from dns.resolver import NXDOMAIN, NoAnswer, NoNameservers, NoResolverConfiguration
 from dns.resolver import Answer as Found
 
-from kvorum_proto.endpoints import Answer, DnsName, Record, split_address
+from kvorum_proto.net.endpoints import Answer, DnsName, Record, split_address
 
 LOOKUP_SECONDS_MAX = 2.0
 TRY_SECONDS = 0.5

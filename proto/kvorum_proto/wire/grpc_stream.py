@@ -13,16 +13,16 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
-from kvorum_proto.certificate_names import Names, node_host
-from kvorum_proto.stream import (
+from kvorum_proto.net.certificate_names import Names, node_host
+from kvorum_proto.net.tls import ANY_NODE, WANTS_TLS, Tls
+from kvorum_proto.wire.stream import (
     CONNECT_SECONDS_MAX,
     LEAVE_SECONDS_MAX,
     StreamBroken,
     names_at,
     speaks_tls,
 )
-from kvorum_proto.stream import MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX
-from kvorum_proto.tls import ANY_NODE, WANTS_TLS, Tls
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX
 
 SERVICE = "/kvorum.v1."
 OPTIONS = (

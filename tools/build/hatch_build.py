@@ -71,7 +71,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
         for source in SOURCES:
             shutil.copytree(Path(self.root, source), self._place / Path(source).name)
         done = subprocess.run(
-            [sys.executable, str(Path(self.root, "build_core.py"))],
+            [sys.executable, str(Path(self.root, "tools/build/build_core.py"))],
             cwd=self._place,
             capture_output=True,
             text=True,

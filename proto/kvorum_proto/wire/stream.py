@@ -25,9 +25,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from kvorum_proto.certificate_names import Names, names_in
-from kvorum_proto.endpoints import is_literal
-from kvorum_proto.tls import ANY_NODE, SPEAKS_NO_TLS, WANTS_TLS, Tls, reason_of
+from kvorum_proto.net.certificate_names import Names, names_in
+from kvorum_proto.net.endpoints import is_literal
+from kvorum_proto.net.tls import ANY_NODE, SPEAKS_NO_TLS, WANTS_TLS, Tls, reason_of
 
 MESSAGE_BYTES_MAX = 8 << 20
 """Of a frame that a client sends or gets."""

@@ -1,0 +1,1 @@
+"""Finding and authenticating nodes: endpoints, DNS lookups, TLS and certificate names."""
