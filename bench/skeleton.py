@@ -33,7 +33,7 @@ from kvorum_proto.wire.stream import dial
 from kvorum_proto.wire.tokens import TOKENS
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import Asked, Event, Proposed, Reply, Write
@@ -49,7 +49,7 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import EntriesAppended, ReplicaCreated
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.socket_directory import SocketDirectory
@@ -112,7 +112,7 @@ class State:
         return results
 
 
-class Follower(FrameStream[AppendResponse | HeartbeatResponse]):
+class Follower(QueuedStream[AppendResponse | HeartbeatResponse]):
     """Appends what the leader sends, says so, and applies it; answers its questions."""
 
     def __init__(self, config: Config) -> None:
@@ -153,7 +153,7 @@ def _framed(messages: Sequence[Message]) -> bytes:
     return encode_frame([Envelope(GROUP, REPLICA, REPLICA, message) for message in messages])
 
 
-class Replication(FrameStream[AppendRequest | HeartbeatRequest]):
+class Replication(QueuedStream[AppendRequest | HeartbeatRequest]):
     """The stream from the leader to a follower; ``matched`` hears up to where that one is, and
     ``confirmed`` that it has answered a question.
     """
@@ -213,7 +213,7 @@ class Leader:
         streams = ClientStreams(
             config=config, post=self._post, hello=lambda: hello, access=open_access()
         )
-        self.sessions = Sessions(streams, lambda: False)
+        self.sessions = RequestStreams(streams, lambda: False)
         self.calls = ClientCalls(self.sessions, WatchStreams(streams), fail)
 
     async def follow(self) -> None:

@@ -21,7 +21,7 @@ from pathlib import Path
 from kvorum_proto.command_pb2 import CommandBatch, Put, Result, SessionOpen, Submission
 from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Event, Proposed, Received, Ticked
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
@@ -46,7 +46,7 @@ class Nodes:
         self._waiting: deque[tuple[NodeId, Event]] = deque()
         self._engines = [RocksEngine(directory / str(node), config) for node in IDENTITIES]
         self.hosts = {
-            node: Host(
+            node: ReplicaManager(
                 config=config,
                 engine=engine,
                 recovered=Recovered(node, 1, None, {}, {}, 0, True, Position(0, 0)),
@@ -75,7 +75,9 @@ class Nodes:
             for node in IDENTITIES:
                 self.post(node, Ticked(FREE_BYTES))
             self.settle()
-        return next(node for node, host in self.hosts.items() if host.replicas[GROUP].is_leader)
+        return next(
+            node for node, manager in self.hosts.items() if manager.replicas[GROUP].is_leader
+        )
 
     def post(self, node: NodeId, event: Event) -> None:
         """Something will happen to a node."""

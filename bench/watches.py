@@ -21,7 +21,7 @@ from kvorum_server.clients.watch_streams import frames_of
 from kvorum_server.config import Config
 from kvorum_server.events import Watched
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import Watch, Watches, WatchFilter
+from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry
 
@@ -42,13 +42,13 @@ def cases() -> Iterator[tuple[str, list[tuple[int, bytes, bytes, bool]]]]:
     )
 
 
-def watch(number: int, wanted: tuple[int, bytes, bytes, bool], revision: int) -> Watch:
+def watch(number: int, wanted: tuple[int, bytes, bytes, bool], revision: int) -> GroupWatch:
     """A watch from a revision on."""
     connection, key, range_end, previous = wanted
-    return Watch(connection, number, WatchFilter(key, range_end, previous), (revision, 0))
+    return GroupWatch(connection, number, WatchFilter(key, range_end, previous), (revision, 0))
 
 
-def tell(watches: Watches, machine: KvMachine) -> int:
+def tell(watches: GroupWatches, machine: KvMachine) -> int:
     """What the end of a turn does; how many bytes leave."""
     watches.advance(machine.changes, PLENTY)
     streams: dict[int, Watched] = {}
@@ -70,7 +70,7 @@ def measure(
     wanted: Sequence[tuple[int, bytes, bytes, bool]],
 ) -> tuple[float, float]:
     """Microseconds for a put: (apply and write, telling)."""
-    watches = Watches()
+    watches = GroupWatches()
     begin = machine.changes.next_position[0]
     for number, one in enumerate(wanted, 1):
         joining = watch(number, one, begin)
@@ -116,7 +116,7 @@ def main() -> None:
             applied, told = measure(machine, overlay, part, wanted)
             profile.disable()
             print(f"{name:26} {applied:7.2f} {told:7.2f}")
-        watches = Watches()
+        watches = GroupWatches()
         late = watch(1, (1, *EVERYTHING, False), 2)
         watches.begin(late)
         watches.join(late)

@@ -33,7 +33,7 @@ from typing import (
 
 from kvorum._core.scan import Paged
 from kvorum._errors import ClientClosed, KvorumError
-from kvorum._io.loop_thread import Call, LoopThread, in_caller
+from kvorum._io.loop_thread import LoopCall, LoopThread, in_caller
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -321,7 +321,7 @@ class BlockingIterator(Iterator[T]):
     """
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
-        self._asked: dict[str, Call[Iterable[T] | None]] = {}
+        self._asked: dict[str, LoopCall[Iterable[T] | None]] = {}
         """The next page. Stays when its reader is interrupted: the answer is for the next one."""
         self._original: AsyncIterator[T] | None = original
         self._thread = thread

@@ -32,7 +32,7 @@ SEQUENTIAL_DIGITS = 16
 """How much longer than asked for the key of a sequential put is."""
 
 
-class Refused(Exception):
+class CatalogRejection(Exception):
     """A command of the catalog that would change nothing or break something; the text names the
     remedy.
     """
@@ -81,7 +81,7 @@ class DeferredRequest:
     """Whether somebody waits for that command; else it may wait for company."""
 
 
-class Scan(Protocol):
+class RunningScan(Protocol):
     """A query that reads many rows: one bounded slice a turn, on a view that does not move."""
 
     def advance(self) -> Result | None:
@@ -133,7 +133,7 @@ class StateMachine(Protocol):
         """
         ...
 
-    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
         """Answers a query from the applied state, after the turn's rows were written.
 
         ``log_time`` (ms) is that of the group as this replica knows it; never less than the stamp

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.storage.disk import Disk, DiskFull
+from kvorum_server.storage.disk import Disk, NoSpaceLeft
 from kvorum_server.storage.filedisk import FileDisk
 from tests.simulator.world.disk import SimulatedDisk
 
@@ -107,7 +107,7 @@ def test_what_is_not_there_is_file_not_found(disk: Disk) -> None:
 
 
 def test_a_file_that_does_not_fit_is_refused_and_leaves_nothing(disk: Disk) -> None:
-    with pytest.raises(DiskFull):
+    with pytest.raises(NoSpaceLeft):
         disk.create("large", disk.free_bytes() + (1 << 40))
     assert disk.names() == []
     disk.create("small", 1).write(0, b"x")

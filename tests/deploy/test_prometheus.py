@@ -154,7 +154,9 @@ class Prometheus:
 
 
 def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
-    """Ours, for other nodes and in a hurry: what has to last for minutes lasts for a second."""
+    """Ours, for other nodes and in a flush_postponed: what has to last for minutes lasts for a
+    second.
+    """
     config = yaml.safe_load(CONFIG.read_text())
     config["global"] = {
         "scrape_interval": "500ms",

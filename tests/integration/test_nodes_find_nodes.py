@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kvorum_server.config import Config
 from kvorum_server.discovery.name_server import NameServer
-from kvorum_server.discovery.records import KnownNode, View
+from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.kit.cluster import (
@@ -23,10 +23,10 @@ from tests.kit.cluster import (
 )
 
 
-def known(nodes: Sequence[NodeProcess]) -> View:
+def known(nodes: Sequence[NodeProcess]) -> ZoneView:
     """What DNS says when it names these nodes."""
     places = [(node.name, *node.address.split(":")) for node in nodes]
-    return View(tuple(KnownNode(name, host, int(port)) for name, host, port in places))
+    return ZoneView(tuple(KnownNode(name, host, int(port)) for name, host, port in places))
 
 
 def discovering(directory: Path, names: Sequence[str], server: str) -> list[NodeProcess]:

@@ -10,7 +10,7 @@ brackets.
 """
 
 from kvorum_proto.kv_pb2 import WatchEvent, WatchEvents
-from kvorum_server.kv.watch import Watch, Watches, WatchFilter
+from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
 from tests.scripts.kv_runner import Runner, is_option, raw, text
 
 PLENTY = 1_000_000
@@ -21,8 +21,8 @@ class WatchRunner(Runner):
 
     def __init__(self) -> None:
         super().__init__()
-        self.watches = Watches()
-        self.named: dict[str, Watch] = {}
+        self.watches = GroupWatches()
+        self.named: dict[str, GroupWatch] = {}
         self.harness.machine.changes.listen()
 
     def run(self, command: list[str]) -> list[str]:
@@ -56,7 +56,7 @@ class WatchRunner(Runner):
         position = self.harness.machine.changes.next_position
         if "since" in options:
             position = (int(options["since"]), 0)
-        watch = self.named[name] = Watch(1, len(self.named), wish, position)
+        watch = self.named[name] = GroupWatch(1, len(self.named), wish, position)
         self.watches.begin(watch)
         self.watches.join(watch)
 

@@ -170,7 +170,7 @@ class Simulation:
 
 def _has_level(node: Node, level: int) -> bool:
     """Return whether the node has applied a catalog entry and is at ``level`` or above."""
-    directory = None if node.host is None else node.host.directory
+    directory = None if node.manager is None else node.manager.directory
     return directory is not None and directory.catalog_index > 0 and directory.level >= level
 
 

@@ -67,7 +67,7 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
         follower = next(
             node
             for node in cluster.nodes
-            if node.host is not None and not node.host.replicas[GROUP].is_leader
+            if node.manager is not None and not node.manager.replicas[GROUP].is_leader
         )
         cluster.rot(follower, GROUP)
 
@@ -82,7 +82,7 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
         simulation.scheduler.run(until=simulation.scheduler.now + SECOND)
     assert not missing
     assert not any(
-        node.host and node.host.replicas[GROUP].consensus.rebuilding for node in cluster.nodes
+        node.manager and node.manager.replicas[GROUP].consensus.rebuilding for node in cluster.nodes
     )
     for node in cluster.nodes:
         cluster.compare_rows(node, GROUP)

@@ -18,7 +18,7 @@ from kvorum_proto.kv_pb2 import (
 )
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -28,7 +28,7 @@ from kvorum_server.events import (
     Reply,
 )
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.kit.access import open_access
 from tests.unit.host_setup import encoded
 
@@ -53,7 +53,7 @@ class Aborted(Exception):
 class Context:
     """A stream whose client says ``frames`` and then stays, leaves, or falls silent for good."""
 
-    caller = Caller("10.0.0.7:52114")
+    caller = RemoteCaller("10.0.0.7:52114")
 
     def __init__(self, *frames: bytes, leaves: bool = True) -> None:
         self.written: list[bytes] = []
@@ -101,7 +101,7 @@ class Node:
             hello=lambda: self.hello,
             access=open_access(),
         )
-        self.sessions = Sessions(streams, lambda: self.is_flooded)
+        self.sessions = RequestStreams(streams, lambda: self.is_flooded)
         self.watches = WatchStreams(streams)
         self.calls = ClientCalls(self.sessions, self.watches, self.failures.append)
 

@@ -14,7 +14,7 @@ from kvorum._core.call import Outcome
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.link import Link, LinkState
 from kvorum._core.subscriptions import Reader
-from kvorum._core.watch_registry import Watches
+from kvorum._core.watch_registry import WatchRegistry
 from kvorum._types import Event
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import (
@@ -105,7 +105,7 @@ class Setup:
     def __init__(self) -> None:
         self.dispatcher = Dispatcher(NODES, jitter=lambda: 0.5, cluster_id=b"c")
         ranks = iter((0.1, 0.2, 0.3))
-        self.watches = Watches(self.dispatcher, lambda: next(ranks, 0.5))
+        self.watches = WatchRegistry(self.dispatcher, lambda: next(ranks, 0.5))
         self.now = 100.0
         self.nodes = {address: Node() for address in NODES}
         self.history: list[tuple[int, WatchEvent]] = []

@@ -27,7 +27,7 @@ from kvorum_server.events import (
     Transition,
     Write,
 )
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.lost_state import without_states
@@ -108,7 +108,7 @@ class Machine:
         self.wal, self.recovered = WriteAheadLog.open(
             self.disk, segment_bytes=self.config.segment_bytes, new_identity=lambda: self.identity
         )
-        self.host = Host(
+        self.manager = ReplicaManager(
             config=self.config,
             engine=self.engine,
             recovered=without_states(self.recovered) if self.state_lost else self.recovered,
@@ -142,13 +142,13 @@ class Machine:
             self.answers.update(zip(reply.ids, results, strict=True))
         self.transitions += effects.transitions
         self.served += effects.served
-        self.host.check_invariants()
+        self.manager.check_invariants()
         return effects
 
     def turn_host(self, events: Sequence[Event]) -> Effects:
         """The turn itself, and nothing around it."""
         self.turns += 1
-        return self.host.turn(self.now, events, float(self.turns))
+        return self.manager.turn(self.now, events, float(self.turns))
 
     def sync(self) -> Effects:
         """The writes that wait become durable, in one sync."""
@@ -219,11 +219,11 @@ class Machine:
     @property
     def replica(self) -> Replica:
         """The replica of the partition."""
-        return self.host.replicas[GROUP]
+        return self.manager.replicas[GROUP]
 
     def is_leader(self, group: GroupId = GROUP) -> bool:
         """Whether it leads a group."""
-        return self.host.replicas[group].is_leader
+        return self.manager.replicas[group].is_leader
 
     def value(self, key: bytes) -> bytes | None:
         """What a stale read finds here; None when there is no such key."""

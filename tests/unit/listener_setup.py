@@ -9,7 +9,7 @@ from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.socket_directory import SocketDirectory
-from kvorum_server.transport.tls_policy import Admission
+from kvorum_server.transport.tls_policy import TlsPolicy
 from tests.kit.cluster import free_ports
 
 
@@ -18,7 +18,7 @@ async def listening(
     handlers: Mapping[str, Handler],
     *,
     tls: Tls | None = None,
-    admission: Admission | None = None,
+    admission: TlsPolicy | None = None,
 ) -> AsyncIterator[str]:
     """Serves the methods, such as ``KV/Session``; where. What a handler raises, this raises."""
     failures: list[BaseException] = []

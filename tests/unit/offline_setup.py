@@ -12,7 +12,7 @@ from random import Random
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import KIB, Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Flushed, Proposed, Ticked
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import (
     BootstrapRecord,
@@ -46,15 +46,15 @@ class DiskNode:
             self._disk, segment_bytes=config.segment_bytes, new_identity=lambda: IDENTITY
         )
         self._engine = RocksEngine(data / "state", config)
-        self.host = Host(
+        self.manager = ReplicaManager(
             config=config, engine=self._engine, recovered=recovered, randomness=Random(1)
         )
 
     def turn(self, *events: Event) -> None:
         """Turns until the node has nothing left to do by itself."""
-        waiting, again = self._perform(self.host.turn(self.now, events))
+        waiting, again = self._perform(self.manager.turn(self.now, events))
         while waiting or again:
-            waiting, again = self._perform(self.host.turn(self.now, waiting))
+            waiting, again = self._perform(self.manager.turn(self.now, waiting))
 
     def _perform(self, effects: Effects) -> tuple[list[Event], bool]:
         done: list[Event] = []
@@ -79,7 +79,7 @@ class DiskNode:
     def lead(self) -> None:
         """Waits until this node leads all of its groups."""
         for _ in range(4 * self.config.election_ticks_max):
-            if all(replica.is_leader for replica in self.host.replicas.values()):
+            if all(replica.is_leader for replica in self.manager.replicas.values()):
                 return
             self.tick()
         raise AssertionError("the node does not become a leader")
@@ -164,7 +164,7 @@ def entry(index: int, *submissions: wire.Submission, term: int = 3) -> Entry:
 
 
 def value(node: DiskNode, key: bytes, group: GroupId = GROUP) -> bytes | None:
-    result = node.host.replicas[group].machine.read(wire.Query(get=wire.Get(key=key)))
+    result = node.manager.replicas[group].machine.read(wire.Query(get=wire.Get(key=key)))
     assert isinstance(result, wire.Result)
     return result.get.item.value if result.get.HasField("item") else None
 

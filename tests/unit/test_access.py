@@ -115,7 +115,7 @@ def test_members_and_users_are_changed_by_who_may(node: Guarded) -> None:
 
 
 def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> None:
-    refusal = node.machine.host.access.refuse(BOB, "status")
+    refusal = node.machine.manager.access.refuse(BOB, "status")
     assert refusal is not None
     assert refusal.message.endswith("the capability status (members and backup include it)")
 
@@ -123,7 +123,7 @@ def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> 
 def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None:
     """A start of all nodes goes on from there, and so does a token that is made from a disk."""
     machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
-    catalog, access = machine.host.replicas[CATALOG_GROUP], machine.host.access
+    catalog, access = machine.manager.replicas[CATALOG_GROUP], machine.manager.access
     machine.tick(5)
     token, entries = access.issue(BOB, 800), catalog.applied[0]
     machine.tick(1000)
@@ -131,7 +131,7 @@ def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None
     assert catalog.applied[0] - entries < 10
     machine.start()
     machine.tick(machine.config.election_ticks_max + 1)
-    refusal = machine.host.access.identify("", token)
+    refusal = machine.manager.access.identify("", token)
     assert isinstance(refusal, wire.Error)
     assert "expired" in refusal.message
 
@@ -139,7 +139,7 @@ def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None
 def test_a_catalog_without_users_stays_quiet() -> None:
     machine = alone(dataclasses.replace(GUARDED, tick_ms=1000))
     machine.tick(20)
-    catalog = machine.host.replicas[CATALOG_GROUP]
+    catalog = machine.manager.replicas[CATALOG_GROUP]
     assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) == []
 
 
@@ -156,7 +156,7 @@ def test_a_user_that_comes_again_is_another_one(node: Guarded) -> None:
 
 
 def test_a_new_password_ends_what_the_old_one_has_opened(node: Guarded) -> None:
-    by_password = Identity(2, "bob", node.machine.host.access.user("bob").password_version)  # type: ignore[union-attr]
+    by_password = Identity(2, "bob", node.machine.manager.access.user("bob").password_version)  # type: ignore[union-attr]
     assert not node.do(put(b"a/x"), by_password).code
     node.change(set_password=wire.SetPassword(name="bob"))
     assert node.do(put(b"a/x"), by_password).code == wire.UNAUTHENTICATED
@@ -366,11 +366,11 @@ def test_a_request_id_is_known_to_its_user(node: Guarded) -> None:
 
 
 def test_a_node_that_hears_nothing_refuses_rather_than_trusts(node: Guarded) -> None:
-    access, machine = node.machine.host.access, node.machine
+    access, machine = node.machine.manager.access, node.machine
     later = machine.now + BLIND_MS
-    catalog = machine.host.replicas.pop(CATALOG_GROUP)
+    catalog = machine.manager.replicas.pop(CATALOG_GROUP)
     access.tick(later)
-    machine.host.replicas[CATALOG_GROUP] = catalog
+    machine.manager.replicas[CATALOG_GROUP] = catalog
     assert access.refuse(ANN, "members") is None
     access._now = later + 1
     refusal = access.refuse(ANN, "members")
@@ -381,9 +381,9 @@ def test_a_node_that_hears_nothing_refuses_rather_than_trusts(node: Guarded) -> 
 
 
 def test_a_node_that_has_lost_its_copy_of_the_catalog_lets_nobody_in(node: Guarded) -> None:
-    node.machine.host.replicas[CATALOG_GROUP].consensus.lose_state()
+    node.machine.manager.replicas[CATALOG_GROUP].consensus.lose_state()
     for who in (None, CAT, ANN):
         assert node.do(put(b"a/x"), who).code == wire.UNAVAILABLE
-        refusal = node.machine.host.access.refuse(who, "status")
+        refusal = node.machine.manager.access.refuse(who, "status")
         assert refusal is not None
         assert refusal.code == wire.UNAVAILABLE

@@ -17,9 +17,9 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.passwords import hash_password, is_password
-from kvorum_server.auth.accounts import Accounts
+from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity, TokenRefused, make_token, read_token
-from kvorum_server.state_machine import Refused
+from kvorum_server.state_machine import CatalogRejection
 
 PASSWORD = PasswordHash(salt=b"s" * 16, hash=b"h" * 32, cost=1 << 15, block_size=8, parallelism=1)
 
@@ -28,7 +28,7 @@ class Cluster:
     """Accounts that change by commands, as in the log."""
 
     def __init__(self) -> None:
-        self.accounts = Accounts()
+        self.accounts = AccountTable()
         self.index = 0
 
     def do(self, **command: object) -> None:
@@ -40,7 +40,7 @@ class Cluster:
 
     def refuse(self, reason: str, **command: object) -> None:
         before = (dict(self.accounts.users), dict(self.accounts.roles), self.accounts.state)
-        with pytest.raises(Refused, match=reason):
+        with pytest.raises(CatalogRejection, match=reason):
             self.do(**command)
         after = (self.accounts.users, self.accounts.roles, self.accounts.state)
         assert before == after, "a refusal changes nothing"
@@ -93,7 +93,7 @@ def test_backup_without_any_user_keeps_revocations() -> None:
     cluster.do(revoke_certificate=RevokeCertificate(serial="01"))
     saved = cluster.accounts.to_backup()
     assert saved is not None
-    assert list(Accounts.from_backup(saved).revoked_certificates) == ["01"]
+    assert list(AccountTable.from_backup(saved).revoked_certificates) == ["01"]
 
 
 def test_a_command_may_come_twice(cluster: Cluster) -> None:

@@ -37,7 +37,7 @@ from kvorum_server.auth.permission_checks import (
     judge_query,
     judge_watch,
 )
-from kvorum_server.auth.permissions import Rights
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
 
@@ -46,27 +46,27 @@ TO_THE_END = b"\x00"
 LEASE_KEYS = {1: [b"a"], 2: [b"a", b"secret"]}
 
 
-def rights(read: str = "", write: str = "", *capabilities: str) -> Rights:
+def rights(read: str = "", write: str = "", *capabilities: str) -> Permissions:
     """Rights to single keys, each a letter."""
     grants = [Grant(key=key.encode(), read=True) for key in read]
     grants += [Grant(key=key.encode(), write=True) for key in write]
-    return Rights.of([Role(grants=grants, capabilities=capabilities)])
+    return Permissions.of([Role(grants=grants, capabilities=capabilities)])
 
 
-ALL = Rights.of(
+ALL = Permissions.of(
     [
         Role(grants=[Grant(key=b"\x01", range_end=TO_THE_END, read=True, write=True)]),
         Role(capabilities=["members", "backup", "users", "status"]),
     ]
 )
-NOTHING = Rights.of([])
+NOTHING = Permissions.of([])
 
 
 def lease_keys(lease: int) -> Iterable[bytes]:
     return LEASE_KEYS.get(lease, [])
 
 
-def missing(whose: Rights, command: Submission) -> str:
+def missing(whose: Permissions, command: Submission) -> str:
     return judge_command(whose, command, lease_keys)
 
 
@@ -85,7 +85,7 @@ def test_grants_that_touch_are_one() -> None:
         Grant(key=b"f", read=True),
         Grant(key=b"x", range_end=b"a", read=True),
     ]
-    whose = Rights.of([Role(grants=[grant]) for grant in grants])
+    whose = Permissions.of([Role(grants=[grant]) for grant in grants])
     assert whose.may_read(b"b", b"d")
     assert whose.may_read(b"a", b"f\x00")
     assert not whose.may_read(b"a", b"g")
@@ -95,8 +95,8 @@ def test_grants_that_touch_are_one() -> None:
 
 def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
     open_grant = Grant(key=b"b", range_end=TO_THE_END, read=True)
-    closed = Rights.of([Role(grants=[Grant(key=b"b", range_end=b"\xff\xff", read=True)])])
-    opened = Rights.of([Role(grants=[open_grant, Grant(key=b"c", range_end=b"d", read=True)])])
+    closed = Permissions.of([Role(grants=[Grant(key=b"b", range_end=b"\xff\xff", read=True)])])
+    opened = Permissions.of([Role(grants=[open_grant, Grant(key=b"c", range_end=b"d", read=True)])])
     query = Query(range=Range(key=b"b", range_end=TO_THE_END))
     assert "from 'b' on" in judge_query(closed, query, lease_keys)
     assert not judge_query(opened, query, lease_keys)
@@ -216,7 +216,7 @@ def test_members_and_maintenance_need_their_capability() -> None:
     compact.compact.revision = 7
     hashing = Submission(hash_state=HashState())
     everything = Submission(prepare=Prepare(part=TransactionPart(everything=True)))
-    writer = Rights(ALL.reads, ALL.writes, frozenset())
+    writer = Permissions(ALL.reads, ALL.writes, frozenset())
     assert "members" in judge_catalog_command(writer, add)
     assert "members" in missing(writer, hashing)
     assert "backup" in missing(writer, everything)
@@ -250,7 +250,7 @@ def test_each_command_is_decided(arm: str) -> None:
     submission = Submission()
     getattr(submission, arm).SetInParent()
 
-    def judge(whose: Rights) -> str:
+    def judge(whose: Permissions) -> str:
         if arm in CATALOG_COMMANDS:
             return judge_catalog_command(whose, submission)
         return missing(whose, submission)
@@ -427,7 +427,7 @@ steps: st.SearchStrategy[Step] = st.recursive(
 def test_verdicts_are_those_of_a_model_that_looks_at_each_key(
     roles: list[list[Grant]], step: Step
 ) -> None:
-    whose = Rights.of([Role(grants=role) for role in roles])
+    whose = Permissions.of([Role(grants=role) for role in roles])
     model = Model([grant for role in roles for grant in role])
     operation, needs = step
     assert (not missing(whose, txn(operation))) == model.allows(needs)
@@ -437,7 +437,10 @@ def test_verdicts_are_those_of_a_model_that_looks_at_each_key(
 def test_questions_and_watches_are_judged_by_the_same_model(
     granted: list[Grant], keys: tuple[bytes, bytes]
 ) -> None:
-    whose, allowed = Rights.of([Role(grants=granted)]), Model(granted).allows({("read", *keys)})
+    whose, allowed = (
+        Permissions.of([Role(grants=granted)]),
+        Model(granted).allows({("read", *keys)}),
+    )
     key, end = keys
     scans = TransactionPart()
     scans.scans.add(key=key, range_end=end)
@@ -460,7 +463,7 @@ def test_a_sequential_put_needs_all_keys_that_it_may_write(
     kinds = {first, last, *(bound for bound in bounds if first <= bound <= last)}
     may = all(any(one.write and holds(one, kind) for one in granted) for kind in kinds)
     put = Submission(put=Put(key=key, sequential=True))
-    assert (not missing(Rights.of([Role(grants=granted)]), put)) == may
+    assert (not missing(Permissions.of([Role(grants=granted)]), put)) == may
 
 
 def holds(grant: Grant, key: bytes) -> bool:

@@ -231,17 +231,17 @@ def test_a_host_shows_its_partition_between_two_turns_and_nothing_else() -> None
     machine = alone()
     machine.propose(put(b"a", b"1"), put(b"b", b"2"))
     machine.settle()
-    view = machine.host.view(GROUP)
+    view = machine.manager.view(GROUP)
     assert view is not None
     machine.propose(put(b"a", b"later"))
     machine.settle()
     assert [(item.key, item.value) for item in items_of(view)] == [(b"a", b"1"), (b"b", b"2")]
-    assert machine.host.view(0) is None
-    assert machine.host.view(99) is None
+    assert machine.manager.view(0) is None
+    assert machine.manager.view(99) is None
 
 
 def test_a_host_shows_nothing_of_a_state_that_is_lost() -> None:
     machine = trio().machines[0]
-    assert machine.host.view(GROUP) is not None
+    assert machine.manager.view(GROUP) is not None
     machine.replica.consensus.lose_state()
-    assert machine.host.view(GROUP) is None
+    assert machine.manager.view(GROUP) is None

@@ -10,7 +10,7 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP
 from kvorum_proto.wire.backup_file import ItemsBlock, checksum_of
-from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView
 from kvorum_server.storage.errors import EngineDamage
@@ -30,7 +30,7 @@ class Node:
         self.header: BackupHeader | None = HEADER
         self.failures: list[BaseException] = []
         self.views: list[GroupView] = []
-        self.backups = Backups(
+        self.backups = BackupService(
             config=config,
             header=lambda: self.header,
             view=self.view,
@@ -188,7 +188,7 @@ async def test_rows_that_cannot_be_read_stop_the_node() -> None:
     def broken(group: int) -> GroupView:
         raise EngineDamage("read", "/data", "rotten")
 
-    node.backups = Backups(
+    node.backups = BackupService(
         config=CONFIG,
         header=lambda: HEADER,
         view=broken,

@@ -45,15 +45,15 @@ class Spread(Trio):
         return [m for m in self.machines if m.identity not in self.cut_off]
 
     def leader(self, group: GroupId) -> Machine | None:
-        led = [m for m in self.up() if group in m.host.replicas and m.is_leader(group)]
+        led = [m for m in self.up() if group in m.manager.replicas and m.is_leader(group)]
         return led[0] if len(led) == 1 else None
 
     def catalog(self) -> wire.MembersResult:
         """What the leader of the catalog has applied."""
         leader = self.leader(CATALOG_GROUP)
         assert leader is not None
-        assert leader.host.directory.catalog is not None
-        answer = leader.host.directory.catalog.read(wire.Query(members=wire.MembersQuery()))
+        assert leader.manager.directory.catalog is not None
+        answer = leader.manager.directory.catalog.read(wire.Query(members=wire.MembersQuery()))
         assert isinstance(answer, wire.Result)
         return answer.members
 
@@ -71,7 +71,7 @@ class Spread(Trio):
         found: dict[GroupId, set[NodeId | None]] = {}
         for group in self.partitions:
             leader = self.leader(group)
-            known = None if leader is None else leader.host.replicas[group].applied_configuration
+            known = None if leader is None else leader.manager.replicas[group].applied_configuration
             if known is not None and not known.is_joint and not known.learners:
                 found[group] = {known.identity_of(voter) for voter in known.voters}
         return found
@@ -128,10 +128,12 @@ def test_the_nodes_of_the_first_seats_come_to_lead_one_each_and_stay() -> None:
     leaders = [cluster.leader(group) for group in cluster.partitions]
     assert len({leader.identity for leader in leaders if leader is not None}) == PARTITIONS
     assert cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3}
-    terms = [m.host.replicas[g].consensus.term for m in cluster.machines for g in m.host.replicas]
+    terms = [
+        m.manager.replicas[g].consensus.term for m in cluster.machines for g in m.manager.replicas
+    ]
     cluster.tick(100)
     assert terms == [
-        m.host.replicas[g].consensus.term for m in cluster.machines for g in m.host.replicas
+        m.manager.replicas[g].consensus.term for m in cluster.machines for g in m.manager.replicas
     ]
 
 
@@ -189,7 +191,7 @@ def test_a_member_that_drains_holds_nothing_and_stays() -> None:
     cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
     cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
     fourth = cluster.named(44)
-    cluster.until(lambda: set(fourth.host.replicas) == {CATALOG_GROUP})
+    cluster.until(lambda: set(fourth.manager.replicas) == {CATALOG_GROUP})
     cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
     cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
 
@@ -198,7 +200,7 @@ def test_a_preferred_leader_that_does_not_take_over_is_asked_less_and_less_often
     cluster = settled()
     preferred = cluster.leader(1)
     assert preferred is not None
-    other = next(m for m in cluster.machines if m is not preferred and 1 in m.host.replicas)
+    other = next(m for m in cluster.machines if m is not preferred and 1 in m.manager.replicas)
     preferred.turn(TransferAsked(1, other.identity))
     cluster.until(lambda: cluster.leader(1) is other)
     asked: list[int] = []
@@ -252,7 +254,7 @@ def test_status_says_why_a_member_cannot_be_emptied() -> None:
     cluster.until(
         lambda: (
             (leader := cluster.leader(CATALOG_GROUP)) is not None
-            and leader.host.replicas[CATALOG_GROUP].waiting_for
+            and leader.manager.replicas[CATALOG_GROUP].waiting_for
             == "n4 cannot be emptied: partitions need 3 other nodes"
         )
     )
@@ -261,7 +263,7 @@ def test_status_says_why_a_member_cannot_be_emptied() -> None:
 def test_a_member_that_is_removed_is_emptied_first_by_itself() -> None:
     cluster = settled()
     cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name="n1")))
-    cluster.until(lambda: cluster.named(11).host.was_removed)
+    cluster.until(lambda: cluster.named(11).manager.was_removed)
     assert cluster.loads() == {22: 4, 33: 4, 44: 4}
 
 
@@ -270,11 +272,11 @@ def test_a_member_with_the_only_replica_of_a_partition_can_be_removed() -> None:
     cluster.until(cluster.is_led_as_preferred)
     leader = cluster.leader(CATALOG_GROUP)
     assert leader is not None
-    catalog = leader.host.replicas[CATALOG_GROUP].consensus
+    catalog = leader.manager.replicas[CATALOG_GROUP].consensus
     cluster.until(lambda: catalog.with_state().issuperset(catalog.configuration.replicas()))
-    name = leader.host.directory.name_of(leader.identity)
+    name = leader.manager.directory.name_of(leader.identity)
     cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name=name)))
-    cluster.until(lambda: leader.host.was_removed)
+    cluster.until(lambda: leader.manager.was_removed)
     assert sorted(cluster.loads().values()) == [1, 1, 2]
 
 
@@ -331,7 +333,7 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
     # catalog's next election, and it cannot commit an entry of its own.
     def passes(sent: Sent) -> bool:
         sender, target, envelope = sent
-        if envelope.group != CATALOG_GROUP or 44 not in first.host.directory.addresses():
+        if envelope.group != CATALOG_GROUP or 44 not in first.manager.directory.addresses():
             return True
         if sender in (first, newcomer):
             return target in (first.identity, newcomer.identity)
@@ -350,10 +352,10 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
         if not second.is_leader(CATALOG_GROUP):
             cluster.tick()
     assert second.is_leader(CATALOG_GROUP)
-    assert second.host.directory.leader_of(GROUP) == newcomer.identity
-    assert newcomer.identity not in second.host.directory.addresses()
+    assert second.manager.directory.leader_of(GROUP) == newcomer.identity
+    assert newcomer.identity not in second.manager.directory.addresses()
     cluster.tick(REPORT_TICKS)
 
     cluster.fate = lambda sent: sent
     cluster.tick(100)
-    assert newcomer.identity in second.host.directory.addresses()
+    assert newcomer.identity in second.manager.directory.addresses()

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.node.startup_checks import check_first_start, check_restart, doubt_about_address
+from kvorum_server.node.startup_checks import address_warning, check_first_start, check_restart
 from kvorum_server.placement.bootstrap import make_bootstrap
 
 THREE = InitialCluster.parse("n1=h1:7400,n2=h2:7400,n3=h3:7400")
@@ -97,6 +97,6 @@ def test_what_is_repeated_or_left_out_is_no_contradiction() -> None:
 def test_who_listens_on_another_host_than_clients_are_sent_to_is_told_so(
     listen: str, address: str, is_odd: bool
 ) -> None:
-    doubt = doubt_about_address(told(listen=listen), address)
+    doubt = address_warning(told(listen=listen), address)
     assert (f"start it with --advertise {listen}" in doubt) is is_odd
     assert bool(doubt) is is_odd

@@ -119,10 +119,10 @@ def test_the_groups_of_a_node_share_what_a_turn_may_do() -> None:
     bootstrap.partitions = 3
     machine.turn(Bootstrapped(bootstrap))
     machine.settle()
-    groups = [group for group in machine.host.replicas if group]
+    groups = [group for group in machine.manager.replicas if group]
     assert groups == [1, 2, 3]
     for group in groups:
-        replica = machine.host.replicas[group]
+        replica = machine.manager.replicas[group]
         source = next(r for r in (1, 2) if r != replica.replica)
         entries = tuple(
             Entry(index, 1, EntryKind.COMMANDS, 0, 1, encoded(put(b"%d" % index)))
@@ -134,9 +134,9 @@ def test_the_groups_of_a_node_share_what_a_turn_may_do() -> None:
     machine.sync()
     machine.tick()
     while machine.turn().again:
-        applied.append([machine.host.replicas[group].applied[0] for group in groups])
+        applied.append([machine.manager.replicas[group].applied[0] for group in groups])
     steps = [sum(after) - sum(before) for before, after in itertools.pairwise(applied)]
     assert max(steps) <= 2
     assert max(applied[4]) - min(applied[4]) <= 4, "nobody waits until another one is done"
-    assert [machine.host.replicas[group].applied[0] for group in groups] == [6, 6, 6]
-    assert machine.host.replicas[GROUP].applied[0] == 6
+    assert [machine.manager.replicas[group].applied[0] for group in groups] == [6, 6, 6]
+    assert machine.manager.replicas[GROUP].applied[0] == 6

@@ -6,7 +6,7 @@ from kvorum._core.call import CommandCall, Outcome, QueryCall, failure_at_deadli
 from kvorum._core.link import Link, LinkState, backoff
 from kvorum._core.results import GET, PUT
 from kvorum._core.route import Route
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 from kvorum._errors import Busy, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 
@@ -24,7 +24,7 @@ def get() -> QueryCall:
 
 
 def test_a_command_keeps_its_number_for_life() -> None:
-    call, session = put(), Session(7, idle_ms=1000, window=10, now=0.0)
+    call, session = put(), ClientSession(7, idle_ms=1000, window=10, now=0.0)
     call.encode_with(session)
     submission = wire.CommandBatch.FromString(call.encoded).submissions[0]
     assert (submission.session, submission.sequence, submission.put.key) == (7, 1, b"k")
@@ -34,7 +34,7 @@ def test_a_command_keeps_its_number_for_life() -> None:
 
 def test_only_what_cannot_be_applied_may_leave_its_session() -> None:
     call = put()
-    call.encode_with(Session(7, idle_ms=1000, window=10, now=0.0))
+    call.encode_with(ClientSession(7, idle_ms=1000, window=10, now=0.0))
     call.carriers = (Link("n1:1"),)
     with pytest.raises(AssertionError, match="keeps its session"):
         call.leave_session()

@@ -27,7 +27,7 @@ def two_leaders(log_inflight_bytes_max: int = CONFIG.log_inflight_bytes_max) -> 
     for group, machine in ((PRIMARY, cluster.machines[0]), (OTHER, cluster.machines[1])):
         leader = leader_of(cluster, group)
         if leader is not machine:
-            hand_over(leader.host.replicas[group], leader.host.peers, machine.identity)
+            hand_over(leader.manager.replicas[group], leader.manager.peers, machine.identity)
             cluster.tick(4)
         assert leader_of(cluster, group) is machine
     return cluster
@@ -72,7 +72,7 @@ def commit(cluster: Trio, identity: wire.TransactionId) -> None:
 def other_value(cluster: Trio) -> bytes | None:
     """What the other group has under the key; None while nobody may read it."""
     leader = leader_of(cluster, OTHER)
-    result = leader.host.replicas[OTHER].machine.read(wire.Query(get=wire.Get(key=b"b")))
+    result = leader.manager.replicas[OTHER].machine.read(wire.Query(get=wire.Get(key=b"b")))
     assert isinstance(result, wire.Result)
     return result.get.item.value if result.HasField("get") else None
 
@@ -85,7 +85,7 @@ def test_whoever_has_decided_sees_to_the_others() -> None:
     assert other_value(cluster) == b"2"
     cluster.tick()
     for group in (PRIMARY, OTHER):
-        machine = leader_of(cluster, group).host.replicas[group].machine
+        machine = leader_of(cluster, group).manager.replicas[group].machine
         assert list(machine.deferred_requests(1 << 40, ())) == []
 
 
@@ -105,7 +105,7 @@ def test_what_is_lost_is_asked_again(lost: type) -> None:
     cluster.tick(RETRY_TICKS_MIN + 2)
     assert other_value(cluster) == b"2"
     assert (
-        list(leader_of(cluster, PRIMARY).host.replicas[PRIMARY].machine.deferred_requests(0, ()))
+        list(leader_of(cluster, PRIMARY).manager.replicas[PRIMARY].machine.deferred_requests(0, ()))
         == []
     )
 
@@ -163,7 +163,7 @@ def test_what_was_found_out_waits_for_room_in_the_log() -> None:
     lost = (PRIMARY, GroupCall)
     cluster.tick(2)
     assert other_value(cluster) == b"2"
-    assert list(leader.host.replicas[PRIMARY].machine.deferred_requests(0, ())) == []
+    assert list(leader.manager.replicas[PRIMARY].machine.deferred_requests(0, ())) == []
     assert finishes == 1
 
 
@@ -174,7 +174,7 @@ def test_a_new_leader_goes_on_with_what_was_decided() -> None:
     commit(cluster, identity)
     cluster.fate = lambda sent: sent
     old, new = cluster.machines[0], cluster.machines[2]
-    hand_over(old.host.replicas[PRIMARY], old.host.peers, new.identity)
+    hand_over(old.manager.replicas[PRIMARY], old.manager.peers, new.identity)
     cluster.tick(4)
     assert leader_of(cluster, PRIMARY) is new
     assert other_value(cluster) == b"2"
@@ -185,7 +185,7 @@ def test_locks_of_a_dead_client_go_when_its_time_is_over() -> None:
     transfer(cluster)
     cluster.tick(CONFIG.transaction_patience_ms // CONFIG.tick_ms + RETRY_TICKS_MIN)
     assert other_value(cluster) is None
-    log_time = leader_of(cluster, PRIMARY).host.replicas[PRIMARY].log_time
+    log_time = leader_of(cluster, PRIMARY).manager.replicas[PRIMARY].log_time
     cluster.tick((5000 - log_time) // CONFIG.tick_ms + 2 * RETRY_TICKS_MIN)
     tell(cluster, OTHER, put(b"b", b"free"))
     assert other_value(cluster) == b"free"

@@ -15,7 +15,7 @@ from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._errors import ClientClosed, Compacted, InvalidRequest
 from kvorum._io.environment import Environment
-from kvorum._io.loop_thread import Call, LoopThread
+from kvorum._io.loop_thread import LoopCall, LoopThread
 from kvorum._kv.watch import BlockingWatch, Watch
 from kvorum._types import Event
 from kvorum_proto import command_pb2 as wire
@@ -202,7 +202,7 @@ def test_a_blocking_iterator_changes_threads_once_a_page(monkeypatch: pytest.Mon
     node, switches = Node(), 0
     wait = LoopThread._wait
 
-    def counted(thread: LoopThread, call: Call[Any]) -> None:
+    def counted(thread: LoopThread, call: LoopCall[Any]) -> None:
         nonlocal switches
         switches += 1
         wait(thread, call)

@@ -27,7 +27,7 @@ class Node:
         cluster = trio()
         self.events: list[Event] = []
         self.calls = ClusterCalls(
-            directory=cluster.machines[0].host.directory,
+            directory=cluster.machines[0].manager.directory,
             status=lambda _: STATUS,
             post=self.events.append,
         )

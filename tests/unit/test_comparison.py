@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_server.replica.state_check import RESEND_TICKS, RESENDS, Verdict, judge
+from kvorum_server.replica.state_check import RESEND_TICKS, RESENDS, StateCheckResult, judge
 from kvorum_server.storage.rows import Table, table_prefix
 from kvorum_server.types import Configuration, Member, SnapshotChunk, StateDamage, StateHash
 from tests.unit.host_setup import CONFIG, GROUP, Machine, Sent, Trio, put, trio
@@ -44,26 +44,31 @@ def test_what_a_quorum_of_the_voters_has_is_right(
     differing: tuple[int, ...],
     missing: tuple[int, ...],
 ) -> None:
-    assert judge(configuration, 9, 100, answers) == Verdict(9, 100, agreed, differing, missing)
+    assert judge(configuration, 9, 100, answers) == StateCheckResult(
+        9, 100, agreed, differing, missing
+    )
 
 
 @pytest.mark.parametrize(
     ("verdict", "line"),
     [
-        (Verdict(9, 0, 7, (), ()), "entry 9: equal (0000000000000007)"),
-        (Verdict(9, 0, 7, (), (2,)), "entry 9: equal (0000000000000007), no answer of replica 2"),
+        (StateCheckResult(9, 0, 7, (), ()), "entry 9: equal (0000000000000007)"),
         (
-            Verdict(9, 0, None, (), (2, 3)),
+            StateCheckResult(9, 0, 7, (), (2,)),
+            "entry 9: equal (0000000000000007), no answer of replica 2",
+        ),
+        (
+            StateCheckResult(9, 0, None, (), (2, 3)),
             "entry 9: too few answers, no answer of replicas 2 and 3",
         ),
         (
-            Verdict(9, 0, None, (1, 2), (3,)),
+            StateCheckResult(9, 0, None, (1, 2), (3,)),
             "entry 9: the states of replicas 1 and 2 differ and no quorum agrees, "
             "no answer of replica 3",
         ),
     ],
 )
-def test_a_verdict_is_one_line(verdict: Verdict, line: str) -> None:
+def test_a_verdict_is_one_line(verdict: StateCheckResult, line: str) -> None:
     assert verdict.describe() == line
 
 

@@ -9,19 +9,19 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientHello, ServerHello, WatchFrame
 from kvorum_proto.passwords import hash_password
-from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, Accounts
+from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.clients.logins import LoginRefused
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.test_access import ANN, BOB, GUARDED, Guarded
 from tests.unit.test_logins import FAR, Node
 
-ELSEWHERE = Caller("10.0.0.8:1", is_encrypted=True)
+ELSEWHERE = RemoteCaller("10.0.0.8:1", is_encrypted=True)
 DELAYED = grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
@@ -56,7 +56,7 @@ async def test_concurrent_logins_with_the_right_password_all_succeed() -> None:
 def test_stream_ends_when_its_token_expires(identity: Identity) -> None:
     machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
     machine.tick(5)
-    access = machine.host.access
+    access = machine.manager.access
     streams = ClientStreams(config=GUARDED, post=lambda _: None, hello=ServerHello, access=access)
     short, long = (
         WatchStreams(streams).open(dataclasses.replace(FAR, token=access.issue(identity, seconds)))
@@ -73,8 +73,8 @@ def test_stream_ends_when_its_token_expires(identity: Identity) -> None:
     assert short.identity is None
 
 
-def restored(version: int) -> Accounts:
-    accounts = Accounts({"dan": wire.User(name="dan", number=1, password_version=version)})
+def restored(version: int) -> AccountTable:
+    accounts = AccountTable({"dan": wire.User(name="dan", number=1, password_version=version)})
     accounts.state = wire.AuthState(token_key=b"key", last_number=1)
     return accounts
 
@@ -105,14 +105,14 @@ def test_key_rotation_below_level_5_is_rejected() -> None:
 @pytest.mark.parametrize("changes", [1, 2])
 async def test_reused_password_version_at_level_4_invalidates_old_credentials(changes: int) -> None:
     node = Node(GuardedAtLevel4())
-    guarded, access = node.guarded, node.guarded.machine.host.access
+    guarded, access = node.guarded, node.guarded.machine.manager.access
     # As after a restore: the version is the index of an entry that is still to come.
     user = access.user("bob")
     assert user is not None
-    replica = guarded.machine.host.replicas[CATALOG_GROUP]
+    replica = guarded.machine.manager.replicas[CATALOG_GROUP]
     assert isinstance(replica.machine, CatalogMachine)
     version = user.password_version = replica.applied[0] + changes
-    replica.machine._write_users(Accounts(), replica.machine.accounts)
+    replica.machine._write_users(AccountTable(), replica.machine.accounts)
     caller = await node.logins.caller("bob", "correct horse", FAR)
     for _ in range(changes):
         guarded.change(set_password=wire.SetPassword(name="bob", password=hash_password("new")))

@@ -3,14 +3,14 @@
 from kvorum_proto.command_pb2 import WRONG_GROUP, GroupReport, RaiseLevel, Submission
 from kvorum_server.clients.hello import HelloCache
 from kvorum_server.events import Asked, Bootstrapped, Proposed
-from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.cluster_view import ClusterView
 from tests.unit.host_setup import CLIENT, GROUP, Machine, bootstrap_record, encoded, get, trio
 
 
 def test_members_and_leaders_are_those_of_the_replicas_here() -> None:
     cluster = trio()
     for machine in cluster.machines:
-        directory = machine.host.directory
+        directory = machine.manager.directory
         assert directory.addresses() == {n * 11: (f"n{n}", f"n{n}:7400") for n in (1, 2, 3)}
         assert directory.leader_of(GROUP) == 11
         assert directory.leaders() == {0: 1, GROUP: 1}
@@ -19,7 +19,7 @@ def test_members_and_leaders_are_those_of_the_replicas_here() -> None:
 
 
 def test_who_leaves_is_named_first_because_another_one_may_have_its_address() -> None:
-    directory = trio().machines[0].host.directory
+    directory = trio().machines[0].manager.directory
     assert directory.catalog is not None
     directory.catalog.roster.members[33].leaving_since = 1
     assert [contact.name for contact in directory.contacts()] == ["n3", "n1", "n2"]
@@ -27,7 +27,7 @@ def test_who_leaves_is_named_first_because_another_one_may_have_its_address() ->
 
 def test_who_holds_a_group_is_what_its_leader_has_reported_last() -> None:
     machine = trio().machines[0]
-    directory = machine.host.directory
+    directory = machine.manager.directory
     assert directory.holders(GROUP) == [11, 22, 33], "the one that should lead comes first"
     assert directory.catalog is not None
     report = GroupReport(group=GROUP, index=1000, voters=[44, 33], learners=[22])
@@ -38,7 +38,7 @@ def test_who_holds_a_group_is_what_its_leader_has_reported_last() -> None:
 
 
 def test_without_a_catalog_nobody_is_known() -> None:
-    directory = Directory({})
+    directory = ClusterView({})
     assert directory.catalog is None
     assert directory.addresses() == {}
     assert directory.contacts() == ()
@@ -50,7 +50,7 @@ def test_without_a_catalog_nobody_is_known() -> None:
 def test_the_greeting_changes_with_the_leader_and_counts_its_changes() -> None:
     cluster = trio()
     _, second, third = cluster.machines
-    hello_cache = HelloCache(third.host, "n3")
+    hello_cache = HelloCache(third.manager, "n3")
     before = hello_cache.hello
     assert [partition.leader for partition in before.table.partitions] == ["n1:7400"]
     assert not hello_cache.refresh()
@@ -65,7 +65,7 @@ def test_the_greeting_changes_with_the_leader_and_counts_its_changes() -> None:
 def test_the_greeting_says_who_holds_a_group() -> None:
     cluster = trio()
     machine = cluster.machines[0]
-    hello_cache = HelloCache(machine.host, "n1")
+    hello_cache = HelloCache(machine.manager, "n1")
     (partition,) = hello_cache.hello.table.partitions
     assert partition.replicas == ["n1:7400", "n2:7400", "n3:7400"]
     before = hello_cache.hello.table
@@ -77,7 +77,7 @@ def test_the_greeting_says_who_holds_a_group() -> None:
 
 
 def test_a_node_without_a_cluster_has_no_greeting() -> None:
-    hello_cache = HelloCache(Machine(11).host, "n1")
+    hello_cache = HelloCache(Machine(11).manager, "n1")
     assert not hello_cache.refresh()
     assert not hello_cache.hello.cluster_id
 
@@ -86,10 +86,10 @@ def test_who_asks_for_a_group_that_is_elsewhere_is_told_where() -> None:
     machine = Machine(11)
     machine.turn(Bootstrapped(bootstrap_record([11, 22, 33], partitions=3, replicas=1)))
     machine.settle()
-    held = set(machine.host.replicas)
+    held = set(machine.manager.replicas)
     for group in {1, 2, 3} - held:
         (request,) = machine.request()
         machine.turn(Asked(CLIENT, group, (request,), (get(b"k"),)))
         assert machine.error(request).code == WRONG_GROUP
-        (holder,) = machine.host.directory.holders(group)
+        (holder,) = machine.manager.directory.holders(group)
         assert machine.error(request).leader == f"n{holder // 11}:7400"

@@ -7,7 +7,7 @@ import pytest
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.discovery.members import view_of
 from kvorum_server.discovery.name_server import NameServer
-from kvorum_server.discovery.records import KnownNode, View
+from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.discovery.search import (
     Found,
     NotYet,
@@ -96,7 +96,7 @@ async def test_a_node_waits_for_dns_and_says_so_once() -> None:
             await asyncio.sleep(0.01)
 
     await hears("no DNS server answers")
-    server = NameServer(Config(dns_listen=server_address), lambda: View(tuple(present)))
+    server = NameServer(Config(dns_listen=server_address), lambda: ZoneView(tuple(present)))
     await server.start()
     await hears("has no SRV records")
     present.append(nodes[0])
@@ -111,7 +111,7 @@ async def test_a_node_waits_for_dns_and_says_so_once() -> None:
 
 async def test_names_that_the_server_does_not_know_stay_names() -> None:
     (port,) = free_ports(1)
-    view = View((KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n2", "::1", 7401)))
+    view = ZoneView((KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n2", "::1", 7401)))
     server = NameServer(Config(dns_listen=f"127.0.0.1:{port}"), lambda: view)
     await server.start()
     found = await find_nodes(f"srv://127.0.0.1:{port}/_kvorum._tcp.kvorum.test")
@@ -132,14 +132,14 @@ async def test_where_nobody_listens_there_is_no_member() -> None:
 
 
 def healthy(machine: Machine) -> list[str] | None:
-    view = view_of(machine.host)
+    view = view_of(machine.manager)
     return None if view is None else [node.name for node in view.nodes if node.is_healthy]
 
 
 def test_every_node_names_those_that_it_is_connected_with() -> None:
     cluster = trio()
     for machine in cluster.machines:
-        view = view_of(machine.host)
+        view = view_of(machine.manager)
         assert view is not None
         assert view.nodes[0] == KnownNode("n1", "n1", 7400)
         assert (healthy(machine), view.leader) == (["n1", "n2", "n3"], "n1")
@@ -153,7 +153,7 @@ def test_every_node_names_those_that_it_is_connected_with() -> None:
 def test_who_is_cut_off_does_not_speak_for_the_cluster() -> None:
     machine = trio().machines[2]
     machine.turn(PeerDisconnected(11), PeerDisconnected(22))
-    assert view_of(machine.host) is None
+    assert view_of(machine.manager) is None
 
 
 def test_who_is_about_to_go_is_not_recommended() -> None:
@@ -161,7 +161,7 @@ def test_who_is_about_to_go_is_not_recommended() -> None:
     machine = cluster.machines[1]
     machine.turn(Stopping())
     assert healthy(machine) == ["n1", "n3"]
-    catalog = cluster.machines[2].host.directory.catalog
+    catalog = cluster.machines[2].manager.directory.catalog
     assert catalog is not None
     catalog.roster.members[11].draining = True
     catalog.roster.members[22].leaving_since = 5
@@ -169,4 +169,4 @@ def test_who_is_about_to_go_is_not_recommended() -> None:
 
 
 def test_a_node_without_a_cluster_has_no_view() -> None:
-    assert view_of(Machine(11).host) is None
+    assert view_of(Machine(11).manager) is None

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
 from kvorum_server.storage.filedisk import FileDisk, FileOfDisk, ReadOnlyDisk
 from tests.simulator.world.disk import SimulatedDisk
@@ -91,7 +91,7 @@ def test_parents_are_made_and_strangers_are_not_listed(tmp_path: Path) -> None:
 
 def test_a_write_that_finds_no_room_is_disk_full(full_disk: Path) -> None:
     file = FileOfDisk(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT))
-    with pytest.raises(DiskFull):
+    with pytest.raises(NoSpaceLeft):
         file.write(0, b"x")
     file.close()
 

@@ -16,16 +16,16 @@ from hypothesis import strategies as st
 from kvorum_server.discovery.answers import (
     QUERY_BYTES_MAX,
     UDP_BYTES_MAX,
-    Answers,
-    Malformed,
+    DnsResponder,
+    MalformedQuestion,
 )
-from kvorum_server.discovery.records import KnownNode, View
+from kvorum_server.discovery.records import KnownNode, ZoneView
 
 ZONE = "kvorum.test."
 SERVICE = f"_kvorum._tcp.{ZONE}"
 THREE = tuple(KnownNode(f"n{number}", f"10.0.0.{number}", 7400, number) for number in (1, 2, 3))
-TRIO = View(THREE, leader="n2")
-CROWD = View(tuple(KnownNode(f"node-{n:03}", f"10.0.1.{n}", 7400) for n in range(64)))
+TRIO = ZoneView(THREE, leader="n2")
+CROWD = ZoneView(tuple(KnownNode(f"node-{n:03}", f"10.0.1.{n}", 7400) for n in range(64)))
 """As many members as a cluster may have."""
 
 
@@ -33,14 +33,14 @@ def ask(
     name: str,
     kind: str = "A",
     *,
-    view: View | None = TRIO,
-    answers: Answers | None = None,
+    view: ZoneView | None = TRIO,
+    answers: DnsResponder | None = None,
     over_tcp: bool = False,
     payload: int = 0,
 ) -> Message:
     """What a resolver understands of the answer; ``payload`` 0 = it does not speak EDNS."""
     query = dns.message.make_query(name, kind, payload=payload, use_edns=0 if payload else None)
-    wire = (answers or Answers(ZONE)).answer(query.to_wire(), view, over_tcp=over_tcp)
+    wire = (answers or DnsResponder(ZONE)).answer(query.to_wire(), view, over_tcp=over_tcp)
     response = dns.message.from_wire(wire)
     assert query.is_response(response)
     assert not response.flags & dns.flags.RA, "a node never asks others"
@@ -64,7 +64,7 @@ def test_names_lead_to_the_healthy_nodes() -> None:
 
 
 def test_who_is_not_healthy_is_in_no_answer_and_keeps_its_name() -> None:
-    view = View((KnownNode("n1", "10.0.0.1", 7400, is_healthy=False), *THREE[1:]), leader="n1")
+    view = ZoneView((KnownNode("n1", "10.0.0.1", 7400, is_healthy=False), *THREE[1:]), leader="n1")
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
     gone = ask(f"n1.node.{ZONE}", view=view)
@@ -74,7 +74,7 @@ def test_who_is_not_healthy_is_in_no_answer_and_keeps_its_name() -> None:
 
 @pytest.mark.parametrize("host", ["fe80::1%eth0", "db..example.org", "x" * 64 + ".org"])
 def test_an_address_that_means_nothing_to_dns_hides_nobody_else(host: str) -> None:
-    view = View((KnownNode("n1", host, 7400), *THREE[1:]), leader="n2")
+    view = ZoneView((KnownNode("n1", host, 7400), *THREE[1:]), leader="n2")
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
     assert ask(f"n1.node.{ZONE}", "AAAA", view=view).rcode() == Rcode.NOERROR
@@ -94,14 +94,14 @@ def test_that_there_is_nothing_may_be_repeated_for_a_second() -> None:
 
 
 def test_addresses_of_both_versions_of_ip_are_served() -> None:
-    view = View((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "fd00::2", 7400)))
+    view = ZoneView((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "fd00::2", 7400)))
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.1"]
     assert texts(ask(f"nodes.{ZONE}", "AAAA", view=view).answer) == ["fd00::2"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
 
 
 def test_a_host_that_others_answer_for_is_a_target_only() -> None:
-    view = View(
+    view = ZoneView(
         (KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n..2", "10.0.0.2", 7400))
     )
     assert texts(ask(SERVICE, "SRV", view=view).answer) == ["0 1 7400 kvorum-0.example.org."]
@@ -110,8 +110,8 @@ def test_a_host_that_others_answer_for_is_a_target_only() -> None:
 
 def test_every_node_is_the_first_one_equally_often() -> None:
     """Also for programs that ask for both versions of IP each time, as most do."""
-    answers = Answers(ZONE)
-    four = View(tuple(KnownNode(f"n{n}", f"10.0.0.{n}", 7400) for n in range(4)))
+    answers = DnsResponder(ZONE)
+    four = ZoneView(tuple(KnownNode(f"n{n}", f"10.0.0.{n}", 7400) for n in range(4)))
     first: Counter[str] = Counter()
     for _ in range(40):
         first[texts(ask(f"nodes.{ZONE}", view=four, answers=answers).answer)[0]] += 1
@@ -127,7 +127,7 @@ def test_what_is_none_of_its_business_is_refused() -> None:
 
 def test_a_node_that_knows_nothing_sends_the_resolver_elsewhere() -> None:
     assert ask(f"nodes.{ZONE}", view=None).rcode() == Rcode.SERVFAIL
-    assert ask(f"leader.{ZONE}", view=View(THREE)).rcode() == Rcode.SERVFAIL
+    assert ask(f"leader.{ZONE}", view=ZoneView(THREE)).rcode() == Rcode.SERVFAIL
     assert ask("example.org.", view=None).rcode() == Rcode.REFUSED
 
 
@@ -145,16 +145,16 @@ def test_names_have_no_case_and_come_back_as_they_were_written() -> None:
 def test_other_operations_and_versions_are_told_apart() -> None:
     query = dns.message.make_query(ZONE, "SOA")
     query.set_opcode(Opcode.NOTIFY)
-    response = dns.message.from_wire(Answers(ZONE).answer(query.to_wire(), TRIO))
+    response = dns.message.from_wire(DnsResponder(ZONE).answer(query.to_wire(), TRIO))
     assert response.rcode() == Rcode.NOTIMP
     query = dns.message.make_query(ZONE, "SOA", use_edns=1)
-    response = dns.message.from_wire(Answers(ZONE).answer(query.to_wire(), TRIO))
+    response = dns.message.from_wire(DnsResponder(ZONE).answer(query.to_wire(), TRIO))
     assert response.rcode() == Rcode.BADVERS
 
 
 @pytest.mark.parametrize(("payload", "size_max"), [(0, 512), (100, 512), (800, 800), (4096, 1232)])
 def test_an_answer_that_is_too_long_says_that_there_is_more(payload: int, size_max: int) -> None:
-    answers = Answers(ZONE)
+    answers = DnsResponder(ZONE)
     query = dns.message.make_query(SERVICE, "SRV", payload=payload, use_edns=0 if payload else None)
     wire = answers.answer(query.to_wire(), CROWD)
     response = dns.message.from_wire(wire)
@@ -167,7 +167,7 @@ def test_an_answer_that_is_too_long_says_that_there_is_more(payload: int, size_m
 
 def test_who_is_pointed_to_tcp_gets_no_more_than_it_sent() -> None:
     query = dns.message.make_query(SERVICE, "SRV", payload=4096).to_wire()
-    wire = Answers(ZONE).point_to_tcp(query)
+    wire = DnsResponder(ZONE).point_to_tcp(query)
     response = dns.message.from_wire(wire)
     assert len(wire) <= len(query)
     assert response.flags & dns.flags.TC
@@ -175,7 +175,7 @@ def test_who_is_pointed_to_tcp_gets_no_more_than_it_sent() -> None:
 
 
 def test_what_is_no_question_is_malformed() -> None:
-    answers = Answers(ZONE)
+    answers = DnsResponder(ZONE)
     query = dns.message.make_query(ZONE, "A")
     response = dns.message.make_response(query).to_wire()
     padding = dns.edns.GenericOption(dns.edns.OptionType.PADDING, bytes(QUERY_BYTES_MAX))
@@ -183,20 +183,20 @@ def test_what_is_no_question_is_malformed() -> None:
     two = dns.message.make_query(ZONE, "A")
     two.question = two.question * 2
     for wire in (b"", query.to_wire()[:-1], query.to_wire() + b"x", response, long, two.to_wire()):
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedQuestion):
             answers.answer(wire, TRIO)
 
 
-SHARED = Answers(ZONE)
-VIEWS = st.sampled_from([None, TRIO, CROWD, View(())])
+SHARED = DnsResponder(ZONE)
+VIEWS = st.sampled_from([None, TRIO, CROWD, ZoneView(())])
 
 
-def check(wire: bytes, view: View | None) -> None:
+def check(wire: bytes, view: ZoneView | None) -> None:
     """Either it is no question, or there is an answer of a size that may leave."""
     try:
         answer = SHARED.answer(wire, view)
         shortest = SHARED.point_to_tcp(wire)
-    except Malformed:
+    except MalformedQuestion:
         return
     assert len(answer) <= UDP_BYTES_MAX
     assert len(shortest) <= max(len(wire), 512)
@@ -205,13 +205,13 @@ def check(wire: bytes, view: View | None) -> None:
 
 
 @given(st.binary(max_size=600), VIEWS)
-def test_any_bytes_are_answered_or_malformed(wire: bytes, view: View | None) -> None:
+def test_any_bytes_are_answered_or_malformed(wire: bytes, view: ZoneView | None) -> None:
     check(wire, view)
 
 
 @given(st.binary(min_size=2, max_size=80), VIEWS)
 def test_anything_behind_a_proper_header_is_answered_or_malformed(
-    body: bytes, view: View | None
+    body: bytes, view: ZoneView | None
 ) -> None:
     check(body[:2] + b"\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01" + body[2:], view)
 
@@ -226,7 +226,7 @@ NAMES = st.sampled_from([ZONE, SERVICE, f"nodes.{ZONE}", f"leader.{ZONE}", f"n1.
     VIEWS,
 )
 def test_questions_that_were_damaged_on_their_way_are_answered_or_malformed(
-    name: str, kind: int, changes: list[tuple[int, int]], view: View | None
+    name: str, kind: int, changes: list[tuple[int, int]], view: ZoneView | None
 ) -> None:
     wire = bytearray(dns.message.make_query(name, f"TYPE{kind}", payload=4096).to_wire())
     for place, value in changes:

@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_server.discovery.rate_limit import RateLimit, Verdict, network_of
+from kvorum_server.discovery.rate_limit import RateDecision, RateLimit, network_of
 
 SOURCES = st.sampled_from([f"10.0.{network}.{host}" for network in range(5) for host in (1, 2)])
 
@@ -14,14 +14,18 @@ def test_every_second_has_room_for_so_many_questions() -> None:
     limit = RateLimit(total_max=5, network_max=5)
     for second in (3, 4, 9):
         verdicts = [limit.judge(f"10.0.{n}.1", second + n / 10) for n in range(8)]
-        assert verdicts == [Verdict.ANSWER] * 5 + [Verdict.DROP] * 3
+        assert verdicts == [RateDecision.ANSWER] * 5 + [RateDecision.DROP] * 3
 
 
 def test_a_network_beyond_its_limit_leaves_room_for_the_others() -> None:
     limit = RateLimit(total_max=100, network_max=10)
     verdicts = Counter(limit.judge(f"10.0.0.{n % 250}", 1.0) for n in range(50))
-    assert verdicts == {Verdict.ANSWER: 10, Verdict.DROP: 20, Verdict.POINT_TO_TCP: 20}
-    assert limit.judge("10.0.1.1", 1.0) is Verdict.ANSWER
+    assert verdicts == {
+        RateDecision.ANSWER: 10,
+        RateDecision.DROP: 20,
+        RateDecision.POINT_TO_TCP: 20,
+    }
+    assert limit.judge("10.0.1.1", 1.0) is RateDecision.ANSWER
 
 
 def test_addresses_of_one_network_count_together() -> None:
@@ -35,6 +39,6 @@ def test_addresses_of_one_network_count_together() -> None:
 def test_no_limit_is_ever_passed(sources: list[str], total_max: int, network_max: int) -> None:
     limit = RateLimit(total_max=total_max, network_max=network_max)
     verdicts = [(network_of(source), limit.judge(source, 5.5)) for source in sources]
-    assert sum(verdict is not Verdict.DROP for _, verdict in verdicts) <= total_max
-    answered = Counter(network for network, verdict in verdicts if verdict is Verdict.ANSWER)
+    assert sum(verdict is not RateDecision.DROP for _, verdict in verdicts) <= total_max
+    answered = Counter(network for network, verdict in verdicts if verdict is RateDecision.ANSWER)
     assert all(count <= network_max for count in answered.values())

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.extent import EXTENT_FILE, Extent, missing_after
 from kvorum_server.storage.record import BootstrapRecord
@@ -84,7 +84,7 @@ def test_a_note_that_finds_no_room_goes_before_the_files_it_speaks_of() -> None:
 
     def full(operation: str) -> None:
         if operation == "write":
-            raise DiskFull(errno.ENOSPC, "full")
+            raise NoSpaceLeft(errno.ENOSPC, "full")
 
     disk.interrupt = full
     Extent(disk).lower(9, newest - 1)

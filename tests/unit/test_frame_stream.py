@@ -2,12 +2,12 @@
 
 import asyncio
 
-from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.stream_tasks import drive
 from tests.unit.client_calls_setup import Context
 
 
-class Numbers(FrameStream[int]):
+class Numbers(QueuedStream[int]):
     """Each frame holds all numbers that waited, behind a greeting."""
 
     def __init__(self) -> None:

@@ -149,32 +149,34 @@ def test_what_is_deleted_on_a_full_disk_is_saved_within_a_second() -> None:
     machine.settle()
     ticks = FULL_DISK_MS // RESERVED.tick_ms
     machine.tick(2 * ticks)
-    assert machine.host.replicas[GROUP].checkpoint_index == 0, "not yet, with a disk that has room"
+    assert machine.manager.replicas[GROUP].checkpoint_index == 0, (
+        "not yet, with a disk that has room"
+    )
     machine.free_bytes = 999
     (request,) = machine.propose(delete(b"k"))
     machine.settle()
     assert machine.answers[request].delete.deleted
-    applied = machine.host.replicas[GROUP].applied[0]
+    applied = machine.manager.replicas[GROUP].applied[0]
     machine.tick(2 * ticks)
-    assert machine.host.replicas[GROUP].checkpoint_index >= applied
+    assert machine.manager.replicas[GROUP].checkpoint_index >= applied
 
 
 def test_the_status_says_what_is_full_until_it_is_not() -> None:
     cluster = trio(RESERVED)
     leader, *followers = cluster.machines
-    assert alarms(leader.host, joins=False) == []
+    assert alarms(leader.manager, joins=False) == []
     for follower in followers:
         follower.free_bytes = 0
     cluster.tick(4)
-    assert alarms(leader.host, joins=False) == [
+    assert alarms(leader.manager, joins=False) == [
         "group 1 refuses writes: no quorum of its disks has room"
     ]
-    (alarm,) = alarms(followers[0].host, joins=False)
+    (alarm,) = alarms(followers[0].manager, joins=False)
     assert alarm == "disk full: writes are refused until space is free"
     for follower in followers:
         follower.free_bytes = PLENTY
     cluster.tick(4)
-    assert [alarms(machine.host, joins=False) for machine in cluster.machines] == [[], [], []]
+    assert [alarms(machine.manager, joins=False) for machine in cluster.machines] == [[], [], []]
 
 
 @pytest.mark.parametrize("roomy", [1, 2])

@@ -20,7 +20,7 @@ from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.refusals import OF_CODES, OF_ERRORS, metadata_of, refused
 from kvorum_server.gateway.store import ANSWERS, STREAMS
 from kvorum_server.transport.node_tls import NodeDialler
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.kit.access import SOMEBODY
 from tests.kit.cluster import NOBODY
 
@@ -34,7 +34,7 @@ class Ended(Exception):
 class Call:
     """A call as gRPC hands it to a handler."""
 
-    caller = Caller("10.0.0.7:52114")
+    caller = RemoteCaller("10.0.0.7:52114")
 
     def __init__(self, seconds: float | None = 0.1, connection: str = "one") -> None:
         self.seconds = seconds

@@ -6,13 +6,13 @@ from types import TracebackType
 import pytest
 
 from kvorum import LockLost
-from kvorum._kv.guard import Guard
+from kvorum._kv.guard import LossGuard
 
 
 class Ground:
     """What a body rests on, as a lock or a lease would be."""
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: LossGuard) -> None:
         self._guard = guard
 
     async def __aenter__(self) -> None:
@@ -30,14 +30,14 @@ class Ground:
             raise failure from error
 
 
-async def run_body(guard: Guard, body: "asyncio.Future[None]") -> None:
+async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
     """A body that waits for something."""
     async with Ground(guard):
         await body
 
 
 async def test_a_loss_is_an_event_and_an_error_at_the_end() -> None:
-    guard = Guard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
     await asyncio.sleep(0)
@@ -50,7 +50,7 @@ async def test_a_loss_is_an_event_and_an_error_at_the_end() -> None:
 
 
 async def test_a_body_can_ask_to_be_interrupted() -> None:
-    guard = Guard(LockLost, "the lock 'a'", cancel=True)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
     guard.lose("it was asleep")
@@ -60,7 +60,7 @@ async def test_a_body_can_ask_to_be_interrupted() -> None:
 
 
 async def test_who_is_cancelled_by_somebody_else_stays_cancelled() -> None:
-    guard = Guard(LockLost, "the lock 'a'", cancel=True)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
     running.cancel()
@@ -70,7 +70,7 @@ async def test_who_is_cancelled_by_somebody_else_stays_cancelled() -> None:
 
 
 async def test_the_error_of_a_body_is_not_hidden() -> None:
-    guard = Guard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
     await asyncio.sleep(0)
@@ -81,7 +81,7 @@ async def test_the_error_of_a_body_is_not_hidden() -> None:
 
 
 async def test_a_guard_can_be_used_again() -> None:
-    guard = Guard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     guard.lose("it was asleep")
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     body.set_result(None)
@@ -92,7 +92,7 @@ async def test_a_guard_can_be_used_again() -> None:
 async def test_who_looks_learns_of_a_loss_that_nobody_could_tell() -> None:
     """A body that blocks the event loop lets nobody set an event."""
 
-    guard = Guard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     reason = ""
 
     async def body() -> None:

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerHello
-from kvorum_server.peers.handshake import NotExpected, Refused, Self, judge
+from kvorum_server.peers.handshake import HandshakeRejected, NotExpected, Self, judge
 from kvorum_server.types import Contact
 
 HASH = b"h" * 16
@@ -84,7 +84,7 @@ def test_an_initial_node_that_was_emptied_may_speak_with_members_that_have_joine
     ],
 )
 def test_a_refusal_says_what_to_do(own: Self, said: PeerHello, reason: str) -> None:
-    with pytest.raises(Refused, match=reason) as refused:
+    with pytest.raises(HandshakeRejected, match=reason) as refused:
         judge(own, said)
     assert "\n" not in str(refused.value)
 
@@ -112,13 +112,19 @@ def test_who_was_told_nothing_takes_how_the_cluster_agrees() -> None:
 def test_nodes_that_were_told_to_agree_otherwise_are_sent_away() -> None:
     told = dataclasses.replace(FRESH, choices={"consensus": "raft"})
     for own, other in ((FOUNDER, told), (told, FOUNDER)):
-        with pytest.raises(Refused, match="started with different values of consensus; give"):
+        with pytest.raises(
+            HandshakeRejected, match="started with different values of consensus; give"
+        ):
             judge(own, hello(other))
     born = dataclasses.replace(MEMBER, choices={"consensus": "paxos", "write_quorum": "2"})
-    with pytest.raises(Refused, match="with consensus = raft, but the cluster of n1 has paxos"):
+    with pytest.raises(
+        HandshakeRejected, match="with consensus = raft, but the cluster of n1 has paxos"
+    ):
         judge(born, hello(told))
     newcomer = dataclasses.replace(told, joining=True, choices={"write_quorum": "3"})
-    with pytest.raises(Refused, match="with write_quorum = 3, but the cluster of n1 has 2"):
+    with pytest.raises(
+        HandshakeRejected, match="with write_quorum = 3, but the cluster of n1 has 2"
+    ):
         judge(born, hello(newcomer))
 
 
@@ -129,11 +135,13 @@ def test_an_old_copy_of_a_directory_is_known_by_the_end_of_its_log() -> None:
     restarted = hello(boot=6, process=78, recovered_end=end)
     judge(MEMBER, restarted, known, reached=(3, 800))
     for reached in ((3, 901), (4, 16)):
-        with pytest.raises(Refused, match=r"n2 is an old copy.*`kvorum member replace n2`"):
+        with pytest.raises(
+            HandshakeRejected, match=r"n2 is an old copy.*`kvorum member replace n2`"
+        ):
             judge(MEMBER, restarted, known, reached)
     further = LogPosition(segment=9, offset=16)
     has_grown = hello(boot=6, process=78, recovered_end=end, log_end=further)
-    with pytest.raises(Refused, match="is an old copy"):
+    with pytest.raises(HandshakeRejected, match="is an old copy"):
         judge(MEMBER, has_grown, known, reached=(4, 16))
 
 
@@ -141,7 +149,7 @@ def test_a_late_hello_of_the_same_process_is_no_old_copy() -> None:
     """It says hello again after its log has grown beyond what it found when it started."""
     known = hello(boot=5, process=77, recovered_end=LogPosition(segment=1, offset=100))
     judge(MEMBER, known, known, reached=(1, 900))
-    with pytest.raises(Refused, match="is an old copy"):
+    with pytest.raises(HandshakeRejected, match="is an old copy"):
         judge(MEMBER, hello(boot=6, process=78), known, reached=(1, 900))
 
 
@@ -150,5 +158,5 @@ def test_two_processes_with_one_identity_are_told_apart_by_their_starts() -> Non
     judge(MEMBER, hello(boot=5, process=77), known)
     judge(MEMBER, hello(boot=6, process=78), known)
     for copy in (hello(boot=4, process=76), hello(boot=5, process=78)):
-        with pytest.raises(Refused, match="another process runs with the identity of n2"):
+        with pytest.raises(HandshakeRejected, match="another process runs with the identity of n2"):
             judge(MEMBER, copy, known)

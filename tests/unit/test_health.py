@@ -15,10 +15,10 @@ def failing(health: Health) -> list[str]:
 def test_a_node_is_ready_once_it_has_a_leader_and_through_a_change_of_leaders() -> None:
     cluster = trio()
     second = cluster.machines[1]
-    health = Health(second.host, lambda: False)
+    health = Health(second.manager, lambda: False)
     assert failing(health) == ["leader"], "nobody has looked yet"
     assert health.look(100.0)
-    for replica in second.host.replicas.values():
+    for replica in second.manager.replicas.values():
         replica.consensus.leader = 1  # as one without a vote, which never campaigns
         replica.consensus.elapsed = CONFIG.election_ticks_max + 1
     assert health.look(100.0 + ELECTION_SECONDS)
@@ -29,31 +29,31 @@ def test_a_node_is_ready_once_it_has_a_leader_and_through_a_change_of_leaders() 
 def test_a_full_disk_a_lost_state_and_a_stop_are_told() -> None:
     cluster = trio()
     machine = cluster.machines[1]
-    health = Health(machine.host, lambda: False)
+    health = Health(machine.manager, lambda: False)
     health.look(0.0)
     machine.free_bytes = 0
     machine.tick()
     assert failing(health) == ["disk"]
     machine.free_bytes = 1 << 40
     machine.tick()
-    machine.host.replicas[GROUP].consensus.lose_state()
-    machine.host.stopping = True
+    machine.manager.replicas[GROUP].consensus.lose_state()
+    machine.manager.stopping = True
     assert failing(health) == ["state", "running"]
 
 
 def test_a_newcomer_waits_for_its_state() -> None:
     machine = trio().machines[1]
-    health = Health(machine.host, lambda: False)
+    health = Health(machine.manager, lambda: False)
     assert health.look(0.0)
-    machine.host.replicas[GROUP].applied = (0, 0)
+    machine.manager.replicas[GROUP].applied = (0, 0)
     (state,) = (check for check in health.checks() if check.failure)
     assert (state.name, state.failure) == ("state", f"group {GROUP} waits for its state")
 
 
 def test_a_node_without_a_cluster_says_what_it_waits_for() -> None:
-    host = Machine(1).host
-    assert "other initial nodes" in Health(host, lambda: False).checks()[0].failure
-    assert "let in" in Health(host, lambda: True).checks()[0].failure
+    manager = Machine(1).manager
+    assert "other initial nodes" in Health(manager, lambda: False).checks()[0].failure
+    assert "let in" in Health(manager, lambda: True).checks()[0].failure
 
 
 def test_programs_get_a_status_and_people_a_reason() -> None:

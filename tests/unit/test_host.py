@@ -95,9 +95,9 @@ def test_the_certificate_is_durable_before_it_is_passed_on() -> None:
     assert effects.append is not None
     kinds = [type(record) for record in effects.append.records]
     assert kinds == [BootstrapRecord, ReplicaCreated, ReplicaCreated]
-    assert not machine.host.has_bootstrapped
+    assert not machine.manager.has_bootstrapped
     machine.sync()
-    assert machine.host.has_bootstrapped
+    assert machine.manager.has_bootstrapped
 
 
 def test_a_put_is_not_answered_before_its_write_is_durable() -> None:
@@ -391,7 +391,7 @@ def test_a_message_from_the_wrong_node_is_dropped() -> None:
 
 def test_a_removed_replica_is_told_so() -> None:
     machine = alone()
-    machine.host._replicas.retired[5] = 3
+    machine.manager._replicas.retired[5] = 3
     machine.sent.clear()
     machine.turn(Received(22, tuple(Envelope(5, 9, id_, TimeoutNow(1)) for id_ in (2, 3, 4))))
     assert machine.sent == [
@@ -473,7 +473,7 @@ def test_state_that_is_older_than_the_checkpoint_is_refused() -> None:
 def test_rows_of_no_replica_are_deleted_at_the_start() -> None:
     machine = alone()
     machine.engine.write({(1 << 30).to_bytes(4, "big") + b"garbage": b"x"})
-    named = {replica.space for replica in machine.host.replicas.values()}
+    named = {replica.space for replica in machine.manager.replicas.values()}
     machine.start()
     assert set(machine.engine.spaces()) <= named
 
@@ -507,7 +507,7 @@ def test_log_time_follows_the_clock_but_a_stall_adds_one_election_timeout_at_mos
     assert elapsed <= CONFIG.election_timeout_ms + CONFIG.tick_ms * (CONFIG.election_ticks_max + 2)
     machine.turn(Ticked(PLENTY), Appended(0))
     with pytest.raises(AssertionError, match="clock is monotonic"):
-        machine.host.turn(0, [Ticked(PLENTY)])
+        machine.manager.turn(0, [Ticked(PLENTY)])
 
 
 # --- Between two turns ---
@@ -538,11 +538,11 @@ def test_of_the_answers_to_a_put_one_takes_a_turn(order: tuple[int, ...]) -> Non
     heard = answers_to_a_put(leader, followers)
     needed = []
     for place in order:
-        assert leader.host.absorb(heard[place], 0.0) is None
-        needed.append(leader.host.has_work)
-        while leader.host.has_work:
+        assert leader.manager.absorb(heard[place], 0.0) is None
+        needed.append(leader.manager.has_work)
+        while leader.manager.has_work:
             leader.turn()
-        leader.host.check_invariants()
+        leader.manager.check_invariants()
     assert leader.answers[leader.last_request].HasField("put")
     # The second one commits; where the own disk comes last, what is committed waits for it.
     assert needed == [False, order[2] != 0, order[2] == 0]
@@ -560,8 +560,8 @@ def test_a_leader_that_rests_gets_up_to_tell_what_is_committed() -> None:
     leader.settle()
     leader.tick()
     leader.sent = []
-    assert leader.host.absorb(second, 0.0) is None
-    assert leader.host.rest_ticks == 0
+    assert leader.manager.absorb(second, 0.0) is None
+    assert leader.manager.rest_ticks == 0
     leader.tick()
     assert followers[1].identity in {target for target, _ in leader.sent}
 
@@ -574,9 +574,9 @@ def test_what_somebody_waits_for_takes_a_turn() -> None:
     leader.turn(own, first)
     leader.turn(TransferAsked(GROUP, followers[1].identity))
     leader.settle()
-    assert not leader.host.has_work
-    assert leader.host.absorb(second, 0.0) is None
-    assert leader.host.has_work, "who shall take over has everything now"
+    assert not leader.manager.has_work
+    assert leader.manager.absorb(second, 0.0) is None
+    assert leader.manager.has_work, "who shall take over has everything now"
     leader.turn()
     assert TimeoutNow in {type(envelope.message) for _, envelope in leader.sent}
 
@@ -604,8 +604,8 @@ def test_a_late_answer_may_commit_what_only_the_old_members_were_missing() -> No
     cluster.settle()
     reconfigure(outgoing=())
     assert request not in leader.answers
-    assert leader.host.absorb(Received(late.identity, (withheld[0],)), 0.0) is None
-    assert leader.host.has_work
+    assert leader.manager.absorb(Received(late.identity, (withheld[0],)), 0.0) is None
+    assert leader.manager.has_work
     leader.turn()
     assert leader.answers[request].HasField("put")
 

@@ -23,14 +23,14 @@ def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: 
     machine = Machine(bootstrap.members[0].identity)
     machine.turn(Bootstrapped(bootstrap))
     machine.tick(CONFIG.election_ticks_max + 3 * REPORT_TICKS)
-    assert machine.host.directory.level == level
+    assert machine.manager.directory.level == level
 
 
 def test_restored_node_has_the_highest_level_before_any_election(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", level=FEATURE_LEVEL)
     restore(wanted(tmp_path), quiet)
-    _, host, _ = opened(tmp_path / "n1")
-    assert host.directory.level == FEATURE_LEVEL
+    _, manager, _ = opened(tmp_path / "n1")
+    assert manager.directory.level == FEATURE_LEVEL
 
 
 def test_initial_level_above_the_supported_level_is_rejected() -> None:

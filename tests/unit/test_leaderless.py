@@ -28,11 +28,11 @@ class Watched:
         self.log = Log()
         self.now = 100.0
         peers = Node(identity=self.machine.identity).streams
-        self._leaderless = LeaderlessGroups(self.machine.host, peers, self.log)
+        self._leaderless = LeaderlessGroups(self.machine.manager, peers, self.log)
 
     def led(self, group: GroupId, *, by: int | None) -> None:
         """Who leads, as far as the node knows."""
-        self.machine.host.replicas[group].consensus.leader = by
+        self.machine.manager.replicas[group].consensus.leader = by
 
     def pass_time(self, seconds: float) -> list[str]:
         """What is said meanwhile."""

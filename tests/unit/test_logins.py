@@ -7,17 +7,17 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
-from kvorum_server.auth.authorizer import Judge
-from kvorum_server.auth.permissions import Rights
+from kvorum_server.auth.authorizer import Authorizer
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.clients.logins import LoginRefused, Logins
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.transport.call_guard import Guard
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.test_access import Guarded
 
-FAR = Caller("10.0.0.7:52114", is_encrypted=True)
+FAR = RemoteCaller("10.0.0.7:52114", is_encrypted=True)
 
 
 class Node:
@@ -29,8 +29,8 @@ class Node:
         self.guarded.change(set_password=password)
         self.guarded.machine.tick(10)  # the leader draws what signs tokens
         self.notes: list[tuple[str, str, str]] = []
-        access = self.guarded.machine.host.access
-        self.logins, self.guard = Logins(access, self.note), Guard(access, self.note)
+        access = self.guarded.machine.manager.access
+        self.logins, self.guard = Logins(access, self.note), CallGuard(access, self.note)
 
     def note(
         self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
@@ -38,7 +38,7 @@ class Node:
         assert address
         self.notes.append((user, act, outcome))
 
-    async def refusal(self, name: str, password: str, caller: Caller = FAR) -> LoginRefused:
+    async def refusal(self, name: str, password: str, caller: RemoteCaller = FAR) -> LoginRefused:
         with pytest.raises(LoginRefused) as refused:
             await self.logins.check(name, password, caller)
         return refused.value
@@ -73,21 +73,23 @@ async def test_who_guesses_has_to_wait_and_nobody_else() -> None:
             assert (await node.refusal("bob", f"guess {number}")).is_wrong
     assert (await node.refusal("bob", "last guess")).is_wrong
     assert "too many wrong passwords from 10.0.0.7" in str(await node.refusal("bob", "another"))
-    elsewhere = Caller("10.0.0.8:1", is_encrypted=True)
+    elsewhere = RemoteCaller("10.0.0.8:1", is_encrypted=True)
     assert (await node.logins.check("bob", "correct horse", elsewhere)).name == "bob"
 
 
 async def test_no_password_travels_in_the_clear() -> None:
     node = Node()
-    assert "connect by TLS" in str(await node.refusal("bob", "correct horse", Caller("10.0.0.7:1")))
-    assert await node.logins.check("bob", "correct horse", Caller("127.0.0.1:1"))
+    assert "connect by TLS" in str(
+        await node.refusal("bob", "correct horse", RemoteCaller("10.0.0.7:1"))
+    )
+    assert await node.logins.check("bob", "correct horse", RemoteCaller("127.0.0.1:1"))
 
 
 def test_a_certificate_is_proof_by_itself() -> None:
     node = Node()
-    ann = Caller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
+    ann = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
     assert node.guard.refuse("Cluster/Backup", ann) is None
-    dan = Caller("10.0.0.7:1", is_encrypted=True, names=Names(user="dan"))
+    dan = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="dan"))
     refusal = node.guard.refuse("KV/Session", dan)
     assert refusal is not None
     assert refusal.message == "the certificate is of 'dan', who is no user of this cluster"
@@ -95,7 +97,7 @@ def test_a_certificate_is_proof_by_itself() -> None:
 
 def test_nodes_see_how_each_other_are_and_nothing_more() -> None:
     node = Node()
-    peer = Caller("10.0.0.7:1", is_encrypted=True, names=Names(node="n2"))
+    peer = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(node="n2"))
     assert node.guard.refuse("Cluster/Status", peer) is None
     assert node.guard.refuse("KV/Session", peer) is not None
 
@@ -109,14 +111,14 @@ def test_addresses_are_forgotten_when_there_are_too_many() -> None:
 
 
 def test_a_command_is_logged_for_who_gives_it() -> None:
-    judge = Judge(Rights.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
+    judge = Authorizer(Permissions.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
     assert judge.signature(wire.Submission(put=wire.Put(key=b"a"))) == 7
 
 
 async def test_a_key_that_goes_while_a_password_is_checked_is_waited_for() -> None:
     node = Node()
     identity = await node.logins.check("bob", "correct horse", FAR)
-    catalog = node.guarded.machine.host.replicas[CATALOG_GROUP].machine
+    catalog = node.guarded.machine.manager.replicas[CATALOG_GROUP].machine
     assert isinstance(catalog, CatalogMachine)
     catalog.accounts.forget_tokens()
     with pytest.raises(LoginRefused, match="try again") as refused:

@@ -36,7 +36,9 @@ PATIENCE_TICKS = 12 * REPORT_TICKS
 
 
 def catalog_leader(cluster: Trio) -> Machine:
-    return next(m for m in cluster.machines if CATALOG_GROUP in m.host.replicas and m.is_leader(0))
+    return next(
+        m for m in cluster.machines if CATALOG_GROUP in m.manager.replicas and m.is_leader(0)
+    )
 
 
 def tell(cluster: Trio, submission: wire.Submission) -> wire.Result:
@@ -73,7 +75,7 @@ def arrive(cluster: Trio, identity: NodeId, name: str) -> Machine:
 
 
 def configuration(machine: Machine, group: int = GROUP) -> Configuration:
-    return machine.host.replicas[group].applied_configuration
+    return machine.manager.replicas[group].applied_configuration
 
 
 def voters(machine: Machine, group: int = GROUP) -> set[NodeId | None]:
@@ -102,11 +104,11 @@ def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
     assert tell(cluster, add("n4")).HasField("done")
     fourth = arrive(cluster, 44, "n4")
     tick_until(cluster, {11, 22, 33, 44}, first)
-    assert fourth.host.replicas[GROUP].replica == 4
+    assert fourth.manager.replicas[GROUP].replica == 4
     first.propose(put(b"b", b"2"))
     cluster.tick(3)
     assert (fourth.value(b"a"), fourth.value(b"b")) == (b"1", b"2")
-    names = [name for name, _ in fourth.host.directory.addresses().values()]
+    names = [name for name, _ in fourth.manager.directory.addresses().values()]
     assert sorted(names) == ["n1", "n2", "n3", "n4"]
 
 
@@ -115,7 +117,7 @@ def test_nobody_gets_in_who_is_not_expected() -> None:
     arrive(cluster, 44, "n4")
     cluster.tick(3)
     assert voters(cluster.machines[0], 0) == {11, 22, 33}
-    assert 44 not in cluster.machines[0].host.directory.addresses()
+    assert 44 not in cluster.machines[0].manager.directory.addresses()
 
 
 def test_a_learner_votes_only_when_it_is_promoted() -> None:
@@ -126,7 +128,7 @@ def test_a_learner_votes_only_when_it_is_promoted() -> None:
     cluster.tick(3 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33}
     assert configuration(first).learners == (4,)
-    assert fourth.host.replicas[GROUP].consensus.role.value == "learner"
+    assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
     tell(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
     tick_until(cluster, {11, 22, 33, 44}, first)
 
@@ -167,12 +169,12 @@ def test_a_member_that_is_removed_ends_its_replicas_and_never_comes_back() -> No
     assert tell(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
     cluster.tick(PATIENCE_TICKS)
-    assert third.host.was_removed
-    assert 33 in first.host.directory.catalog.roster.removed  # type: ignore[union-attr]
+    assert third.manager.was_removed
+    assert 33 in first.manager.directory.catalog.roster.removed  # type: ignore[union-attr]
     third.crash()
     third.start()
     cluster.tick(2)
-    assert third.host.was_removed
+    assert third.manager.was_removed
     first.propose(put(b"a"))
     cluster.settle()
     assert first.value(b"a") == b"v"
@@ -183,10 +185,10 @@ def test_a_learner_that_is_removed_is_told_so() -> None:
     tell(cluster, add("n4", learner=True))
     fourth = arrive(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
-    assert fourth.host.replicas[GROUP].consensus.role.value == "learner"
+    assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
     tell(cluster, remove("n4"))
     cluster.tick(PATIENCE_TICKS)
-    assert fourth.host.was_removed
+    assert fourth.manager.was_removed
 
 
 def test_the_leader_itself_can_be_removed() -> None:
@@ -197,9 +199,9 @@ def test_the_leader_itself_can_be_removed() -> None:
     tell(cluster, remove("n1"))
     for _ in range(PATIENCE_TICKS):
         cluster.tick()
-        if first.host.was_removed:
+        if first.manager.was_removed:
             break
-    assert first.host.was_removed
+    assert first.manager.was_removed
     assert voters(second) == {22, 33}
     leader = next(m for m in (second, third) if m.is_leader())
     leader.propose(put(b"b", b"2"))
@@ -210,7 +212,7 @@ def test_the_leader_itself_can_be_removed() -> None:
 def test_no_member_is_removed_without_whom_there_is_no_quorum() -> None:
     cluster = trio()
     first = cluster.machines[0]
-    first.host.peers.discard(33)
+    first.manager.peers.discard(33)
     refusal = tell(cluster, remove("n2"))
     assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(refusal)
     assert tell(cluster, remove("n3")).HasField("done")
@@ -220,12 +222,12 @@ def test_a_dead_member_is_replaced_by_a_new_machine_of_the_same_name() -> None:
     cluster = trio()
     first = cluster.machines[0]
     cluster.cut_off = {33}
-    first.host.peers.discard(33)
+    first.manager.peers.discard(33)
     tell(cluster, replace("n3", "n3"))
     arrive(cluster, 44, "n3")
     tick_until(cluster, {11, 22, 44}, first)
     cluster.tick(PATIENCE_TICKS)
-    assert sorted(first.host.directory.addresses()) == [11, 22, 44]
+    assert sorted(first.manager.directory.addresses()) == [11, 22, 44]
 
 
 def test_all_machines_are_replaced_one_by_one() -> None:
@@ -237,12 +239,12 @@ def test_all_machines_are_replaced_one_by_one() -> None:
         machine = arrive(cluster, new, f"n{number}")
         for _ in range(PATIENCE_TICKS):
             cluster.tick()
-            gone = [m for m in cluster.machines if m.host.was_removed]
+            gone = [m for m in cluster.machines if m.manager.was_removed]
             if len(gone) == number - 3:
                 break
         assert gone, f"{old} is still there"
-        assert machine.host.replicas[GROUP].consensus.role.value in ("follower", "leader")
-    survivors = [m for m in cluster.machines if not m.host.was_removed]
+        assert machine.manager.replicas[GROUP].consensus.role.value in ("follower", "leader")
+    survivors = [m for m in cluster.machines if not m.manager.was_removed]
     assert [m.identity for m in survivors] == [44, 55, 66]
     leader = next(m for m in survivors if m.is_leader())
     leader.propose(put(b"b", b"2"))
@@ -279,13 +281,13 @@ def test_a_leader_that_was_removed_and_has_come_back_without_knowing_it_leads_no
 def test_a_replica_that_no_leader_knows_ends() -> None:
     config = dataclasses.replace(CONFIG, election_ticks_min=9, election_ticks_max=12)
     cluster = Trio(config, 4, partitions=2, replicas=3)
-    outside = next(machine for machine in cluster.machines if GROUP not in machine.host.replicas)
+    outside = next(machine for machine in cluster.machines if GROUP not in machine.manager.replicas)
     cluster.tick(3 * config.election_ticks_max)
     name_replica(outside, 9)
     cluster.tick(2 * REPORT_TICKS)
-    assert GROUP in outside.host.replicas, "its leader may only be slow"
+    assert GROUP in outside.manager.replicas, "its leader may only be slow"
     cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + QUIET_REPORT_TICKS)
-    assert GROUP not in outside.host.replicas
+    assert GROUP not in outside.manager.replicas
 
 
 def test_a_newcomer_whose_cluster_loses_its_quorum_does_not_take_itself_for_removed() -> None:
@@ -298,7 +300,7 @@ def test_a_newcomer_whose_cluster_loses_its_quorum_does_not_take_itself_for_remo
     cluster.tick(2)
     cluster.cut_off = {22, 33}
     cluster.tick((FORGOTTEN_TIMEOUTS + 5) * CONFIG.election_ticks_max)
-    assert not fourth.host.was_removed
+    assert not fourth.manager.was_removed
     cluster.cut_off = set()
     tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
 
@@ -316,7 +318,7 @@ def test_nobody_leaves_whose_state_another_voter_waits_for() -> None:
     cluster.tick(2)
     refusal = tell(cluster, remove("n2"))
     assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(refusal)
-    second.host.peers.clear()
+    second.manager.peers.clear()
     assert tell(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
 
@@ -338,8 +340,8 @@ def test_a_node_that_is_dead_and_still_connected_counts_for_nothing() -> None:
     cluster = trio()
     first = cluster.machines[0]
     cluster.cut_off = {33}
-    assert 33 in first.host.peers
-    cluster.tick(first.host.config.election_ticks_max + 1)
+    assert 33 in first.manager.peers
+    cluster.tick(first.manager.config.election_ticks_max + 1)
     refused = tell(cluster, remove("n2"))
     assert "group 0 would have no quorum, n3 not connected" in refused.error.message
     tell(cluster, add("n4"))

@@ -13,14 +13,14 @@ import uvloop
 from dns.message import Message
 
 from kvorum_server.config import Config
-from kvorum_server.discovery.answers import Answers
+from kvorum_server.discovery.answers import DnsResponder
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.rate_limit import Counts
-from kvorum_server.discovery.records import KnownNode, View
+from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.transport.listener import PortInUse
 from tests.kit.cluster import eventually, free_ports
 
-VIEW = View((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "10.0.0.2", 7400)), leader="n1")
+VIEW = ZoneView((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "10.0.0.2", 7400)), leader="n1")
 QUESTION = dns.message.make_query("nodes.kvorum.test", "A")
 WIRE = QUESTION.to_wire()
 FRAMED = len(WIRE).to_bytes(2, "big") + WIRE
@@ -116,7 +116,7 @@ async def test_nobody_ends_a_node_with_a_question(monkeypatch: pytest.MonkeyPatc
         raise AssertionError("a mistake that nobody has found yet")
 
     async with name_server() as (server, _):
-        monkeypatch.setattr(Answers, "answer", fail)
+        monkeypatch.setattr(DnsResponder, "answer", fail)
         assert server.answer_datagram(WIRE, "10.0.0.9") is None
         assert server.counts == Counts(malformed=1)
 

@@ -68,17 +68,17 @@ def test_a_lone_survivor_serves_all_that_it_had(tmp_path: Path) -> None:
     (result,) = node.submit(put(b"after"))
     assert not result.HasField("error")
     for group in (CATALOG_GROUP, GROUP):
-        configuration = node.host.replicas[group].consensus.configuration
+        configuration = node.manager.replicas[group].consensus.configuration
         assert (configuration.voters, configuration.outgoing) == ((2,), ())
         assert configuration.members == (Member(2, IDENTITY),)
         assert configuration.next_replica == THREE.next_replica, "replica ids are not used again"
         assert configuration.version > THREE.version
-        assert node.host.directory.catalog is not None
-        placement = node.host.directory.catalog.placement(group)
+        assert node.manager.directory.catalog is not None
+        placement = node.manager.directory.catalog.placement(group)
         assert [seat.identity for seat in placement.seats] == [IDENTITY]
         assert placement.version == configuration.version
-        assert node.host.replicas[group].consensus.term > 5
-    catalog = node.host.directory.catalog
+        assert node.manager.replicas[group].consensus.term > 5
+    catalog = node.manager.directory.catalog
     assert catalog is not None
     assert [member.name for member in catalog.members()] == ["n2"]
     assert sorted(catalog.roster.removed) == [7, 9]
@@ -102,11 +102,11 @@ def test_a_learner_and_a_joint_configuration_are_recovered_as_well(tmp_path: Pat
     recovered(tmp_path)
     node = DiskNode(tmp_path)
     node.lead()
-    configuration = node.host.replicas[GROUP].consensus.configuration
+    configuration = node.manager.replicas[GROUP].consensus.configuration
     assert (configuration.voters, configuration.outgoing, configuration.learners) == ((2,), (), ())
     assert configuration.next_replica == 5
-    assert node.host.directory.catalog is not None
-    placement = node.host.directory.catalog.placement(GROUP)
+    assert node.manager.directory.catalog is not None
+    placement = node.manager.directory.catalog.placement(GROUP)
     assert configuration.version == placement.version, "the next placement will be followed"
     assert value(node, b"key 5") == b"v"
     node.stop()
@@ -123,8 +123,8 @@ def test_a_catalog_comes_out_the_same_with_and_without_its_rows(tmp_path: Path) 
         recovered(data)
         node = DiskNode(data)
         node.lead()
-        assert node.host.directory.catalog is not None
-        rosters.append(node.host.directory.catalog.roster)
+        assert node.manager.directory.catalog is not None
+        rosters.append(node.manager.directory.catalog.roster)
         node.stop()
     assert rosters[0] == rosters[1]
 
@@ -134,7 +134,7 @@ def test_the_new_cluster_has_another_id_and_remembers_the_old_one(tmp_path: Path
     recovered(tmp_path)
     for _ in range(2):
         node = DiskNode(tmp_path)
-        bootstrap = node.host.bootstrap
+        bootstrap = node.manager.bootstrap
         assert bootstrap is not None
         assert bootstrap.cluster_id == NEW_ID
         assert bootstrap.recovered_from == b"c" * 16
@@ -177,12 +177,16 @@ def test_what_has_no_replica_here_begins_anew(tmp_path: Path) -> None:
     for _ in range(2):
         node = DiskNode(tmp_path)
         node.lead()
-        assert sorted(node.host.replicas) == [CATALOG_GROUP, GROUP, LOST]
+        assert sorted(node.manager.replicas) == [CATALOG_GROUP, GROUP, LOST]
         keys = [b"key %d" % number for number in range(1, 6)]
         assert b"v" in [value(node, key) for key in keys]
         assert [value(node, key, LOST) for key in keys] == [None] * 5
-        assert node.host.directory.catalog is not None
-        assert sorted(node.host.directory.catalog.roster.placements) == [CATALOG_GROUP, GROUP, LOST]
+        assert node.manager.directory.catalog is not None
+        assert sorted(node.manager.directory.catalog.roster.placements) == [
+            CATALOG_GROUP,
+            GROUP,
+            LOST,
+        ]
         node.stop()
 
 
@@ -200,7 +204,7 @@ def test_a_newcomer_that_holds_nothing_yet_counts_as_lost(tmp_path: Path) -> Non
     assert "group 2: EVERYTHING" in recovered(tmp_path)
     node = DiskNode(tmp_path)
     node.lead()
-    assert node.host.replicas[LOST].replica == 5, "no replica id is used twice"
+    assert node.manager.replicas[LOST].replica == 5, "no replica id is used twice"
     node.stop()
 
 
@@ -210,15 +214,15 @@ def test_revisions_begin_above_all_that_were_given_out(tmp_path: Path) -> None:
     node = DiskNode(tmp_path)
     node.lead()
     for group in (GROUP, LOST):
-        status = node.host.replicas[group].machine.status()
+        status = node.manager.replicas[group].machine.status()
         assert status.revision == status.compacted_revision == NOW
     (result,) = node.submit(put(b"after"))
     assert result.put.revision == NOW + 1
     history = wire.Query(get=wire.Get(key=b"key 1", revision=2))
-    answer = node.host.replicas[GROUP].machine.read(history)
+    answer = node.manager.replicas[GROUP].machine.read(history)
     assert isinstance(answer, wire.Result)
     assert answer.error.code == wire.COMPACTED
-    assert node.host.directory.level == FEATURE_LEVEL
+    assert node.manager.directory.level == FEATURE_LEVEL
     node.stop()
 
 
@@ -229,7 +233,7 @@ def test_a_clock_that_is_behind_takes_no_revision_back(tmp_path: Path) -> None:
     force_new_cluster(tmp_path, lambda _: NEW_ID.hex(), b"a third cluster.", revision=7)
     node = DiskNode(tmp_path)
     node.lead()
-    assert node.host.replicas[GROUP].machine.status().revision > NOW
+    assert node.manager.replicas[GROUP].machine.status().revision > NOW
     node.stop()
 
 
@@ -255,7 +259,7 @@ def test_transactions_that_lost_a_part_are_named_and_end(tmp_path: Path) -> None
     node.lead()
     for _ in range(node.config.transaction_patience_ms // node.config.tick_ms + 4):
         node.tick()
-    answer = node.host.replicas[GROUP].machine.read(
+    answer = node.manager.replicas[GROUP].machine.read(
         wire.Query(transactions=wire.TransactionsQuery())
     )
     assert isinstance(answer, wire.Result)

@@ -41,7 +41,7 @@ async def leads(node: Node) -> None:
         if "core" not in vars(node):
             return False
         leaders = [partition.leader for partition in node.core.hello().table.partitions]
-        return leaders == [node.config.listen] and node.core.host.replicas[0].is_leader
+        return leaders == [node.config.listen] and node.core.manager.replicas[0].is_leader
 
     await eventually(is_leader, "the node leads its cluster")
 
@@ -67,7 +67,7 @@ async def test_a_node_alone_founds_its_cluster_and_says_who_it_is(tmp_path: Path
         status = node_status(node)
         hello = node.core.hello()
         hellos.append(hello)
-        assert (status.name, status.identity) == ("n1", node.core.host.identity)
+        assert (status.name, status.identity) == ("n1", node.core.manager.identity)
         assert {group.group: group.role for group in status.groups} == {0: "leader", 1: "leader"}
         assert [(member.name, member.connected) for member in status.members] == [("n1", True)]
         assert status.disk_bytes > 0
@@ -148,8 +148,8 @@ async def test_a_bug_between_two_turns_ends_the_node_and_not_only_a_stream(tmp_p
 
 async def test_peers_that_will_not_have_it_end_the_node_with_their_reason(tmp_path: Path) -> None:
     async def story(node: Node) -> None:
-        node.sent_away("bring the node back")
-        node.sent_away("said once is enough")
+        node.expelled("bring the node back")
+        node.expelled("said once is enough")
 
     with pytest.raises(ConfigError, match="bring the node back"):
         await running(config_of(tmp_path), story)

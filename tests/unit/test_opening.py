@@ -42,12 +42,12 @@ class Directory:
         wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=64 * 1024, new_identity=lambda: 11
         )
-        engine, host = open_state(self.config, recovered, self._note)
-        effects = host.turn(0, [Bootstrapped(bootstrap_record(identities))])
+        engine, manager = open_state(self.config, recovered, self._note)
+        effects = manager.turn(0, [Bootstrapped(bootstrap_record(identities))])
         assert effects.append is not None
         wal.append(effects.append.records)
         wal.sync()
-        host.turn(1, [Appended(effects.append.number), Ticked(1 << 40)])
+        manager.turn(1, [Appended(effects.append.number), Ticked(1 << 40)])
         engine.flush()
         engine.close()
         wal.close()

@@ -43,14 +43,14 @@ class Node:
         self.myself = Self(name, identity, 1, 1, HASH, bootstrap, address=f"{name}:7400")
         self.events: list[Event] = []
         self.dialled: list[str] = []
-        self.sent_away: list[str] = []
+        self.expelled: list[str] = []
         self.others = [Contact("n2:7400", "n2", 2)]
         self.streams = PeerStreams(
             config=Config(),
             member=self,
             post=self.events.append,
             dial=self.dialled.append,
-            sent_away=self.sent_away.append,
+            expelled=self.expelled.append,
             log=Log(),
         )
 
@@ -123,7 +123,7 @@ def test_a_name_that_leads_to_another_node_for_a_while_changes_nothing(
     node = Node(bootstrap)
     other = node if name == "n1" else Node(bootstrap, name, 2)
     assert meet(node, Contact("n3:7400", "n3", 0), other) == (False, False)
-    assert not node.sent_away
+    assert not node.expelled
     assert not other.events
     assert node.streams.known("n3:7400") is None, "nobody is thought to be there"
 
@@ -131,7 +131,7 @@ def test_a_name_that_leads_to_another_node_for_a_while_changes_nothing(
 def test_a_new_node_stops_when_another_one_has_the_ip_address_of_a_third() -> None:
     node, other = Node(None), Node(None, "n2", 2)
     meet(node, Contact("10.0.0.3:7400", "n3", 0), other)
-    assert "the node at 10.0.0.3:7400 is n2, not n3" in node.sent_away[0]
+    assert "the node at 10.0.0.3:7400 is n2, not n3" in node.expelled[0]
 
 
 @pytest.mark.parametrize(("cluster", "stops"), [(CLUSTER, True), (FOREIGN, False)])
@@ -146,7 +146,7 @@ def test_a_removed_node_believes_one_member_and_no_stranger(
         member.myself, bootstrap=cluster, removed=frozenset({removed.myself.identity})
     )
     assert meet(removed, removed.others[0], member) == (False, False)
-    assert bool(removed.sent_away) is stops
+    assert bool(removed.expelled) is stops
 
 
 def test_a_removed_node_of_an_earlier_release_hears_it_at_the_end_of_its_stream() -> None:
@@ -236,4 +236,4 @@ def test_only_who_is_a_member_by_name_can_say_that_this_node_is_none() -> None:
     removed.streams.refresh()
     other.myself = dataclasses.replace(other.myself, removed=frozenset({removed.myself.identity}))
     assert meet(removed, removed.others[0], other) == (False, False)
-    assert not removed.sent_away
+    assert not removed.expelled

@@ -18,11 +18,11 @@ from kvorum_proto.kv_pb2 import ServerHello
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
 from kvorum_proto.wire.stream import StreamBroken, dial
-from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import ClientStreams
 from kvorum_server.clients.cluster_calls import ClusterCalls
-from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -35,11 +35,11 @@ from kvorum_server.events import (
 )
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.http.server import HttpServer
-from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.node.routes import Server
 from kvorum_server.peers.codec import decode_frame
 from kvorum_server.peers.handshake import Self
-from kvorum_server.peers.peer_connections import EXCHANGE, Peers
+from kvorum_server.peers.peer_connections import EXCHANGE, PeerConnections
 from kvorum_server.peers.peer_frames import (
     FRAME_BYTES_MAX,
     PEER_MESSAGE_BYTES_MAX,
@@ -96,7 +96,7 @@ class Node:
         self.name = name
         self.log = Log()
         self.events: list[Event] = []
-        self.sent_away: list[str] = []
+        self.expelled: list[str] = []
         self.is_durable = True
         self.failures: list[BaseException] = []
         self.myself = Self(name, identity, 1, 1, HASH, None)
@@ -109,13 +109,13 @@ class Node:
         config = self.config
         tls = self.open_tls()
         dialler = NodeDialler(tls, may_be_plain=config.tls_plain == "accepted")
-        self.driver = Peers(self.failures.append, config.peer_transport, dialler)
+        self.driver = PeerConnections(self.failures.append, config.peer_transport, dialler)
         self.peers = self.driver.streams = PeerStreams(
             config=config,
             member=self,
             post=self._post,
             dial=self.driver.dial,
-            sent_away=self.sent_away.append,
+            expelled=self.expelled.append,
             log=self.log,
         )
         self.http = HttpServer(
@@ -131,13 +131,13 @@ class Node:
         )
         self.parts = (
             ClientCalls(
-                Sessions(clients, lambda: False), WatchStreams(clients), self.failures.append
+                RequestStreams(clients, lambda: False), WatchStreams(clients), self.failures.append
             ),
             ClusterCalls(
-                directory=Directory({}), status=lambda _: StatusResponse(), post=self._post
+                directory=ClusterView({}), status=lambda _: StatusResponse(), post=self._post
             ),
             self.driver,
-            Backups(
+            BackupService(
                 config=config,
                 header=lambda: None,
                 view=lambda group: None,
@@ -366,9 +366,9 @@ async def test_a_fresh_node_that_is_refused_is_sent_away_with_the_reason() -> No
         await lost.stop()
         lost.myself = Self("n2", 99, 1, 1, HASH, None)
         await lost.start()
-        await until(lambda: bool(lost.sent_away), "the emptied node is told")
-        assert "`kvorum member replace n2`" in lost.sent_away[0]
-        assert not member.sent_away
+        await until(lambda: bool(lost.expelled), "the emptied node is told")
+        assert "`kvorum member replace n2`" in lost.expelled[0]
+        assert not member.expelled
 
 
 @pytest.mark.parametrize("identity", [1, 99])
@@ -395,7 +395,7 @@ async def test_an_expected_node_waits_calmly_until_it_is_let_in(identity: int) -
         assert newcomer.log.lines == [
             "waiting to be let in n1: the cluster of n1 has yet to let n2 in"
         ]
-        assert not newcomer.sent_away
+        assert not newcomer.expelled
 
 
 async def test_an_old_copy_that_comes_back_is_sent_away() -> None:
@@ -414,8 +414,8 @@ async def test_an_old_copy_that_comes_back_is_sent_away() -> None:
             "it is refused",
         )
         assert witness.events.count(PeerConnected(2)) == 1, "the copy is not let in"
-        await until(lambda: bool(copied.sent_away), "it is told, though it does not dial")
-        assert "n1 is an old copy" in copied.sent_away[0]
+        await until(lambda: bool(copied.expelled), "it is told, though it does not dial")
+        assert "n1 is an old copy" in copied.expelled[0]
 
 
 def refusal_in(log: Log) -> bool:
@@ -442,9 +442,9 @@ async def test_who_waits_in_vain_to_be_dialled_asks_why(monkeypatch: pytest.Monk
             assert not node.peers._streams.keys()
 
 
-@pytest.mark.parametrize(("identity", "sent_away"), [(2, ["you are an old copy"]), (3, [])])
+@pytest.mark.parametrize(("identity", "expelled"), [(2, ["you are an old copy"]), (3, [])])
 async def test_a_member_stops_when_most_members_refuse_it_and_not_for_a_stranger(
-    identity: int, sent_away: list[str]
+    identity: int, expelled: list[str]
 ) -> None:
     """The second node is down; somebody speaks with its identity, or with an unknown one."""
 
@@ -460,7 +460,7 @@ async def test_a_member_stops_when_most_members_refuse_it_and_not_for_a_stranger
         await stream.write(PeerFrame(refusal="you are an old copy").SerializeToString())
         await until(lambda: node.saw(PeerDisconnected(identity)), "the stream has ended")
         await stream.close()
-        assert node.sent_away == sent_away
+        assert node.expelled == expelled
         await other.start()
 
 
@@ -474,9 +474,9 @@ async def test_the_older_of_two_processes_with_one_identity_stops() -> None:
         await original.stop()
         original.myself = Self("n1", 1, 8, 1, HASH, original.myself.bootstrap)
         await original.start()
-        await until(lambda: bool(original.sent_away), "the older one is told")
-        assert "another process runs with the identity of n1" in original.sent_away[0]
-        assert not witness.sent_away
+        await until(lambda: bool(original.expelled), "the older one is told")
+        assert "another process runs with the identity of n1" in original.expelled[0]
+        assert not witness.expelled
 
 
 @pytest.mark.parametrize(

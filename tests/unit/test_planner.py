@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from kvorum_proto.command_pb2 import PlaceGroup
-from kvorum_server.state_machine import Refused
+from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.planner_setup import PARTITIONS, REPLICAS, PlannedCluster
 
@@ -50,7 +50,9 @@ def test_a_member_is_emptied_before_it_leaves() -> None:
 def test_nothing_is_taken_where_too_few_nodes_would_be_left() -> None:
     cluster = PlannedCluster()
     cluster.away = cluster.lost = {44}
-    with pytest.raises(Refused, match="3 replicas, and there would be 2 nodes for them without n3"):
+    with pytest.raises(
+        CatalogRejection, match="3 replicas, and there would be 2 nodes for them without n3"
+    ):
         PlannedCluster(3).drain("n3")
     cluster.drain("n3")
     assert cluster.settle() == 0
@@ -123,7 +125,7 @@ def test_of_two_leaders_that_plan_one_changes_nothing() -> None:
     cluster.join(55)
     change = cluster.plan()[0]
     cluster.roster.place(change, cluster.next())
-    with pytest.raises(Refused, match="has changed meanwhile"):
+    with pytest.raises(CatalogRejection, match="has changed meanwhile"):
         cluster.roster.place(change, cluster.next())
     wrong = {
         "there is no partition 0": PlaceGroup(),
@@ -133,5 +135,5 @@ def test_of_two_leaders_that_plan_one_changes_nothing() -> None:
     for reason, command in wrong.items():
         if command.group:
             command.version = cluster.roster.placements[command.group].version
-        with pytest.raises(Refused, match=reason):
+        with pytest.raises(CatalogRejection, match=reason):
             cluster.roster.place(command, cluster.next())

@@ -8,8 +8,8 @@ import pytest
 from kvorum_proto.wire.stream import ANSWER, HEAD, MESSAGE_BYTES_MAX
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.protocol_detector import OPENING_BYTES_MAX, Opening, ProtocolDetector
-from kvorum_server.transport.tls_policy import Admission
-from kvorum_server.transport.unauthenticated import Strangers
+from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 
 FRAME = HEAD.pack(5) + b"hello"
 
@@ -34,13 +34,13 @@ class Transport(asyncio.Transport):
 class Conversation:
     """Somebody who speaks to a node that has the stream KV/Session."""
 
-    def __init__(self, admission: Admission | None = None) -> None:
+    def __init__(self, admission: TlsPolicy | None = None) -> None:
         self.transport = Transport()
         self.led: list[tuple[str, object, bytes]] = []
         connection = Connection(
             ("127.0.0.1", 5000),
-            strangers=Strangers(files_max=10),
-            admission=admission or Admission(),
+            strangers=UnauthenticatedConnections(files_max=10),
+            admission=admission or TlsPolicy(),
             drop=self.transport.abort,
         )
         self.detector = ProtocolDetector(connection, self)
@@ -99,8 +99,8 @@ async def test_the_others_are_led_on_as_soon_as_they_are_known(
 
 async def test_who_will_be_refused_need_not_say_more() -> None:
     for method, admission in (
-        ("KV/Sing", Admission()),
-        ("KV/Session", Admission(speaks_tls=True, takes_plain=False)),
+        ("KV/Sing", TlsPolicy()),
+        ("KV/Session", TlsPolicy(speaks_tls=True, takes_plain=False)),
     ):
         said = Conversation(admission)
         said.detector.data_received(b"kvorum/1 %s\n" % method.encode())

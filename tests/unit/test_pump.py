@@ -30,7 +30,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import request
 from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
-from kvorum._io.pump import HEAD_START_CALLS, OUTBOX_BYTES_MAX, Outbox
+from kvorum._io.pump import HEAD_START_CALLS, OUTBOX_BYTES_MAX, FrameQueue
 from kvorum._operations import Get, Put, RecipeKey
 from kvorum._types import PutResult
 from kvorum_proto import command_pb2 as wire
@@ -389,7 +389,7 @@ def test_a_question_to_nobody_says_why() -> None:
 
 async def test_a_link_is_congested_until_its_frames_are_written() -> None:
     link = Link("n1:1")
-    outbox = Outbox(link)
+    outbox = FrameQueue(link)
     outbox.put(b"x" * (OUTBOX_BYTES_MAX + 1))
     assert link.congested
     assert not outbox.relieved()

@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 
 from kvorum_server.consensus.quorum import (
-    Outcome,
+    ElectionOutcome,
     Tally,
     can_elect,
     can_serve,
@@ -141,11 +141,11 @@ def test_an_election_is_open_until_it_is_won_or_hopeless() -> None:
     tally = Tally()
     tally.record(1, True)
     tally.record(2, True)
-    assert tally.outcome(configuration) is Outcome.OPEN
+    assert tally.outcome(configuration) is ElectionOutcome.OPEN
     tally.record(3, False)
-    assert tally.outcome(configuration) is Outcome.OPEN
+    assert tally.outcome(configuration) is ElectionOutcome.OPEN
     tally.record(4, False)
-    assert tally.outcome(configuration) is Outcome.LOST
+    assert tally.outcome(configuration) is ElectionOutcome.LOST
 
 
 def test_the_first_answer_counts() -> None:
@@ -154,6 +154,6 @@ def test_the_first_answer_counts() -> None:
     tally.record(1, True)
     tally.record(2, False)
     tally.record(2, True)
-    assert tally.outcome(configuration) is Outcome.OPEN
+    assert tally.outcome(configuration) is ElectionOutcome.OPEN
     tally.record(3, True)
-    assert tally.outcome(configuration) is Outcome.WON
+    assert tally.outcome(configuration) is ElectionOutcome.WON

@@ -6,7 +6,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import Query
 from kvorum_server.events import Asked, BackpressureOff, BackpressureOn, Disconnected, Ticked
 from kvorum_server.replica.outbox import SLICES_PER_TURN
-from kvorum_server.replica.reads import SCANS_OPEN_MAX, Readers
+from kvorum_server.replica.reads import SCANS_OPEN_MAX, ReadQueue
 from tests.unit.host_setup import CLIENT, CONFIG, GROUP, PLENTY, Machine, alone, get, put, trio
 
 SLICED = dataclasses.replace(CONFIG, scan_slice_rows=2)
@@ -25,7 +25,7 @@ def filled(count: int) -> Machine:
 
 
 def test_queries_of_one_turn_share_a_round_and_later_ones_take_the_next() -> None:
-    readers = Readers(CONFIG)
+    readers = ReadQueue(CONFIG)
     for request in (1, 2):
         readers.add(CLIENT, request, get(b"k"))
     first = readers.seal()

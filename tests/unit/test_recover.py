@@ -91,7 +91,7 @@ def test_a_skipped_entry_leaves_the_log_at_once(stopped: Path) -> None:
     node.lead()
     node.tick()
     node.tick()
-    start = node.host.replicas[GROUP].log_start
+    start = node.manager.replicas[GROUP].log_start
     node.stop()
     assert start >= index, "a newcomer that gets the log would apply what is skipped"
     assert verify(stopped, lambda what, done, count: None).groups[GROUP].skipped == []

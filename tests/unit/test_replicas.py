@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_server.events import Bootstrapped, Received
-from kvorum_server.multigroup.replica_registry import Replicas
+from kvorum_server.multigroup.replica_registry import ReplicaRegistry
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.types import (
     AppendRequest,
@@ -24,7 +24,7 @@ def newcomer() -> Machine:
     machine = Machine(44)
     machine.turn(Bootstrapped(bootstrap_record([11, LEADER, 33])))
     machine.settle()
-    assert not machine.host.replicas
+    assert not machine.manager.replicas
     return machine
 
 
@@ -48,7 +48,7 @@ def test_nobody_but_a_leader_makes_a_replica() -> None:
     machine = newcomer()
     for message in (VoteRequest(9, 9, 9), TimeoutNow(9)):
         hear(machine, 4, message)
-    assert not machine.host.replicas
+    assert not machine.manager.replicas
 
 
 def test_an_empty_learner_grants_no_vote() -> None:
@@ -80,12 +80,12 @@ def test_what_was_removed_stays_removed_after_a_crash() -> None:
     hear(machine, 4, HeartbeatRequest(3, 0))
     machine.turn(Received(LEADER, (Envelope(GROUP, 2, 4, ReplicaRemoved(4)),)))
     machine.tick()
-    assert not machine.host.replicas
+    assert not machine.manager.replicas
     machine.crash()
     machine.start()
-    assert not machine.host.replicas
+    assert not machine.manager.replicas
     hear(machine, 4, HeartbeatRequest(8, 0))
-    assert not machine.host.replicas
+    assert not machine.manager.replicas
 
 
 def test_the_rows_of_a_removed_replica_go_when_that_is_durable() -> None:
@@ -94,7 +94,7 @@ def test_the_rows_of_a_removed_replica_go_when_that_is_durable() -> None:
     machine.settle()
     space = machine.replica.space
     outbox = Outbox()
-    machine.host._replicas.retire(machine.replica, outbox)
+    machine.manager._replicas.retire(machine.replica, outbox)
     assert space in machine.engine.spaces(), "not before its end is durable"
     for action in outbox.when_durable:
         action()
@@ -105,14 +105,14 @@ def test_who_waits_for_a_removed_replica_is_told() -> None:
     machine = alone()
     (request,) = machine.propose(put(b"a"))
     outbox = Outbox()
-    machine.host._replicas.retire(machine.replica, outbox)
+    machine.manager._replicas.retire(machine.replica, outbox)
     (reply,) = outbox.replies.values()
     assert reply.ids == [request]
 
 
 def test_an_id_that_was_removed_is_never_given_again() -> None:
     machine = alone()
-    replicas: Replicas = machine.host._replicas
+    replicas: ReplicaRegistry = machine.manager._replicas
     configuration = machine.replica.applied_configuration
     replicas.retire(machine.replica, Outbox())
     with pytest.raises(AssertionError, match="a removed replica never comes back"):

@@ -26,7 +26,7 @@ from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.kv.group_view import REVISION_BUMP_DEFAULT, slices
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.offline.loading import RestoreRefused
 from kvorum_server.offline.restore import (
     STAGING_SUFFIX,
@@ -103,7 +103,7 @@ def quiet(items: int, read_bytes: int) -> None:
     """Nobody watches."""
 
 
-def opened(data: Path, group: int = 1) -> tuple[Recovered, Host, list[BackupItem]]:
+def opened(data: Path, group: int = 1) -> tuple[Recovered, ReplicaManager, list[BackupItem]]:
     """What a node finds in a directory: its log, itself, and the items of a partition."""
     with ExitStack() as resources:
         disk = FileDisk(data / "log")
@@ -112,15 +112,17 @@ def opened(data: Path, group: int = 1) -> tuple[Recovered, Host, list[BackupItem
         resources.callback(log.close)
         engine = RocksEngine(data / "state", Config())
         resources.callback(engine.close)
-        host = Host(config=Config(), engine=engine, recovered=recovered, randomness=Random(1))
-        host.turn(0, [])
-        host.check_invariants()
-        view = host.view(group)
+        manager = ReplicaManager(
+            config=Config(), engine=engine, recovered=recovered, randomness=Random(1)
+        )
+        manager.turn(0, [])
+        manager.check_invariants()
+        view = manager.view(group)
         items: list[BackupItem] = []
         if view is not None:
             for part in slices(view.items(), rows_max=100, bytes_max=10_000):
                 items += ItemsBlock("", 0, part.count, part.payload).items()
-        return recovered, host, items
+        return recovered, manager, items
 
 
 def bootstrap_record(data: Path) -> Bootstrap:
@@ -138,16 +140,16 @@ def test_every_node_finds_itself_in_one_cluster_with_all_items(tmp_path: Path) -
     members = {member.name: member for member in certificates[0].members}
     assert len({member.identity for member in members.values()}) == 3
     for name, answer in zip(("n1", "n2", "n3"), told, strict=True):
-        recovered, host, items = opened(tmp_path / name)
+        recovered, manager, items = opened(tmp_path / name)
         assert recovered.identity == members[name].identity
         assert f"{recovered.identity:016x}" == answer["identity"]
         assert items == ITEMS
         assert (answer["items"], answer["revisions"]) == (10, {"1": 1_000_000_011})
-        status = host.replicas[1].machine.status()
+        status = manager.replicas[1].machine.status()
         assert (status.applied_index, status.applied_term) == (1_000_000_020, 4)
         assert (status.revision, status.log_time) == (1_000_000_011, 5000)
         assert recovered.replicas[1].hard_state.vote == 0
-        assert host.replicas[0].machine.status().applied_index == 0
+        assert manager.replicas[0].machine.status().applied_index == 0
 
 
 def test_the_new_cluster_has_another_id_and_the_old_settings(tmp_path: Path) -> None:
@@ -194,9 +196,9 @@ def test_a_node_without_a_replica_of_the_partition_gets_the_catalog_only(tmp_pat
     file_of(tmp_path / "a.kvb")
     told = restore(wanted(tmp_path, "n3", replicas=2), quiet)
     assert (told["items"], told["file_items"]) == (0, len(ITEMS))
-    recovered, host, _ = opened(tmp_path / "n3")
+    recovered, manager, _ = opened(tmp_path / "n3")
     assert list(recovered.replicas) == [0]
-    assert host.view(1) is None
+    assert manager.view(1) is None
 
 
 def test_several_partitions_keep_their_number(tmp_path: Path) -> None:
@@ -244,9 +246,9 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
 def test_an_empty_cluster_can_be_restored(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", [], groups=(BackupGroup(group=1, revision=1),))
     assert restore(wanted(tmp_path), quiet)["items"] == 0
-    _, host, items = opened(tmp_path / "n1")
+    _, manager, items = opened(tmp_path / "n1")
     assert items == []
-    assert host.replicas[1].machine.status().revision == 1_000_000_001
+    assert manager.replicas[1].machine.status().revision == 1_000_000_001
 
 
 # --- Nothing or all of it ---
@@ -349,9 +351,9 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
     leases = [BackupLease(5, 1000, False, False), BackupLease(7, 2000, False, False)]
     file_of(tmp_path / "a.kvb", leased, leases=leases)
     restore(wanted(tmp_path), quiet)
-    _, host, items = opened(tmp_path / "n1")
+    _, manager, items = opened(tmp_path / "n1")
     assert items == leased
-    (due,) = host.replicas[1].machine.maintenance(GROUP.log_time + 1000)
+    (due,) = manager.replicas[1].machine.maintenance(GROUP.log_time + 1000)
     assert list(due.lease_expire.leases) == [5]
 
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum_proto.command_pb2 import AddMember, GroupReport, JoinMember, ReplaceMember
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.placement.roster import VOTERS_MAX, Roster
-from kvorum_server.state_machine import Refused
+from kvorum_server.state_machine import CatalogRejection
 
 IDENTITIES = {"n1": 11, "n2": 22, "n3": 33}
 
@@ -124,7 +124,7 @@ def test_who_was_removed_never_comes_back() -> None:
     for group in (1, 0):
         story.follow(group)
     story.add("n3")
-    with pytest.raises(Refused, match="its identity never comes back"):
+    with pytest.raises(CatalogRejection, match="its identity never comes back"):
         story.join("n3", 33)
     story.join("n3", 44)
     assert story.roster.named("n3").identity == 44  # type: ignore[union-attr]
@@ -177,14 +177,14 @@ def test_what_is_refused_and_why() -> None:
         "n1 is a member already; choose": lambda: story.replace("n2", "n1"),
     }
     for reason, command in refusals.items():
-        with pytest.raises(Refused, match=reason):
+        with pytest.raises(CatalogRejection, match=reason):
             command()
     story.roster.check_invariants()
 
 
 def test_the_last_voter_stays() -> None:
     story = Story(1)
-    with pytest.raises(Refused, match="n1 is the only voter of group"):
+    with pytest.raises(CatalogRejection, match="n1 is the only voter of group"):
         story.remove("n1")
 
 
@@ -192,7 +192,9 @@ def test_voters_are_limited() -> None:
     story = Story()
     for number in range(4, VOTERS_MAX + 1):
         story.add(f"n{number}")
-    with pytest.raises(Refused, match="at most 7 voters, and there are 7; add it as a learner"):
+    with pytest.raises(
+        CatalogRejection, match="at most 7 voters, and there are 7; add it as a learner"
+    ):
         story.add("n8")
     story.add("n8", learner=True)
 

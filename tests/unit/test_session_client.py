@@ -3,12 +3,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 
 
-def session(window: int = 4) -> Session:
+def session(window: int = 4) -> ClientSession:
     """A session of ten seconds, opened at 100."""
-    return Session(77, idle_ms=10_000, window=window, now=100.0)
+    return ClientSession(77, idle_ms=10_000, window=window, now=100.0)
 
 
 @given(st.lists(st.one_of(st.just("take"), st.integers(0, 30)), max_size=200))

@@ -20,7 +20,7 @@ from kvorum_server.events import (
     Proposed,
     Reply,
 )
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.unit.client_calls_setup import (
     Aborted,
     Context,
@@ -45,7 +45,7 @@ from tests.unit.host_setup import get, put
 def test_answers_fill_one_frame_after_the_other(
     tenths: list[list[int]], expected: list[list[int]]
 ) -> None:
-    stream = Node().sessions.open(Caller("127.0.0.1:1"))
+    stream = Node().sessions.open(RemoteCaller("127.0.0.1:1"))
     stream.frames()  # the hello
     sent: list[tuple[int, bytes]] = []
     for group, sizes in enumerate(tenths):

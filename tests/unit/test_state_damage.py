@@ -90,7 +90,7 @@ def test_an_operator_may_ask_at_any_time() -> None:
         machine.turn(CompareAsked())
     cluster.tick(40)
     for group in (0, GROUP):
-        verdict = leader.host.replicas[group].comparison.verdict
+        verdict = leader.manager.replicas[group].comparison.verdict
         assert verdict is not None
         assert not verdict.differs
         assert not verdict.missing
@@ -109,7 +109,7 @@ def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
     assert rows(damaged) == rows(leader)
     assert any(isinstance(record, StateRebuilt) for record in damaged.log_records)
     assert damaged.engine.spaces() == sorted(
-        replica.space for replica in damaged.host.replicas.values()
+        replica.space for replica in damaged.manager.replicas.values()
     )
     # The next comparison finds all equal, and the replica may lead.
     cluster.tick(100)
@@ -239,7 +239,7 @@ def test_a_crash_at_any_step_of_a_rebuild_comes_back_rebuilding_or_rebuilt(steps
     cluster.tick(10)
     assert not damaged.replica.consensus.rebuilding
     assert_same_state(cluster, damaged, leader)
-    assert damaged.host.identity == damaged.identity
+    assert damaged.manager.identity == damaged.identity
 
 
 def test_a_node_that_starts_without_its_state_gets_it_back_under_its_old_identity() -> None:
@@ -257,7 +257,7 @@ def test_a_node_that_starts_without_its_state_gets_it_back_under_its_old_identit
     leader.propose(put(b"meanwhile", b"seen"))
     cluster.tick(60)
     for group in (0, GROUP):
-        assert not damaged.host.replicas[group].consensus.rebuilding
+        assert not damaged.manager.replicas[group].consensus.rebuilding
     assert rows(damaged) == rows(leader)
     assert damaged.value(b"meanwhile") == b"seen"
     # And that is how it starts the next time.

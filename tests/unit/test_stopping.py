@@ -13,7 +13,7 @@ def test_a_node_that_stops_hands_over_and_admits_nothing() -> None:
     leader.tick(0)
     cluster.settle()
     cluster.tick(2)
-    assert not leader.host.leads
+    assert not leader.manager.leads
     assert leader.answers[before].HasField("put")
     (after,) = leader.propose(put(b"after"))
     assert leader.error(after).code == UNAVAILABLE
@@ -29,7 +29,7 @@ def test_a_leader_that_stops_waits_for_a_successor_that_takes_longer_than_a_tick
     assert leader.is_leader()
     cluster.settle()
     assert leader.answers[request].HasField("put")
-    assert not leader.host.leads
+    assert not leader.manager.leads
     assert any(machine.is_leader() for machine in cluster.machines)
 
 
@@ -39,4 +39,4 @@ def test_a_leader_that_stops_does_not_wait_for_a_successor_that_is_gone() -> Non
     leader.turn(Stopping())
     leader.turn(*(PeerDisconnected(other.identity) for other in others))
     leader.tick()
-    assert not leader.host.leads
+    assert not leader.manager.leads

@@ -2,24 +2,27 @@
 
 import pytest
 
-from kvorum_server.transport.unauthenticated import Stranger, Strangers
+from kvorum_server.transport.unauthenticated import (
+    UnauthenticatedConnection,
+    UnauthenticatedConnections,
+)
 
 
 class Crowd:
     """Strangers by name, in books with little room."""
 
     def __init__(self, *, files_max: int = 100, strangers_max: int = 4, bytes_max: int = 100):
-        self.books = Strangers(
+        self.books = UnauthenticatedConnections(
             files_max=files_max, strangers_max=strangers_max, bytes_max=bytes_max
         )
-        self.people: dict[str, Stranger] = {}
+        self.people: dict[str, UnauthenticatedConnection] = {}
 
     def enter(self, name: str, network: str) -> list[str]:
         """Somebody comes; who goes."""
-        self.people[name] = Stranger(network, lambda: None)
+        self.people[name] = UnauthenticatedConnection(network, lambda: None)
         return self.names(self.books.enter(self.people[name]))
 
-    def names(self, leaving: list[Stranger]) -> list[str]:
+    def names(self, leaving: list[UnauthenticatedConnection]) -> list[str]:
         return [name for name, one in self.people.items() if one in leaving]
 
 

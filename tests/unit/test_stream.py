@@ -23,7 +23,7 @@ from kvorum_proto.wire.stream import (
 )
 from kvorum_server.transport import connection
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.stream_tasks import drive
 from tests.unit.listener_setup import listening
 
@@ -300,7 +300,7 @@ def test_who_no_longer_takes_frames_can_read_them() -> None:
     with_stream(story)
 
 
-class Flood(FrameStream[bytes]):
+class Flood(QueuedStream[bytes]):
     """Sends what it is given, piece by piece."""
 
     def __init__(self) -> None:

@@ -144,36 +144,38 @@ def test_a_node_rests_until_its_leaders_send_heartbeats_or_it_should_have_heard_
     cluster = trio()
     cluster.tick(2 * REPORT_TICKS)
     for machine in cluster.machines:
-        while machine.host.rest_ticks == 0:
+        while machine.manager.rest_ticks == 0:
             cluster.tick()
         every = CONFIG.heartbeat_ticks
-        assert machine.host.rest_ticks <= (every - 1 if machine.host.leads else 2 * every + 1)
+        assert machine.manager.rest_ticks <= (every - 1 if machine.manager.leads else 2 * every + 1)
     cluster.tick(3 * CONFIG.election_ticks_max)
     leader = cluster.machines[0]
-    while leader.host.rest_ticks != 2 * every - 1:
+    while leader.manager.rest_ticks != 2 * every - 1:
         cluster.tick()  # nothing is new: every other heartbeat is left out
     leader.propose(put(b"k"))
     cluster.settle()
     cluster.tick(3)
-    assert leader.host.rest_ticks < every
+    assert leader.manager.rest_ticks < every
 
 
 def test_nobody_rests_who_has_something_to_do() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     cluster.tick(2 * REPORT_TICKS)
-    while not leader.host.rest_ticks:
+    while not leader.manager.rest_ticks:
         cluster.tick()
     leader.propose(put(b"k"))
-    assert leader.host.rest_ticks == 0, "a write is under way"
+    assert leader.manager.rest_ticks == 0, "a write is under way"
     cluster.settle()
-    assert leader.host.rest_ticks == 0, "followers do not know yet what is committed"
+    assert leader.manager.rest_ticks == 0, "followers do not know yet what is committed"
     cluster.tick(CONFIG.heartbeat_ticks)
     cluster.cut_off = {follower.identity}
-    while follower.host.rest_ticks or follower.replica.consensus.elapsed < CONFIG.heartbeat_ticks:
+    while (
+        follower.manager.rest_ticks or follower.replica.consensus.elapsed < CONFIG.heartbeat_ticks
+    ):
         follower.tick()
     remaining = follower.replica.consensus.timeout - follower.replica.consensus.elapsed
-    assert remaining <= CONFIG.heartbeat_ticks or follower.host.rest_ticks == 0
+    assert remaining <= CONFIG.heartbeat_ticks or follower.manager.rest_ticks == 0
 
 
 @pytest.mark.parametrize("later", range(0, QUIET_REPORT_TICKS, 10))
@@ -181,16 +183,16 @@ def test_the_heartbeats_of_one_group_do_not_put_off_the_election_of_another(late
     cluster = trio()
     leader, follower, _ = cluster.machines
     cluster.tick(2 * QUIET_REPORT_TICKS + later)
-    while not follower.host.rest_ticks:
+    while not follower.manager.rest_ticks:
         cluster.tick()
-    catalog, silent = follower.host.replicas[CATALOG_GROUP], follower.replica.consensus
+    catalog, silent = follower.manager.replicas[CATALOG_GROUP], follower.replica.consensus
     heartbeat = HeartbeatRequest(catalog.consensus.term, 0)
     envelope = Envelope(CATALOG_GROUP, leader.replica.replica, catalog.replica, heartbeat)
     left = silent.timeout - silent.elapsed
     while silent.role is Role.FOLLOWER:
         left -= 1
-        if follower.host.rest_ticks:
-            follower.host.rest(1)
+        if follower.manager.rest_ticks:
+            follower.manager.rest(1)
         else:
             follower.tick()
         follower.turn(Received(leader.identity, (envelope,)))
@@ -202,6 +204,6 @@ def test_ticks_at_rest_bring_an_election_nearer() -> None:
     follower = cluster.machines[1]
     cluster.tick(2 * REPORT_TICKS)
     before = follower.replica.consensus.elapsed
-    follower.host.rest(3)
+    follower.manager.rest(3)
     follower.turn(Ticked(PLENTY))
     assert follower.replica.consensus.elapsed == before + 4

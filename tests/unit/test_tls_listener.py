@@ -23,8 +23,8 @@ from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
 from kvorum_server.transport.node_tls import DIALS
-from kvorum_server.transport.remote_caller import Caller
-from kvorum_server.transport.tls_policy import Admission, PlainHosts
+from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from tests.kit.certificates import Authority
 from tests.kit.cluster import free_ports
 from tests.unit.listener_setup import listening
@@ -178,7 +178,7 @@ async def test_new_certificates_are_taken_up_while_streams_go_on(
         while isinstance(frame := await call.read(), bytes):
             await call.write(frame)
 
-    seen: list[Caller] = []
+    seen: list[RemoteCaller] = []
     ann = Tls(authority.user("ann"))
     server = Tls(authority.node("n1", file="server"))
     async with listening({"Test/Tell": tell}, tls=server) as address:
@@ -193,7 +193,7 @@ async def test_new_certificates_are_taken_up_while_streams_go_on(
         await first.close()
         await second.close()
     assert seen == [
-        Caller(seen[0].address, is_encrypted=True, names=Names(user="ann"), token="abc")
+        RemoteCaller(seen[0].address, is_encrypted=True, names=Names(user="ann"), token="abc")
     ]
 
 
@@ -241,7 +241,7 @@ async def test_each_machine_that_speaks_plain_is_told_once(authority: Authority)
         await call.write(b"done")
 
     hosts: list[str] = []
-    admission = Admission(speaks_tls=True, plain_hosts=PlainHosts(hosts.append))
+    admission = TlsPolicy(speaks_tls=True, plain_hosts=PlainHosts(hosts.append))
     tls = Tls(authority.node("n1"))
     async with listening({"Test/Tell": tell}, tls=tls, admission=admission) as address:
         for client in (tls, None, None):

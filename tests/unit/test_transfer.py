@@ -9,7 +9,7 @@ import pytest
 from kvorum_server.config import Config
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.snapshot_stream import SnapshotReceiver, SnapshotSender, chain_checksum
-from kvorum_server.replica.snapshot_transfers import Transfers
+from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import SnapshotInstalled
@@ -80,7 +80,7 @@ def one_crashed_half_way() -> tuple[Trio, Machine, int]:
 
 
 def spaces_in_use(machine: Machine) -> set[int]:
-    return {replica.space for replica in machine.host.replicas.values()}
+    return {replica.space for replica in machine.manager.replicas.values()}
 
 
 def installed(machine: Machine) -> int:
@@ -308,8 +308,8 @@ def test_the_row_that_says_where_the_state_stands_is_written_last() -> None:
 
 def test_a_receiver_of_a_bare_group_has_nothing_to_give_up() -> None:
     machine = trio(CONFIG).machines[0]
-    transfers = machine.host.replicas[GROUP].transfers
-    assert isinstance(transfers, Transfers)
+    transfers = machine.manager.replicas[GROUP].transfers
+    assert isinstance(transfers, SnapshotTransfers)
     transfers.abandon()
     assert transfers.take_abandoned() == []
 

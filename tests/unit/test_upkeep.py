@@ -51,7 +51,7 @@ def test_group_without_leases_writes_nothing_when_idle_or_stopping():
     machine.tick(10 * SECOND_TICKS)
     machine.turn(Stopping())
     assert machine.replica.consensus.last == last
-    assert machine.host.has_saved_log_time
+    assert machine.manager.has_saved_log_time
 
 
 def test_group_with_lease_records_log_time_regularly():
@@ -70,9 +70,9 @@ def test_graceful_stop_of_single_node_keeps_log_time():
     machine.tick(2 * SECOND_TICKS)
     log_time = machine.replica.log_time
     machine.turn(Stopping())
-    assert not machine.host.has_saved_log_time
+    assert not machine.manager.has_saved_log_time
     machine.settle()
-    assert machine.host.has_saved_log_time
+    assert machine.manager.has_saved_log_time
     machine.crash()
     machine.start()
     assert last_stamp(machine) == log_time
@@ -84,7 +84,7 @@ def test_stopping_follower_waits_for_an_entry_with_current_log_time():
     leader.propose(put_with_ttl(b"k", HOUR_MS))
     cluster.tick(2 * SECOND_TICKS)
     follower.turn(Stopping())
-    assert not follower.host.has_saved_log_time
+    assert not follower.manager.has_saved_log_time
     cluster.settle()
-    assert follower.host.has_saved_log_time
+    assert follower.manager.has_saved_log_time
     assert last_stamp(follower) == leader.replica.log_time

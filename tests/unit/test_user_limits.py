@@ -7,7 +7,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ServerHello, WatchCreate
-from kvorum_server.auth.accounts import Accounts
+from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import ADMIN_SHARE, LIMITS_LEVEL
 from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
@@ -95,7 +95,7 @@ def test_session_of_a_user_without_write_permission_is_not_stored() -> None:
 
     node.change_role("team-a", users_added=["cat"])
     assert node.do(write, CAT).code == wire.SESSION_EXPIRED, "a write needs a stored session"
-    assert node.machine.host.replicas[GROUP].machine.status().revision == 2
+    assert node.machine.manager.replicas[GROUP].machine.status().revision == 2
 
 
 # --- Leases ---
@@ -156,7 +156,7 @@ def test_removing_a_user_ends_only_its_sessions_and_leases() -> None:
 def test_leases_of_a_user_that_the_catalog_copy_lacks_yet_are_kept() -> None:
     node = node_with()
     node.do(grant(), DAN)
-    before_dan = Accounts(state=wire.AuthState(last_number=DAN.number - 1))
+    before_dan = AccountTable(state=wire.AuthState(last_number=DAN.number - 1))
     release_removed_users(before_dan, [node.machine.replica])
     node.machine.tick(2)
     assert counts(node) == (0, 1)
@@ -194,9 +194,9 @@ def test_watches_count_per_user_across_connections_with_a_reserve_for_administra
 
 
 def streams_of(node: Guarded) -> ClientStreams:
-    host = node.machine.host
+    manager = node.machine.manager
     return ClientStreams(
-        config=host.config, post=lambda _: None, hello=ServerHello, access=host.access
+        config=manager.config, post=lambda _: None, hello=ServerHello, access=manager.access
     )
 
 

@@ -11,7 +11,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.offline.log_check import LogCheck
-from kvorum_server.offline.report import FINDINGS_MAX, Finding, Findings, Report
+from kvorum_server.offline.report import FINDINGS_MAX, DirectoryReport, Finding, Findings
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.offline.verify import main, show_entry, verify
 from kvorum_server.storage.data_directory import note_damage
@@ -51,7 +51,7 @@ def data(healthy: Path, tmp_path: Path) -> Path:
     return copy
 
 
-def checked(data: Path) -> Report:
+def checked(data: Path) -> DirectoryReport:
     """The report; whatever it says, looking has changed nothing."""
     before = fingerprint(data)
     report = verify(data, lambda what, done, count: None)
@@ -59,7 +59,7 @@ def checked(data: Path) -> Report:
     return report
 
 
-def only_finding(report: Report) -> Finding:
+def only_finding(report: DirectoryReport) -> Finding:
     (finding,) = report.findings.kept
     return finding
 
@@ -312,7 +312,7 @@ def test_a_replica_that_applied_nothing_has_no_rows_and_that_is_well() -> None:
 
 
 def test_a_report_keeps_the_first_findings_and_counts_all() -> None:
-    report = Report("data")
+    report = DirectoryReport("data")
     for number in range(FINDINGS_MAX + 7):
         report.findings.add("state", None, f"row {number}")
     shown = report.as_text()

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure, WalDamage
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import (
@@ -296,7 +296,7 @@ def entries_until_full(log: WriteAheadLog) -> int:
     while True:
         try:
             persisted(log, entries(index + 1, index + 1, size=1000))
-        except DiskFull:
+        except NoSpaceLeft:
             return index
         index += 1
 
@@ -306,7 +306,7 @@ def test_a_full_disk_refuses_a_write_cleanly_and_the_reserve_remains() -> None:
     log = log_of_one_group(disk)
     disk.capacity_bytes -= disk.free_bytes()
     assert log.reserve_ok
-    with pytest.raises(DiskFull):
+    with pytest.raises(NoSpaceLeft):
         log.append([entries(1, 1, size=2 * SEGMENT_BYTES)])
     log.check_invariants()
     assert not log.has_unsynced
@@ -324,7 +324,7 @@ def test_a_full_disk_refuses_a_write_cleanly_and_the_reserve_remains() -> None:
 
 def test_without_room_for_a_first_segment_nothing_is_left_behind() -> None:
     disk = SimulatedDisk(Random(1), capacity_bytes=SEGMENT_BYTES - 1)
-    with pytest.raises(DiskFull):
+    with pytest.raises(NoSpaceLeft):
         opened(disk)
     assert disk.names() == []
 
@@ -427,7 +427,7 @@ def test_a_segment_that_finds_no_room_half_way_can_be_tried_again(operation: str
         is_new = any(known.endswith(".new") for known in disk.names())
         if name == operation and (is_new or operation != "write") and not struck:
             struck.append(name)
-            raise DiskFull(errno.ENOSPC, "no space left")
+            raise NoSpaceLeft(errno.ENOSPC, "no space left")
 
     disk.interrupt = strike
     for index in range(1, 200):

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure, NewerFormat, WalDamage
 from kvorum_server.storage.record import frame_of
 from kvorum_server.storage.segment import (
@@ -208,13 +208,13 @@ def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
             raise error
 
     disk.interrupt = strike
-    with contextlib.suppress(DiskFull, DiskFailure):
+    with contextlib.suppress(NoSpaceLeft, DiskFailure):
         log, _ = opened(disk)
         log.close()
     return operations
 
 
-@pytest.mark.parametrize("error", [OSError(errno.EIO, "broken"), DiskFull(errno.ENOSPC, "full")])
+@pytest.mark.parametrize("error", [OSError(errno.EIO, "broken"), NoSpaceLeft(errno.ENOSPC, "full")])
 @pytest.mark.parametrize("made", [simulated, torn_log])
 def test_a_disk_that_fails_at_any_moment_of_a_start_leaves_no_file_open(
     made: Callable[[], SimulatedDisk], error: OSError

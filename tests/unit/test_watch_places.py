@@ -3,16 +3,16 @@
 import pytest
 
 from kvorum_server.kv.changes import Position
-from kvorum_server.kv.watch import Watch, WatchFilter, WatchGroup
-from kvorum_server.multigroup.watch_manager import Watcher
+from kvorum_server.kv.watch import GroupWatch, WatchFilter, WatchGroup
+from kvorum_server.multigroup.watch_manager import ConnectionWatches
 from tests.unit.host_setup import GROUP
 
 END: Position = (20, 0)
 
 
-def watch(number: int, position: Position, *, parked: bool = False) -> Watch:
+def watch(number: int, position: Position, *, parked: bool = False) -> GroupWatch:
     """A watch of a key, at a position."""
-    return Watch(
+    return GroupWatch(
         connection=1,
         number=number,
         watch_filter=WatchFilter(b"k", b""),
@@ -33,7 +33,9 @@ def watch(number: int, position: Position, *, parked: bool = False) -> Watch:
     ids=["none", "in the future", "the hindmost", "parked", "another group"],
 )
 def test_together_they_are_where_the_hindmost_is(
-    watches: list[tuple[int, Watch]], position: Position
+    watches: list[tuple[int, GroupWatch]], position: Position
 ) -> None:
-    watcher = Watcher({watch.number: (group, watch) for group, watch in watches}, newest=9)
+    watcher = ConnectionWatches(
+        {watch.number: (group, watch) for group, watch in watches}, newest=9
+    )
     assert watcher.reached(GROUP, END) == (position, 9)

@@ -270,7 +270,7 @@ def test_a_replica_that_has_lost_its_state_sends_its_watches_elsewhere() -> None
 def test_a_replica_that_is_removed_sends_its_watches_elsewhere() -> None:
     machine = alone()
     machine.watch(1, b"k")
-    machine.host._replicas.retire(machine.replica, Outbox())
+    machine.manager._replicas.retire(machine.replica, Outbox())
     machine.turn()
     assert machine.ended[1, 1].code == wire.WRONG_GROUP
 

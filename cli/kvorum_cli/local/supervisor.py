@@ -55,7 +55,7 @@ SERVING = (HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-class Watcher:
+class StatusPoller:
     """Asks the nodes of a local cluster how they are."""
 
     def __init__(self, cluster: LocalCluster, client: AsyncClient) -> None:
@@ -144,7 +144,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
     async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
-        watcher = Watcher(cluster, client)
+        watcher = StatusPoller(cluster, client)
         while not serves(views := await watcher.look()) and loop.time() < deadline:
             dead = _dead(cluster, views)
             left = [view for view in views if view not in dead]
@@ -187,7 +187,7 @@ async def run_in_front(cluster: LocalCluster, settings: Settings, turn: ExitStac
             cluster.start(cluster.manifest.nodes)
             turn.close()
             async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
-                watcher = Watcher(cluster, client)
+                watcher = StatusPoller(cluster, client)
                 if sys.stdout.isatty() and not settings.json:
                     await _show_live(cluster, watcher, settings, told_to_stop)
                 else:
@@ -218,7 +218,7 @@ async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
 
 
 async def _show_live(
-    cluster: LocalCluster, watcher: Watcher, settings: Settings, told_to_stop: asyncio.Event
+    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, told_to_stop: asyncio.Event
 ) -> None:
     from rich.console import Group
     from rich.live import Live
@@ -235,7 +235,7 @@ async def _show_live(
 
 
 async def _print_transitions(
-    cluster: LocalCluster, watcher: Watcher, settings: Settings, told_to_stop: asyncio.Event
+    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, told_to_stop: asyncio.Event
 ) -> None:
     shown = False
     before: dict[str, tuple[str, int, str]] = {}

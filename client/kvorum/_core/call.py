@@ -13,7 +13,7 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 from kvorum._core.results import SESSION_OPEN, Decoder, OpenedSession
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 from kvorum._errors import (
     DeadlineExceeded,
     KvorumError,
@@ -180,7 +180,7 @@ class CommandCall(Call):
         super().__init__(route, decoder, promise, deadline, timeout)
         self.batch = batch
         self.encoded = b""
-        self.session: Session | None = None
+        self.session: ClientSession | None = None
         self.sequence = 0
         self.repeatable = False
         self.uncertain = False
@@ -195,7 +195,7 @@ class CommandCall(Call):
         """Whether a copy is out, or was lost, so that nobody can say that nothing happened."""
         return self.uncertain or bool(self.carriers)
 
-    def encode_with(self, session: Session) -> None:
+    def encode_with(self, session: ClientSession) -> None:
         """Takes the next sequence of a session, and makes the bytes, which a repetition sends
         again. Invariant: a call is numbered before it is sent.
         """
@@ -251,12 +251,12 @@ def session_opening(waiting: CommandCall) -> CommandCall:
     return call
 
 
-def opened_session(opening: CommandCall, principal: int) -> Session:
+def opened_session(opening: CommandCall, principal: int) -> ClientSession:
     """The session that was opened, for the user of this number."""
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
     assert isinstance(answer, OpenedSession), "SessionOpen is answered with a session"
-    return Session(
+    return ClientSession(
         answer.session,
         idle_ms=answer.idle_ms,
         window=min(answer.window or SESSION_WINDOW_MAX, SESSION_WINDOW_MAX),

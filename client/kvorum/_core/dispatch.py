@@ -28,7 +28,7 @@ from kvorum._core.pending import PendingCalls
 from kvorum._core.retry_queue import RetryQueue
 from kvorum._core.route import Route, requeue
 from kvorum._core.routing import RoutingTable
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 from kvorum._errors import (
     KvorumError,
     Unauthenticated,
@@ -104,7 +104,7 @@ class Dispatcher:
             return route.target.address
         return self.directory.leader_of(group)
 
-    def open_sessions(self) -> list[tuple[Route, Session]]:
+    def open_sessions(self) -> list[tuple[Route, ClientSession]]:
         """What a client should close before it closes its streams."""
         return [(route, route.session) for route in self._routes.values() if route.session]
 

@@ -1,7 +1,7 @@
 """The calls of a client that have no end yet, and how each of them ends."""
 
 from kvorum._core.call import CommandCall, Request, answer_lost
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 from kvorum._errors import Busy, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 
 PENDING_CALLS_MAX = 65_536
@@ -69,7 +69,7 @@ class PendingCalls:
                 self.fail(call, error)
         assert not self.calls, "a closed client has no calls"
 
-    def expire(self, session: Session) -> None:
+    def expire(self, session: ClientSession) -> None:
         """The group has forgotten a session, or it is not ours any more. What was sent in it hears
         that by its own answer; the rest can do without.
         """

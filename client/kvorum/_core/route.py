@@ -17,7 +17,7 @@ from typing import Any
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.link import Link
 from kvorum._core.node_health import NodeHealth
-from kvorum._core.session import Session
+from kvorum._core.session import ClientSession
 
 REDIRECTS_MAX = 3
 """Leader hints followed in a row before the route searches by itself."""
@@ -62,7 +62,7 @@ class Route:
         self.urgent: deque[CommandCall] = deque()
         self.commands: deque[CommandCall] = deque()
         self.queries: deque[QueryCall] = deque()
-        self.session: Session | None = None
+        self.session: ClientSession | None = None
         self.opening: CommandCall | None = None
         self.target: Link | None = None
         self.trusted = False

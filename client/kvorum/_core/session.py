@@ -10,7 +10,7 @@ commands that their caller gave up included: late copies of these can no longer 
 """
 
 
-class Session:
+class ClientSession:
     """One open session of one group."""
 
     __slots__ = (

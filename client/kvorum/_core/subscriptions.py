@@ -114,7 +114,7 @@ class Feed:
         count."""
         self.read_revision = create.from_revision
         """Of the last event that the reader has taken."""
-        self.carrier: WatchStream | None = None
+        self.carrier: NodeFeeds | None = None
         self.number = 0
         self.skip = 0
         """Events of ``revision`` that its stream is going to repeat."""
@@ -146,7 +146,7 @@ class Feed:
             self.revision, self.seen, self.skip = revision + 1, 0, 0
 
 
-class WatchStream:
+class NodeFeeds:
     """One node: the feeds that it serves, and what it is still to be told."""
 
     __slots__ = (

@@ -14,7 +14,7 @@ from itertools import islice
 from kvorum._core.call import Promise, too_large
 from kvorum._core.dispatch import Dispatcher, ProtocolViolation
 from kvorum._core.link import Link, LinkState
-from kvorum._core.subscriptions import Feed, Reader, WatchStream
+from kvorum._core.subscriptions import Feed, NodeFeeds, Reader
 from kvorum._errors import Busy, KvorumError, Unauthenticated, WrongCluster, from_wire
 from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
@@ -55,7 +55,7 @@ GO_ELSEWHERE = frozenset(
 """Why a node may end a feed that another one can go on with."""
 
 
-class Watches:
+class WatchRegistry:
     """All watches of a client. Not thread-safe; belongs to one event loop."""
 
     def __init__(
@@ -68,7 +68,7 @@ class Watches:
         self._dispatcher = dispatcher
         self._jitter = jitter
         self._feeds_per_stream = feeds_per_stream
-        self._streams: dict[str, WatchStream] = {}
+        self._streams: dict[str, NodeFeeds] = {}
         self._readers: dict[Reader, None] = {}
         self._waiting: dict[int, dict[Feed, None]] = {}
         """Feeds of each group that nobody carries and somebody should."""
@@ -284,7 +284,7 @@ class Watches:
             self._drop(reader)
         reader.wake()
 
-    def _ended(self, stream: WatchStream, feed: Feed, ended: WatchEnd, now: float) -> None:
+    def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
         """A node will not serve a feed any more, or nobody can."""
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, ``unknown`` ends the watches.
@@ -313,7 +313,7 @@ class Watches:
                 feed.carrier.release(feed)
             self._waiting.get(feed.group, {}).pop(feed, None)
 
-    def _move(self, stream: WatchStream) -> None:
+    def _move(self, stream: NodeFeeds) -> None:
         """All feeds of a stream want another one."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
@@ -336,11 +336,11 @@ class Watches:
                     del feeds[feed]
                     stream.put(feed)
 
-    def _choose(self, group: int, now: float) -> WatchStream | None:
+    def _choose(self, group: int, now: float) -> NodeFeeds | None:
         """The node that should serve the next feed of a group; None: all must rest a while."""
         self._know(self._dispatcher.addresses())
 
-        def is_usable(stream: WatchStream) -> bool:
+        def is_usable(stream: NodeFeeds) -> bool:
             link = stream.link
             open_or_opening = link.state in (LinkState.READY, LinkState.OPENING)
             return (
@@ -349,7 +349,7 @@ class Watches:
                 and stream.refused_until.get(group, 0.0) <= now
             )
 
-        def cost(stream: WatchStream) -> tuple[bool, bool, int, bool, float]:
+        def cost(stream: NodeFeeds) -> tuple[bool, bool, int, bool, float]:
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
@@ -366,7 +366,7 @@ class Watches:
         """Takes in new endpoints, and forgets those that are gone and have no stream."""
         for address in addresses:
             if address not in self._streams:
-                self._streams[address] = WatchStream(Link(address), self._jitter())
+                self._streams[address] = NodeFeeds(Link(address), self._jitter())
         if len(self._streams) > len(addresses):
             for address in self._streams.keys() - set(addresses):
                 if self._streams[address].link.state in (LinkState.IDLE, LinkState.FOREIGN):
@@ -381,7 +381,7 @@ def _is_doubtful(link: Link, now: float) -> bool:
     return is_down and now - link.changed_at < AVOID_SECONDS
 
 
-def _due_at(stream: WatchStream) -> float:
+def _due_at(stream: NodeFeeds) -> float:
     """When a stream on which nothing comes needs attention."""
     if not stream.feeds:
         return stream.heard_at + IDLE_STREAM_SECONDS

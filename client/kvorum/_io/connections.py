@@ -14,7 +14,7 @@ from kvorum._core.call import CommandCall
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.link import LinkState
 from kvorum._core.results import SESSION_CLOSE
-from kvorum._core.watch_registry import Watches
+from kvorum._core.watch_registry import WatchRegistry
 from kvorum._errors import ClientClosed, Unavailable
 from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
@@ -75,8 +75,8 @@ class Connections:
             self._watch_pump = pump
         return pump
 
-    def _make_watches(self) -> Watches:
-        return Watches(
+    def _make_watches(self) -> WatchRegistry:
+        return WatchRegistry(
             self._dispatcher,
             self._environment.randomness.random,
             feeds_per_stream=self._feeds_per_stream,

@@ -36,7 +36,7 @@ WAKES_MAX = 4096
 Work = Callable[[], Coroutine[Any, Any, T]]
 
 
-class Call(Generic[T]):
+class LoopCall(Generic[T]):
     """A coroutine that the loop runs on behalf of the thread that makes this object.
 
     ``undo`` gives back what it has taken, which is nothing if it answers False, when the thread was
@@ -129,7 +129,7 @@ class Call(Generic[T]):
         return self._task.result()
 
 
-_present: contextvars.ContextVar[Call[Any]] = contextvars.ContextVar("the call of a thread")
+_present: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar("the call of a thread")
 
 
 def is_for_thread() -> bool:
@@ -268,16 +268,16 @@ class LoopThread:
                     self.wake()
             raise
 
-    def call(self, work: Work[T], undo: Work[object] | None = None) -> Call[T]:
+    def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
         """To be begun by who waits for it."""
-        return Call(self, work, undo)
+        return LoopCall(self, work, undo)
 
-    def wait(self, call: Call[Any]) -> None:
+    def wait(self, call: LoopCall[Any]) -> None:
         """Begins a call, unless it has begun, and returns when it is over, or the loop."""
         self._check()
         self._wait(call)
 
-    def _wait(self, call: Call[Any]) -> None:
+    def _wait(self, call: LoopCall[Any]) -> None:
         self.post(call.begin)
         while not (call.is_over or self._is_gone):
             call.run_callbacks()

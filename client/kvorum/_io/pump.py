@@ -88,7 +88,7 @@ class Core(Protocol[Frame_contra]):
         ...
 
 
-class Outbox:
+class FrameQueue:
     """Frames on their way to one stream. A link with too many unwritten bytes is *congested*.
 
     They wait for a task to write them, unless there is a ``connection`` that takes them at once.
@@ -155,7 +155,7 @@ class Pump(Generic[Frame]):
         self._method = method
         self._frame: type[Frame] = frame
         self._lookups = lookups
-        self._outboxes: dict[Link, Outbox] = {}
+        self._outboxes: dict[Link, FrameQueue] = {}
         self._tasks: dict[asyncio.Task[None], Link] = {}
         self._flush_due = self._has_head_start = False
         self._flush_due_at = 0.0
@@ -278,7 +278,7 @@ class Pump(Generic[Frame]):
             if reason:
                 return
             connection = stream.connection if isinstance(stream, Stream) else None
-            outbox = self._outboxes[link] = Outbox(link, connection)
+            outbox = self._outboxes[link] = FrameQueue(link, connection)
             writer = self.loop.create_task(self._write(stream, outbox))
             self.flush_soon()
             if connection is not None:
@@ -310,7 +310,7 @@ class Pump(Generic[Frame]):
         self._core.received(link, self._frame.FromString(data), self.loop.time())
         self.flush_soon()
 
-    async def _write(self, stream: FrameStream, outbox: Outbox) -> None:
+    async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
         """Writes frames until the stream breaks; the reader then says why."""
         with contextlib.suppress(StreamBroken):
             while True:

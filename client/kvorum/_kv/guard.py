@@ -28,7 +28,7 @@ class Loss(asyncio.Event):
         return super().is_set() or bool(self.reason())
 
 
-class Guard:
+class LossGuard:
     """Watches over one body at a time, and those inside of it. ``error`` makes what is raised from
     the reason.
     """

@@ -12,7 +12,7 @@ from typing import Self, SupportsIndex
 from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attribute, giving
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
-from kvorum._kv.guard import Guard
+from kvorum._kv.guard import LossGuard
 from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.renewal import KeptAliveLease
@@ -39,7 +39,7 @@ class Lease:
     def __init__(self, leases: LeaseKeeper, *, ttl: float, cancel_on_loss: bool) -> None:
         self._leases = leases
         self._ttl_ms = as_ttl_ms(ttl)
-        self._guard = Guard(LeaseLost, "the lease", cancel=cancel_on_loss)
+        self._guard = LossGuard(LeaseLost, "the lease", cancel=cancel_on_loss)
         self._reentry = ReentryCheck("the lease is entered already; make one for each body")
         self._granting = asyncio.Lock()
         self._parts: dict[int, KeptAliveLease] = {}

@@ -19,7 +19,7 @@ from kvorum._blocking import BlockingContext, attribute, giving, iterating
 from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._core.subscriptions import Reader
-from kvorum._core.watch_registry import Watches
+from kvorum._core.watch_registry import WatchRegistry
 from kvorum._errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -398,7 +398,7 @@ def _put_of(item: Item) -> Event:
     )
 
 
-def _end(watches: Watches, reader: Reader, pump: Pump[WatchedFrame]) -> None:
+def _end(watches: WatchRegistry, reader: Reader, pump: Pump[WatchedFrame]) -> None:
     """Nobody reads any more."""
     watches.end(reader)
     if not pump.loop.is_closed():

@@ -21,7 +21,7 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._kv.guard import Guard
+from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import as_ttl_ms
 from kvorum._recipes.client import RecipeClient
@@ -119,7 +119,7 @@ class DoubleBarrier:
         self._parties = parties
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
-        self._guard = Guard(LeaseLost, f"the place in {name!r}", cancel=cancel_on_loss)
+        self._guard = LossGuard(LeaseLost, f"the place in {name!r}", cancel=cancel_on_loss)
         self._reentry = ReentryCheck(
             "the barrier is entered already; make one object for each party"
         )

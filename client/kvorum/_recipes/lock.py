@@ -23,7 +23,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import InvalidRequest, Locked, LockLost
 from kvorum._io.loop_thread import current_owner
-from kvorum._kv.guard import Guard
+from kvorum._kv.guard import LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import Hold, RecipeClient
 from kvorum._recipes.contender import Contender
@@ -65,7 +65,7 @@ class Lock:
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
         self._owner = as_bytes(owner, "owner")
-        self._guard = Guard(LockLost, name, cancel=cancel_on_loss)
+        self._guard = LossGuard(LockLost, name, cancel=cancel_on_loss)
         self._local_lock = asyncio.Lock()
         self._queued = 0
         """Tasks that wait for their turn."""

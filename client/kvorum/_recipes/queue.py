@@ -30,7 +30,7 @@ from kvorum._errors import (
     UnknownOutcome,
 )
 from kvorum._io.caller import Pending
-from kvorum._kv.guard import Guard
+from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
     Delete,
@@ -126,7 +126,7 @@ class Job:
         self._queue = queue
         self._name = name
         self._timeout = timeout
-        self._guard = Guard(LeaseLost, f"the job of {name}", cancel=cancel_on_loss)
+        self._guard = LossGuard(LeaseLost, f"the job of {name}", cancel=cancel_on_loss)
         self._reentry = ReentryCheck("the job is taken already; take another one for each body")
         self._taken: Taken | None = None
 

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import parse_serial
-from kvorum_server.state_machine import Refused
+from kvorum_server.state_machine import CatalogRejection
 
 M = TypeVar("M", User, Role, AuthState)
 
@@ -54,7 +54,7 @@ MEMORY_MAX = 1 << 27
 
 
 @dataclass(slots=True)
-class Accounts:
+class AccountTable:
     """The tables. Methods change them or raise Refused and leave them as they were.
 
     Messages in them are replaced and never changed, so that whoever holds one may keep it.
@@ -151,10 +151,10 @@ class Accounts:
         if known is not None:
             if known.password == command.password and set(known.roles) == set(command.roles):
                 return  # the command has come twice
-            raise Refused(f"there is a user {command.name!r} already")
+            raise CatalogRejection(f"there is a user {command.name!r} already")
         check_name("user", command.name)
         if len(self.users) >= USERS_MAX:
-            raise Refused(f"there are {USERS_MAX} users already; remove one first")
+            raise CatalogRejection(f"there are {USERS_MAX} users already; remove one first")
         for role in command.roles:
             self._role(role)
         user = User(
@@ -185,7 +185,7 @@ class Accounts:
             return
         check_name("role", name)
         if len(self.roles) >= ROLES_MAX:
-            raise Refused(f"there are {ROLES_MAX} roles already; remove one first")
+            raise CatalogRejection(f"there are {ROLES_MAX} roles already; remove one first")
         self.roles = {**self.roles, name: Role(name=name)}
 
     def _remove_role(self, name: str) -> None:
@@ -197,12 +197,14 @@ class Accounts:
         for capability in command.capabilities_granted:
             if capability not in CAPABILITIES:
                 choices = ", ".join(CAPABILITIES)
-                raise Refused(f"{capability!r} is no capability; there are {choices}")
+                raise CatalogRejection(f"{capability!r} is no capability; there are {choices}")
         capabilities = {*role.capabilities, *command.capabilities_granted}
         role.capabilities[:] = sorted(capabilities - {*command.capabilities_revoked})
         grants = _joined(role.grants, command.granted, command.revoked)
         if len(grants) > GRANTS_MAX:
-            raise Refused(f"a role has at most {GRANTS_MAX} grants; grant a prefix instead")
+            raise CatalogRejection(
+                f"a role has at most {GRANTS_MAX} grants; grant a prefix instead"
+            )
         del role.grants[:]
         role.grants.extend(grants)
         users = dict(self.users)
@@ -216,7 +218,7 @@ class Accounts:
 
     def _set_enabled(self, enabled: bool) -> None:
         if enabled and not _administrators(self.users.values(), self.roles):
-            raise Refused(
+            raise CatalogRejection(
                 "nobody could change users any more: give a user a role with the capability "
                 "'users' first"
             )
@@ -228,17 +230,17 @@ class Accounts:
         try:
             serial = parse_serial(command.serial)
         except ValueError as error:
-            raise Refused(str(error)) from None
+            raise CatalogRejection(str(error)) from None
         revoked = dict(self.revoked_certificates)
         if command.undo:
             revoked.pop(serial, None)
         elif serial not in revoked:
             if len(command.name.encode()) > REVOKED_NAME_BYTES_MAX:
-                raise Refused(
+                raise CatalogRejection(
                     f"the name of a certificate has at most {REVOKED_NAME_BYTES_MAX} bytes"
                 )
             if len(revoked) >= REVOKED_MAX:
-                raise Refused(
+                raise CatalogRejection(
                     f"{REVOKED_MAX} certificates are revoked already; remove expired ones with "
                     "'kvorum cert revoke --undo'"
                 )
@@ -248,7 +250,7 @@ class Accounts:
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
         """Takes over tables that permit less, unless nobody could ever change them again."""
         if self.enabled and not _administrators(users.values(), roles):
-            raise Refused(
+            raise CatalogRejection(
                 "nobody would be left who may change users; give another one the capability "
                 "'users' first"
             )
@@ -256,12 +258,12 @@ class Accounts:
 
     def _user(self, name: str) -> User:
         if name not in self.users:
-            raise Refused(f"no user is named {name!r}")
+            raise CatalogRejection(f"no user is named {name!r}")
         return self.users[name]
 
     def _role(self, name: str) -> Role:
         if name not in self.roles:
-            raise Refused(f"no role is named {name!r}; 'kvorum role add' makes one")
+            raise CatalogRejection(f"no role is named {name!r}; 'kvorum role add' makes one")
         return self.roles[name]
 
     def check_invariants(self) -> None:
@@ -283,7 +285,7 @@ def check_name(kind: str, name: str) -> None:
     """
     fits = 0 < len(name.encode()) <= NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name or ":" in name:
-        raise Refused(
+        raise CatalogRejection(
             f"{name!r} is no name of a {kind}: it has 1 to {NAME_BYTES_MAX} bytes, no colon, and "
             "no blank at its ends"
         )
@@ -294,9 +296,13 @@ def check_password(password: PasswordHash) -> None:
     cost, memory = password.cost, 128 * password.cost * password.block_size
     is_power = cost & (cost - 1) == 0
     if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
-        raise Refused(f"the cost of a password is a power of two from {COST_MIN} to {COST_MAX}")
+        raise CatalogRejection(
+            f"the cost of a password is a power of two from {COST_MIN} to {COST_MAX}"
+        )
     if password.parallelism != 1 or len(password.salt) < 16 or len(password.hash) != 32:
-        raise Refused("a password is hashed with 16 bytes of salt, to 32 bytes, one lane at a time")
+        raise CatalogRejection(
+            "a password is hashed with 16 bytes of salt, to 32 bytes, one lane at a time"
+        )
 
 
 def _joined(
@@ -306,11 +312,11 @@ def _joined(
     found = {(one.key, one.range_end): (one.read, one.write) for one in present}
     for one in granted:
         if not one.read and not one.write:
-            raise Refused("a grant is to read, to write, or both")
+            raise CatalogRejection("a grant is to read, to write, or both")
         if not one.key and not one.range_end:
-            raise Refused("a grant names a key or a range")
+            raise CatalogRejection("a grant names a key or a range")
         if one.range_end not in (b"", b"\x00") and one.range_end <= one.key:
-            raise Refused("a granted range ends before it begins")
+            raise CatalogRejection("a granted range ends before it begins")
         read, write = found.get((one.key, one.range_end), (False, False))
         found[one.key, one.range_end] = read or one.read, write or one.write
     for one in revoked:

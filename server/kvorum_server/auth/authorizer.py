@@ -9,14 +9,14 @@ from kvorum_server.auth.permission_checks import (
     judge_query,
     may_renew,
 )
-from kvorum_server.auth.permissions import Rights
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING
 from kvorum_server.auth.user_limits import UNSTORED_SESSION
 from kvorum_server.config import UINT64_MAX, Config
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
-class Judge:
+class Authorizer:
     """``number`` is that of the user; ``keys_of_lease`` tells the keys that the group has, and
     ``denied`` hears of each refusal. ``password_owner`` is the user's name if it has a password.
     """
@@ -33,7 +33,7 @@ class Judge:
 
     def __init__(
         self,
-        rights: Rights,
+        rights: Permissions,
         number: int,
         group: GroupId,
         keys_of_lease: Callable[[int], Iterable[bytes]],

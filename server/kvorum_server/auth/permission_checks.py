@@ -11,7 +11,7 @@ from itertools import islice
 from kvorum_proto.command_pb2 import Operation, Put, Query, Submission, TransactionPart, Txn
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
-from kvorum_server.auth.permissions import Capability, Rights
+from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.subjects import EVERYTHING, TO_THE_END, subject_of
 from kvorum_server.state_machine import SEQUENTIAL_DIGITS
 
@@ -22,7 +22,7 @@ KEYS_LOOKED_AT = 16
 _OF_NODES = "only the nodes of the cluster give this command"
 
 
-def judge_command(rights: Rights, submission: Submission, lease_keys: LeaseKeys) -> str:
+def judge_command(rights: Permissions, submission: Submission, lease_keys: LeaseKeys) -> str:
     """What is missing for a command to a partition."""
     match submission.WhichOneof("command"):
         case "put":
@@ -50,7 +50,7 @@ def judge_command(rights: Rights, submission: Submission, lease_keys: LeaseKeys)
             return _judge_step(rights, submission, arm, lease_keys)
 
 
-def judge_catalog_command(rights: Rights, submission: Submission) -> str:
+def judge_catalog_command(rights: Permissions, submission: Submission) -> str:
     """What is missing for a command to the catalog (group 0)."""
     match submission.WhichOneof("command"):
         case (
@@ -82,7 +82,7 @@ def judge_catalog_command(rights: Rights, submission: Submission) -> str:
             return _undecided(arm)
 
 
-def judge_query(rights: Rights, query: Query, lease_keys: LeaseKeys) -> str:
+def judge_query(rights: Permissions, query: Query, lease_keys: LeaseKeys) -> str:
     """What is missing for a question, to a partition or to the catalog."""
     match query.WhichOneof("query"):
         case "get":
@@ -107,12 +107,12 @@ def judge_query(rights: Rights, query: Query, lease_keys: LeaseKeys) -> str:
             return _undecided(arm)
 
 
-def judge_watch(rights: Rights, created: WatchCreate) -> str:
+def judge_watch(rights: Permissions, created: WatchCreate) -> str:
     """What is missing for a watch."""
     return _read(rights, created.key, created.range_end)
 
 
-def may_renew(rights: Rights, lease: int, lease_keys: LeaseKeys) -> bool:
+def may_renew(rights: Permissions, lease: int, lease_keys: LeaseKeys) -> bool:
     """Whether a lease may live on: its keys do not outlast the right to write them. The first ones
     speak for the others, because renewals are frequent.
     """
@@ -123,7 +123,7 @@ def may_renew(rights: Rights, lease: int, lease_keys: LeaseKeys) -> bool:
 
 
 def _judge_step(
-    rights: Rights, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
+    rights: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
 ) -> str:
     """What may come alone or in a txn."""
     match arm:
@@ -152,7 +152,7 @@ def _judge_step(
             return _undecided(arm)
 
 
-def _judge_put(rights: Rights, put: Put) -> str:
+def _judge_put(rights: Permissions, put: Put) -> str:
     key = put.key
     if put.sequential:  # only the write itself finds out which of these keys it is
         first, end = key + b"0" * SEQUENTIAL_DIGITS, key + b"f" * SEQUENTIAL_DIGITS + b"\x00"
@@ -160,7 +160,7 @@ def _judge_put(rights: Rights, put: Put) -> str:
     return _write(rights, key) or (_read(rights, key) if put.previous else "")
 
 
-def _judge_txn(rights: Rights, txn: Txn, lease_keys: LeaseKeys) -> str:
+def _judge_txn(rights: Permissions, txn: Txn, lease_keys: LeaseKeys) -> str:
     """Both branches: whether the compares hold is not known yet."""
     for compare in txn.compares:
         if missing := _read(rights, compare.key, compare.range_end):
@@ -182,7 +182,7 @@ def _judge_txn(rights: Rights, txn: Txn, lease_keys: LeaseKeys) -> str:
     return ""
 
 
-def _judge_part(rights: Rights, part: TransactionPart) -> str:
+def _judge_part(rights: Permissions, part: TransactionPart) -> str:
     """What a transaction has read in a partition, and what it will write there."""
     if part.everything and (missing := judge_capability(rights, "backup")):
         return missing
@@ -213,15 +213,15 @@ def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseK
 # --- What is missing ---
 
 
-def _read(rights: Rights, key: bytes, range_end: bytes = b"") -> str:
+def _read(rights: Permissions, key: bytes, range_end: bytes = b"") -> str:
     return "" if rights.may_read(key, range_end) else _missing("read", key, range_end)
 
 
-def _write(rights: Rights, key: bytes, range_end: bytes = b"") -> str:
+def _write(rights: Permissions, key: bytes, range_end: bytes = b"") -> str:
     return "" if rights.may_write(key, range_end) else _missing("write", key, range_end)
 
 
-def judge_capability(rights: Rights, capability: Capability) -> str:
+def judge_capability(rights: Permissions, capability: Capability) -> str:
     """Why somebody may not do what takes a capability; empty if it may."""
     if rights.may(capability):
         return ""

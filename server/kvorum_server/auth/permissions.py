@@ -15,14 +15,14 @@ SEEING = frozenset({"members", "backup"})
 
 
 @dataclass(frozen=True, slots=True)
-class Rights:
+class Permissions:
     """Made once from the roles, asked for every request.
 
     ``reads`` and ``writes`` are the bounds of disjoint ranges in their order: a key lies in one if
     an odd number of bounds is at or before it. A range without an end has no second bound.
 
     >>> grants = [Grant(key=b"a", range_end=b"c", read=True), Grant(key=b"c", read=True)]
-    >>> rights = Rights.of([Role(grants=grants, capabilities=["status"])])
+    >>> rights = Permissions.of([Role(grants=grants, capabilities=["status"])])
     >>> rights.may_read(b"b", b"c"), rights.may_read(b"c"), rights.may_read(b"a", b"d")
     (True, True, False)
     >>> rights.may_write(b"a"), rights.may("status"), rights.may("users")

@@ -11,7 +11,7 @@ import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
 from kvorum_proto.deferred_dataclass import dataclass
-from kvorum_server.auth.accounts import Accounts
+from kvorum_server.auth.accounts import AccountTable
 
 _CLAIMS = struct.Struct(">BQQQ")
 _FORMAT = 1
@@ -39,14 +39,14 @@ class Identity:
 RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
-def make_token(accounts: Accounts, identity: Identity, end: int) -> str:
+def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
     """A token for a user, good until a log time of the catalog, milliseconds."""
     assert accounts.state.token_key, "there is a key as soon as rights count"
     claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)
     return urlsafe_b64encode(claims + _sign(accounts, claims)).rstrip(b"=").decode()
 
 
-def read_token(accounts: Accounts, token: str, log_time: int) -> Identity:
+def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
     """Who shows a token. Raises TokenRefused."""
     number, password_version, _ = _verify(accounts, token, log_time)
     if number == RESCUE_NUMBER:
@@ -57,12 +57,12 @@ def read_token(accounts: Accounts, token: str, log_time: int) -> Identity:
     return Identity(number, name, password_version)
 
 
-def token_end(accounts: Accounts, token: str, log_time: int) -> int:
+def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
     """Return the log time at which a valid token expires. Raise TokenRefused."""
     return _verify(accounts, token, log_time)[2]
 
 
-def _verify(accounts: Accounts, token: str, log_time: int) -> tuple[int, int, int]:
+def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int, int]:
     """Return the user number, password version and expiry time of a valid token."""
     try:
         data = urlsafe_b64decode(token + "=" * (-len(token) % 4))
@@ -78,5 +78,5 @@ def _verify(accounts: Accounts, token: str, log_time: int) -> tuple[int, int, in
     return number, password_version, end
 
 
-def _sign(accounts: Accounts, claims: bytes) -> bytes:
+def _sign(accounts: AccountTable, claims: bytes) -> bytes:
     return hmac.digest(accounts.state.token_key, claims, "sha256")

@@ -34,7 +34,7 @@ from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
 BUSY_RETRY_MS = 10_000
 
 
-class Backups:
+class BackupService:
     """The handler of ``Cluster.Backup``. Runs on the node's event loop.
 
     ``header`` describes the cluster, as long as the node belongs to one; ``view`` is asked between

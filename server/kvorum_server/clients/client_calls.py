@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import grpc
 
 from kvorum_server.clients.client_streams import BadFrame, ClientStream, TooManyStreams
-from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Reply
 from kvorum_server.transport.call_guard import status_of
@@ -23,7 +23,7 @@ class ClientCalls:
     """Runs on the node's event loop."""
 
     def __init__(
-        self, sessions: Sessions, watches: WatchStreams, fail: Callable[[BaseException], None]
+        self, sessions: RequestStreams, watches: WatchStreams, fail: Callable[[BaseException], None]
     ) -> None:
         self._sessions = sessions
         self._watches = watches

@@ -16,8 +16,8 @@ from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceede
 from kvorum_server.config import Config
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
 from kvorum_server.multigroup.access import Access
-from kvorum_server.transport.frame_stream import FrameStream, Item
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.frame_stream import Item, QueuedStream
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 WIRE_VERSION = 1
 CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
@@ -66,7 +66,7 @@ class ClientStreams:
         self._greeted: dict[int, int | None] = {}
         """The number of the user, or None without auth, by stream that has sent its hello."""
         self._by_user: Counter[int | None] = Counter()
-        self._callers: dict[int, Caller] = {}
+        self._callers: dict[int, RemoteCaller] = {}
         self._left: deque[int] = deque()
         self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
         self._next_expiry = NEVER
@@ -75,13 +75,13 @@ class ClientStreams:
         """How many there are whose client has said hello."""
         return len(self._greeted)
 
-    def open(self, caller: Caller) -> int:
+    def open(self, caller: RemoteCaller) -> int:
         """The number of a new stream."""
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
 
-    def caller_of(self, number: int) -> Caller | None:
+    def caller_of(self, number: int) -> RemoteCaller | None:
         """Who has opened a stream; None when it is long gone."""
         return self._callers.get(number)
 
@@ -162,7 +162,7 @@ class ClientStreams:
             )
 
 
-class ClientStream(FrameStream[Item]):
+class ClientStream(QueuedStream[Item]):
     """One stream of a client."""
 
     __slots__ = (
@@ -176,7 +176,7 @@ class ClientStream(FrameStream[Item]):
         "number",
     )
 
-    def __init__(self, streams: ClientStreams, caller: Caller) -> None:
+    def __init__(self, streams: ClientStreams, caller: RemoteCaller) -> None:
         super().__init__()
         self.number = streams.open(caller)
         self._caller = caller

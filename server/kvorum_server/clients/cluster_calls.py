@@ -14,7 +14,7 @@ from kvorum_proto.cluster_pb2 import (
     TransferResponse,
 )
 from kvorum_server.events import CompareAsked, Event, TransferAsked
-from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.transport.context import ServicerContext
 
 
@@ -24,7 +24,7 @@ class ClusterCalls:
     def __init__(
         self,
         *,
-        directory: Directory,
+        directory: ClusterView,
         status: Callable[[StatusRequest], StatusResponse],
         post: Callable[[Event], None],
     ) -> None:

@@ -10,15 +10,15 @@ the catalog; who leads it, only where it is held.
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.clients.client_streams import WIRE_VERSION
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 
 
 class HelloCache:
     """The present hello of one node."""
 
-    def __init__(self, host: Host, name: str) -> None:
-        self._host = host
+    def __init__(self, manager: ReplicaManager, name: str) -> None:
+        self._manager = manager
         self._name = name
         self._known: tuple[tuple[int, int], dict[GroupId, ReplicaId | None]] | None = None
         self.hello = ServerHello()
@@ -26,17 +26,17 @@ class HelloCache:
 
     def refresh(self) -> bool:
         """Brings the hello up to date; whether the catalog or a leader has changed."""
-        host = self._host
-        bootstrap = host.bootstrap
+        manager = self._manager
+        bootstrap = manager.bootstrap
         if bootstrap is None:
             return False
-        catalog = host.replicas.get(CATALOG_GROUP)
-        known = (catalog.applied if catalog is not None else (0, 0), host.directory.leaders())
+        catalog = manager.replicas.get(CATALOG_GROUP)
+        known = (catalog.applied if catalog is not None else (0, 0), manager.directory.leaders())
         if known == self._known:
             return False
         self._known = known
         addresses = {
-            identity: address for identity, (_, address) in host.directory.addresses().items()
+            identity: address for identity, (_, address) in manager.directory.addresses().items()
         }
         partitions = [
             self._partition(number, bootstrap.partitions, addresses)
@@ -46,12 +46,12 @@ class HelloCache:
         if (
             partitions != present.table.partitions
             or [*addresses.values()] != present.addresses
-            or host.directory.level != present.level
+            or manager.directory.level != present.level
         ):
             self.hello = ServerHello(
                 wire_version=WIRE_VERSION,
                 cluster_id=bootstrap.cluster_id,
-                member=host.identity,
+                member=manager.identity,
                 name=self._name,
                 table=PartitionTable(
                     version=present.table.version + 1,
@@ -59,13 +59,13 @@ class HelloCache:
                     catalog_index=known[0][0],
                 ),
                 addresses=addresses.values(),
-                address=addresses.get(host.identity, ""),
-                level=host.directory.level,
+                address=addresses.get(manager.identity, ""),
+                level=manager.directory.level,
             )
         return True
 
     def _partition(self, number: int, partitions: int, addresses: dict[NodeId, str]) -> Partition:
-        directory, group = self._host.directory, number + 1
+        directory, group = self._manager.directory, number + 1
         tokens = TokenRange.of_partition(number, partitions)
         return Partition(
             group=group,

@@ -33,7 +33,7 @@ Connection: TypeAlias = int | str
 
 
 @dataclass(slots=True)
-class Holding:
+class InFlight:
     """Requests that wait for their answers, and the bytes they came in."""
 
     requests: int = 0
@@ -59,9 +59,9 @@ class FairShareLimiter:
     def __init__(self, *, requests_max: int, bytes_max: int) -> None:
         self._requests_max = requests_max
         self._bytes_max = bytes_max
-        self._holdings: dict[Connection, Holding] = {}
-        self._total = Holding()
-        self._sent_away = Holding()
+        self._holdings: dict[Connection, InFlight] = {}
+        self._total = InFlight()
+        self._rejected = InFlight()
 
     def take(
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
@@ -72,7 +72,7 @@ class FairShareLimiter:
             return False
         holding = self._holdings.get(connection)
         if holding is None:
-            holding = self._holdings[connection] = Holding()
+            holding = self._holdings[connection] = InFlight()
         for one in (holding, self._total):
             one.requests += requests
             one.size_bytes += size_bytes
@@ -86,7 +86,7 @@ class FairShareLimiter:
             return False
         if total.size_bytes + size_bytes > self._bytes_max:
             return False
-        held = self._holdings.get(connection) or Holding()
+        held = self._holdings.get(connection) or InFlight()
         sharers = len(self._holdings) + 1
         return (
             held.requests + requests <= self._requests_max // sharers
@@ -111,8 +111,8 @@ class FairShareLimiter:
         if holding.requests == 0:
             del self._holdings[connection]
         self._leave(requests, before - holding.size_bytes)
-        if self._sent_away.requests:
-            self._sent_away.shrink(min(requests, self._sent_away.requests))
+        if self._rejected.requests:
+            self._rejected.shrink(min(requests, self._rejected.requests))
 
     def forget(self, connection: Connection) -> None:
         """The connection is gone, and with it whatever it waited for."""
@@ -125,16 +125,16 @@ class FairShareLimiter:
         self._total.size_bytes -= size_bytes
         if not self._holdings:
             assert self._total.requests == self._total.size_bytes == 0, "nobody holds anything"
-            self._sent_away = Holding()
+            self._rejected = InFlight()
 
     def send_away(self, requests: int, size_bytes: int) -> int:
         """Notes that requests are refused; after how many milliseconds they may come back."""
-        self._sent_away.requests += requests
-        self._sent_away.size_bytes += size_bytes
+        self._rejected.requests += requests
+        self._rejected.size_bytes += size_bytes
         return retry_after_ms(
             max(
-                (self._total.requests + self._sent_away.requests) / self._requests_max,
-                (self._total.size_bytes + self._sent_away.size_bytes) / self._bytes_max,
+                (self._total.requests + self._rejected.requests) / self._requests_max,
+                (self._total.size_bytes + self._rejected.size_bytes) / self._bytes_max,
             )
         )
 

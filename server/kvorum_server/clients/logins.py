@@ -29,7 +29,7 @@ from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.multigroup.access import RESCUE_ROLE, Access
 from kvorum_server.transport.call_guard import Note, status_of
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 TOKEN_SECONDS = 3600
 WAITING_MAX = 256
@@ -98,7 +98,7 @@ class Logins:
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
         return response.SerializeToString()
 
-    def _user_of(self, caller: Caller) -> tuple[str, str]:
+    def _user_of(self, caller: RemoteCaller) -> tuple[str, str]:
         """Return the caller's user and how it was proved. Raise LoginRefused for a bad token."""
         identity = self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and not caller.token:
@@ -114,7 +114,7 @@ class Logins:
             return identity.name, "token"
         return identity.name, "password" if identity.password_version else "certificate"
 
-    async def _preview(self, asked: WhoAmIRequest, caller: Caller) -> tuple[str, str]:
+    async def _preview(self, asked: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
         """Return what `_user_of` will return once auth is enabled."""
         if asked.HasField("login"):
             _check_encrypted(caller)
@@ -132,7 +132,7 @@ class Logins:
         self._check_key()
         return self._access.issue(identity, TOKEN_SECONDS)
 
-    async def caller(self, name: str, password: str, caller: Caller) -> Caller:
+    async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """The same caller with the token that its password is worth. Raises LoginRefused."""
         if not self._access.counts:
             return caller
@@ -140,7 +140,7 @@ class Logins:
             caller, token=self.issue(await self.check(name, password, caller))
         )
 
-    async def check(self, name: str, password: str, caller: Caller) -> Identity:
+    async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
         """The user whose password this is. Raises LoginRefused."""
         try:
             identity = await self._check(name, password, caller)
@@ -151,7 +151,7 @@ class Logins:
         return identity
 
     def _tell(
-        self, name: str, caller: Caller, outcome: str, reason: str = "", act: str = "login"
+        self, name: str, caller: RemoteCaller, outcome: str, reason: str = "", act: str = "login"
     ) -> None:
         self._note(
             user=shorten(name),
@@ -162,7 +162,7 @@ class Logins:
             reason=reason,
         )
 
-    async def _check(self, name: str, password: str, caller: Caller) -> Identity:
+    async def _check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
         if not self._access.counts:
             raise LoginRefused(
                 grpc.StatusCode.FAILED_PRECONDITION,
@@ -257,7 +257,7 @@ class Logins:
         return await asyncio.to_thread(is_password, password, known) and has_one
 
 
-def _check_encrypted(caller: Caller) -> None:
+def _check_encrypted(caller: RemoteCaller) -> None:
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRefused(
             grpc.StatusCode.FAILED_PRECONDITION,

@@ -26,17 +26,19 @@ from kvorum_server.clients.client_streams import (
 from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.events import Asked, Proposed, Reply
 from kvorum_server.replica.batching import busy_result
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 RESULT_OVERHEAD_BYTES = 16
 
 
-class SessionStream(ClientStream[Reply]):
+class RequestStream(ClientStream[Reply]):
     """One stream of ``KV.Session``, or one call of ``KV.Execute``."""
 
     __slots__ = ("_has_left", "_sessions", "is_cut_off", "requests")
 
-    def __init__(self, sessions: "Sessions", streams: ClientStreams, caller: Caller) -> None:
+    def __init__(
+        self, sessions: "RequestStreams", streams: ClientStreams, caller: RemoteCaller
+    ) -> None:
         super().__init__(streams, caller)
         self._sessions = sessions
         self._has_left = False
@@ -116,7 +118,7 @@ class SessionStream(ClientStream[Reply]):
         super().end()
 
 
-class Sessions:
+class RequestStreams:
     """All streams with requests. ``is_flooded`` says whether the node has too much to do."""
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
@@ -124,7 +126,7 @@ class Sessions:
         self._streams = streams
         self._post = streams.post
         self._is_flooded = is_flooded
-        self._open: dict[int, SessionStream] = {}
+        self._open: dict[int, RequestStream] = {}
         self._shares = FairShareLimiter(
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
         )
@@ -134,9 +136,9 @@ class Sessions:
         self.answered = 0
         """Requests of all clients, since the start."""
 
-    def open(self, caller: Caller) -> SessionStream:
+    def open(self, caller: RemoteCaller) -> RequestStream:
         """A new stream."""
-        stream = SessionStream(self, self._streams, caller)
+        stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
 
@@ -180,7 +182,7 @@ class Sessions:
         for stream in list(self._open.values()):
             stream.judge_again()
 
-    def look_around(self, *, engine_is_behind: bool) -> None:
+    def refresh_overload(self, *, engine_is_behind: bool) -> None:
         """What is dear to find out, and does for a tick."""
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
@@ -190,7 +192,7 @@ class Sessions:
 
     def submit(
         self,
-        stream: SessionStream,
+        stream: RequestStream,
         proposals: list[Proposal],
         inquiries: list[Inquiry],
         each_bytes: int,
@@ -227,7 +229,7 @@ class Sessions:
         return self._shares.take(number, count, count * each_bytes)
 
     def _send_away(
-        self, stream: SessionStream, group: int, ids: tuple[int, ...], each_bytes: int
+        self, stream: RequestStream, group: int, ids: tuple[int, ...], each_bytes: int
     ) -> None:
         pause_ms = self._shares.send_away(len(ids), len(ids) * each_bytes)
         results = [busy_result(pause_ms)] * len(ids)

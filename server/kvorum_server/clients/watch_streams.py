@@ -25,7 +25,7 @@ from kvorum_server.clients.client_streams import (
     check_size,
 )
 from kvorum_server.events import Watched, WatchesAsked
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 OVERHEAD_BYTES = 16
 """What a frame needs besides, for each watch."""
@@ -36,7 +36,9 @@ class WatchStream(ClientStream[Watched]):
 
     __slots__ = ("_all", "_newest")
 
-    def __init__(self, all_streams: "WatchStreams", streams: ClientStreams, caller: Caller) -> None:
+    def __init__(
+        self, all_streams: "WatchStreams", streams: ClientStreams, caller: RemoteCaller
+    ) -> None:
         super().__init__(streams, caller)
         self._all = all_streams
         self._newest = 0
@@ -87,7 +89,7 @@ class WatchStreams:
         self._streams = streams
         self._open: dict[int, WatchStream] = {}
 
-    def open(self, caller: Caller) -> WatchStream:
+    def open(self, caller: RemoteCaller) -> WatchStream:
         """A new stream."""
         stream = WatchStream(self, self._streams, caller)
         self._open[stream.number] = stream

@@ -7,7 +7,7 @@ disturbs nobody. What a candidate does that has won is a matter of the protocol
 
 from typing import TYPE_CHECKING
 
-from kvorum_server.consensus.quorum import Outcome, Tally
+from kvorum_server.consensus.quorum import ElectionOutcome, Tally
 from kvorum_server.types import (
     AppendRequest,
     ConsensusMessage,
@@ -79,11 +79,11 @@ class Candidate:
         assert core.state is self, "only the present candidacy counts"
         self.tally.record(replica, granted)
         match self.tally.outcome(core.log.configuration):
-            case Outcome.OPEN:
+            case ElectionOutcome.OPEN:
                 return
-            case Outcome.LOST:
+            case ElectionOutcome.LOST:
                 core.become_follower(core.term, None, "refused by a quorum")
-            case Outcome.WON if self.is_pre_vote:
+            case ElectionOutcome.WON if self.is_pre_vote:
                 core.stand_for_election(transfer=False, connection_lost=self.connection_lost)
-            case Outcome.WON:
+            case ElectionOutcome.WON:
                 core.elections.elected(core, self.votes)

@@ -22,8 +22,8 @@ from kvorum_server.consensus.ready import (
     Randomness,
     Ready,
     Role,
+    RoleChange,
     Status,
-    Transition,
 )
 from kvorum_server.types import (
     AppendRequest,
@@ -668,7 +668,7 @@ class ConsensusCore:
 
     def tell(self, reason: str) -> None:
         """Something about this replica's role is worth a log line."""
-        self.output.transitions.append(Transition(self.role, self.term, self.leader, reason))
+        self.output.transitions.append(RoleChange(self.role, self.term, self.leader, reason))
 
 
 def _is_granted_pre_vote(message: ConsensusMessage) -> bool:

@@ -21,7 +21,7 @@ def entry_bytes(entry: Entry) -> int:
 
 
 @dataclass(slots=True)
-class _Write:
+class _PendingWrite:
     """A write under way, ending with entry (index, term); it confirms up to ``confirms``.
 
     Several writes may be on their way to the disk, and entries of an earlier one may be replaced
@@ -76,7 +76,7 @@ class Log:
         self.durable = self.start_index
         self.written = self.start_index
         self._entries: list[Entry] = []
-        self._writes: deque[_Write] = deque()
+        self._writes: deque[_PendingWrite] = deque()
         self._configurations = [(self.start_index, configuration)]
         for entry in entries:
             self.append(entry)
@@ -225,7 +225,7 @@ class Log:
         if entries:
             assert entries[0].index == self.written + 1, "writes follow each other without a gap"
             self.written = self.last_index
-            self._writes.append(_Write(self.last_index, self.last_term, self.last_index))
+            self._writes.append(_PendingWrite(self.last_index, self.last_term, self.last_index))
         return entries
 
     def confirm(self, index: int, term: int) -> bool:

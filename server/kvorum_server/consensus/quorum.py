@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from kvorum_server.types import Configuration, ReplicaId
 
 
-class Outcome(enum.Enum):
+class ElectionOutcome(enum.Enum):
     """How an election stands."""
 
     OPEN = "open"
@@ -157,9 +157,9 @@ class Tally:
             (self.granted if granted else self.refused).add(replica)
         assert not self.granted & self.refused, "a replica has answered both yes and no"
 
-    def outcome(self, configuration: Configuration) -> Outcome:
+    def outcome(self, configuration: Configuration) -> ElectionOutcome:
         """WON with a quorum of grants; LOST once refusals leave no quorum to hope for."""
         if can_elect(configuration, self.granted):
-            return Outcome.WON
+            return ElectionOutcome.WON
         hopeful = configuration.all_voters() - self.refused
-        return Outcome.OPEN if can_elect(configuration, hopeful) else Outcome.LOST
+        return ElectionOutcome.OPEN if can_elect(configuration, hopeful) else ElectionOutcome.LOST

@@ -39,7 +39,7 @@ class ReadReady:
 
 
 @dataclass(frozen=True, slots=True)
-class Transition:
+class RoleChange:
     """A change worth a log line: who became what, in which term, led by whom, and why."""
 
     role: Role
@@ -73,7 +73,7 @@ class Ready:
 
     It has arrived when ``matched`` of the replica reaches its index; a transfer that does not get
     there in time is reported with ``snapshot_failed``."""
-    transitions: list[Transition] = field(default_factory=list)
+    transitions: list[RoleChange] = field(default_factory=list)
 
 
 class ProposeRefusal(enum.Enum):

@@ -23,7 +23,7 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
-from kvorum_server.discovery.records import Records, View, encode_record, to_bytes
+from kvorum_server.discovery.records import Records, ZoneView, encode_record, to_bytes
 
 QUERY_BYTES_MAX = 512
 """The longest name and a few options of EDNS; what is longer makes a parser work for nothing."""
@@ -44,7 +44,7 @@ _SAME_NAME = b"\xc0\x0c"
 """Points to the name in the question, which begins behind the header."""
 
 
-class Malformed(Exception):
+class MalformedQuestion(Exception):
     """These bytes are no question.
 
     They deserve no answer: there might be two nodes that answer each other for ever.
@@ -52,7 +52,7 @@ class Malformed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
+class DnsReply:
     """What a question deserves: answers without their name, the other records with it."""
 
     rcode: Rcode = Rcode.NOERROR
@@ -62,15 +62,15 @@ class Reply:
     additional: Sequence[bytes] = ()
 
 
-class Answers:
+class DnsResponder:
     """Answers for some zones, ``kvorum.internal`` for instance, which all have the same names."""
 
     def __init__(self, *zones: str) -> None:
         self._turns: Counter[tuple[Name, RdataType]] = Counter()
-        self._seen = View(())
+        self._seen = ZoneView(())
         self._zones = {zone: Records(zone, self._seen) for zone in map(dns.name.from_text, zones)}
 
-    def answer(self, query: bytes, view: View | None, *, over_tcp: bool = False) -> bytes:
+    def answer(self, query: bytes, view: ZoneView | None, *, over_tcp: bool = False) -> bytes:
         """What to say to ``query`` while the cluster is as in ``view``; None = that is not known.
 
         Over UDP it has at most UDP_BYTES_MAX, and never more than who asks says that it can take;
@@ -89,32 +89,32 @@ class Answers:
 
         Raises Malformed.
         """
-        return _encode(_parse(query), Reply(flags=Flag.TC), UDP_BYTES_MIN)
+        return _encode(_parse(query), DnsReply(flags=Flag.TC), UDP_BYTES_MIN)
 
-    def _judge(self, question: Message, view: View | None) -> Reply:
+    def _judge(self, question: Message, view: ZoneView | None) -> DnsReply:
         asked = question.question[0]
         name, kind = asked.name, asked.rdtype
         if question.opcode() != Opcode.QUERY:
-            return Reply(Rcode.NOTIMP)
+            return DnsReply(Rcode.NOTIMP)
         if question.edns > 0:
-            return Reply(Rcode.BADVERS)
+            return DnsReply(Rcode.BADVERS)
         zone = next(filter(name.is_subdomain, self._zones), None)
         if zone is None or asked.rdclass != RdataClass.IN or kind in WHOLE_ZONES:
-            return Reply(Rcode.REFUSED)
+            return DnsReply(Rcode.REFUSED)
         if view is None:
-            return Reply(Rcode.SERVFAIL)
+            return DnsReply(Rcode.SERVFAIL)
         if view != self._seen:
             self._seen, self._zones = view, {zone: Records(zone, view) for zone in self._zones}
         records = self._zones[zone]
         if name == records.leader and not view.knows_leader:
-            return Reply(Rcode.SERVFAIL)
+            return DnsReply(Rcode.SERVFAIL)
         if not records.exists(name):
-            return Reply(Rcode.NXDOMAIN, Flag.AA, authority=records.authority)
+            return DnsReply(Rcode.NXDOMAIN, Flag.AA, authority=records.authority)
         found = [ANYTHING] if kind == RdataType.ANY else self._take_turns(records, name, kind)
         if not found:
-            return Reply(flags=Flag.AA, authority=records.authority)
+            return DnsReply(flags=Flag.AA, authority=records.authority)
         has_targets = kind in (RdataType.SRV, RdataType.NS)
-        return Reply(
+        return DnsReply(
             flags=Flag.AA, answers=found, additional=records.targets if has_targets else ()
         )
 
@@ -133,17 +133,17 @@ class Answers:
 
 def _parse(query: bytes) -> Message:
     if len(query) > QUERY_BYTES_MAX:
-        raise Malformed(f"{len(query)} bytes; no question has more than {QUERY_BYTES_MAX}")
+        raise MalformedQuestion(f"{len(query)} bytes; no question has more than {QUERY_BYTES_MAX}")
     try:
         message = dns.message.from_wire(query)
     except dns.exception.DNSException as error:
-        raise Malformed(str(error)) from None
+        raise MalformedQuestion(str(error)) from None
     if message.flags & Flag.QR or len(message.question) != 1:
-        raise Malformed("it is not one question")
+        raise MalformedQuestion("it is not one question")
     return message
 
 
-def _encode(question: Message, reply: Reply, size_max: int) -> bytes:
+def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
     """A reply as bytes. If there is no room for all of it, the additional records go first, and
     after them there has to be a flag that says so.
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import cast
 
 from kvorum_server.config import Config
-from kvorum_server.discovery.answers import QUERY_BYTES_MAX, Answers
-from kvorum_server.discovery.rate_limit import Counts, RateLimit, Verdict
-from kvorum_server.discovery.records import View
+from kvorum_server.discovery.answers import QUERY_BYTES_MAX, DnsResponder
+from kvorum_server.discovery.rate_limit import Counts, RateDecision, RateLimit
+from kvorum_server.discovery.records import ZoneView
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.listener import PortInUse
 
@@ -33,12 +33,12 @@ class NameServer:
     is."""
 
     def __init__(
-        self, config: Config, view: Callable[[], View | None], counts: Counts | None = None
+        self, config: Config, view: Callable[[], ZoneView | None], counts: Counts | None = None
     ) -> None:
         self._config = config
         self._view = view
         zones = (config.dns_zone, FORMER_ZONE) if config.dns_zone == ZONE else (config.dns_zone,)
-        self._answers = Answers(*zones)
+        self._answers = DnsResponder(*zones)
         self._over_udp, self._over_tcp = (
             RateLimit(total_max=config.dns_answers_max, network_max=config.dns_network_answers_max)
             for _ in range(2)
@@ -84,18 +84,18 @@ class NameServer:
     def answer_datagram(self, query: bytes, source: str) -> bytes | None:
         """What to send back over UDP, if anything."""
         match self._over_udp.judge(source, self._clock()):
-            case Verdict.ANSWER:
+            case RateDecision.ANSWER:
                 return self._or_none(lambda: self._answers.answer(query, self._view()))
-            case Verdict.POINT_TO_TCP:
+            case RateDecision.POINT_TO_TCP:
                 self.counts.limited += 1
                 return self._or_none(lambda: self._answers.point_to_tcp(query))
-            case Verdict.DROP:
+            case RateDecision.DROP:
                 self.counts.limited += 1
                 return None
 
     def answer_over_tcp(self, query: bytes, source: str) -> bytes | None:
         """What to send back over TCP; None = hang up."""
-        if self._over_tcp.judge(source, self._clock()) is not Verdict.ANSWER:
+        if self._over_tcp.judge(source, self._clock()) is not RateDecision.ANSWER:
             self.counts.limited += 1
             return None
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))

@@ -22,7 +22,7 @@ class Counts:
     malformed: int = 0
 
 
-class Verdict(enum.Enum):
+class RateDecision(enum.Enum):
     """What a question deserves."""
 
     ANSWER = enum.auto()
@@ -49,7 +49,7 @@ class RateLimit:
         self._total = 0
         self._networks: Counter[str] = Counter()
 
-    def judge(self, source: str, now: float) -> Verdict:
+    def judge(self, source: str, now: float) -> RateDecision:
         """What to do with one more question from the address ``source``.
 
         Who is in a network beyond its limit may be honest and only share it. Every other question
@@ -64,14 +64,14 @@ class RateLimit:
         if beyond >= 0:
             self._networks[network] += 1
             if beyond % 2 == 0:
-                return Verdict.DROP
+                return RateDecision.DROP
         if self._total >= self._total_max:
-            return Verdict.DROP
+            return RateDecision.DROP
         self._total += 1
         if beyond >= 0:
-            return Verdict.POINT_TO_TCP
+            return RateDecision.POINT_TO_TCP
         self._networks[network] += 1
-        return Verdict.ANSWER
+        return RateDecision.ANSWER
 
 
 def network_of(source: str) -> str:

@@ -50,7 +50,7 @@ class KnownNode:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ZoneView:
     """What one node knows of its cluster at one moment. ``leader`` is the name of the node that
     leads the first partition, empty when that is not known here.
     """
@@ -69,7 +69,7 @@ class Records:
     message: they are written once and sent often.
     """
 
-    def __init__(self, zone: Name, view: View) -> None:
+    def __init__(self, zone: Name, view: ZoneView) -> None:
         self._zone = zone
         self._by_name: dict[Name, dict[RdataType, list[bytes]]] = {zone: {}}
         self.leader = self.name("leader")

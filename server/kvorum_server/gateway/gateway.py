@@ -24,7 +24,7 @@ from kvorum_server.transport.call_guard import Refuse, status_of
 from kvorum_server.transport.context import GrpcContext
 from kvorum_server.transport.grpc_calls import ERROR_KEY
 from kvorum_server.transport.node_tls import NodeDialler
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient
@@ -60,7 +60,7 @@ class Gateway:
         level: Callable[[], int],
         *,
         dialler: NodeDialler | None = None,
-        identity: Callable[[Caller], Identity | None] = lambda _: None,
+        identity: Callable[[RemoteCaller], Identity | None] = lambda _: None,
         token: Callable[[Identity | None], str] = lambda _: "",
         refuse: Refuse = lambda _method, _caller: None,
     ) -> None:
@@ -84,7 +84,7 @@ class Gateway:
                 self.answers[f"Store/{method.name}"] = partial(self._answer, method.name)
 
     @contextlib.asynccontextmanager
-    async def client(self, caller: Caller) -> "AsyncIterator[AsyncClient]":
+    async def client(self, caller: RemoteCaller) -> "AsyncIterator[AsyncClient]":
         """A client that asks in the name of a user; all who are this user share it.
 
         Its methods raise ClientClosed when the node stops.
@@ -98,7 +98,9 @@ class Gateway:
         await asyncio.gather(*(store.client.close() for store in self._stores.values()))
 
     @contextlib.asynccontextmanager
-    async def _store(self, identity: Identity | None, caller: Caller) -> "AsyncGenerator[Store]":
+    async def _store(
+        self, identity: Identity | None, caller: RemoteCaller
+    ) -> "AsyncGenerator[Store]":
         self._in_use[identity] = self._in_use.get(identity, 0) + 1
         try:
             store = await self._open(identity)

@@ -20,7 +20,7 @@ class LevelTooLow(errors.KvorumError):
     """The cluster has not been raised to the feature level that a request needs."""
 
 
-class Refused(NamedTuple):
+class ErrorStatus(NamedTuple):
     """How an error is told."""
 
     status: StatusCode
@@ -28,42 +28,42 @@ class Refused(NamedTuple):
 
 
 OF_CODES = {
-    wire.REQUEST_ID_REUSED: Refused(StatusCode.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
-    wire.REQUEST_IDS_FULL: Refused(StatusCode.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
+    wire.REQUEST_ID_REUSED: ErrorStatus(StatusCode.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
+    wire.REQUEST_IDS_FULL: ErrorStatus(StatusCode.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
 }
 """Refusals for which the library has no error of their own."""
 
 OF_ERRORS = {
-    errors.InvalidRequest: Refused(StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST"),
-    errors.Malformed: Refused(StatusCode.INVALID_ARGUMENT, "MALFORMED"),
-    errors.LimitExceeded: Refused(StatusCode.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
-    errors.SeveralPartitions: Refused(StatusCode.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
-    errors.KeyNotFound: Refused(StatusCode.NOT_FOUND, "KEY_NOT_FOUND"),
-    errors.LeaseNotFound: Refused(StatusCode.NOT_FOUND, "LEASE_NOT_FOUND"),
-    errors.LeaseExists: Refused(StatusCode.ALREADY_EXISTS, "LEASE_EXISTS"),
-    errors.NotAnInteger: Refused(StatusCode.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
-    errors.RangeTooLarge: Refused(StatusCode.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
-    LevelTooLow: Refused(StatusCode.FAILED_PRECONDITION, "LEVEL_TOO_LOW"),
-    errors.Unauthenticated: Refused(StatusCode.UNAUTHENTICATED, "UNAUTHENTICATED"),
-    errors.PermissionDenied: Refused(StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED"),
-    errors.OutOfBounds: Refused(StatusCode.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
-    errors.Compacted: Refused(StatusCode.OUT_OF_RANGE, "COMPACTED"),
-    errors.FutureRevision: Refused(StatusCode.OUT_OF_RANGE, "FUTURE_REVISION"),
-    errors.Locked: Refused(StatusCode.ABORTED, "LOCKED"),
-    errors.Busy: Refused(StatusCode.RESOURCE_EXHAUSTED, "BUSY"),
-    errors.DiskFull: Refused(StatusCode.RESOURCE_EXHAUSTED, "DISK_FULL"),
-    errors.Unavailable: Refused(StatusCode.UNAVAILABLE, "UNAVAILABLE"),
-    errors.TooStale: Refused(StatusCode.UNAVAILABLE, "TOO_STALE"),
-    errors.WrongGroup: Refused(StatusCode.UNAVAILABLE, "WRONG_GROUP"),
-    errors.ClientClosed: Refused(StatusCode.UNAVAILABLE, "STOPPING"),
-    errors.DeadlineExceeded: Refused(StatusCode.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED"),
-    errors.UnknownOutcome: Refused(StatusCode.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
-    errors.KvorumError: Refused(StatusCode.UNKNOWN, "UNSPECIFIED"),
+    errors.InvalidRequest: ErrorStatus(StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST"),
+    errors.Malformed: ErrorStatus(StatusCode.INVALID_ARGUMENT, "MALFORMED"),
+    errors.LimitExceeded: ErrorStatus(StatusCode.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
+    errors.SeveralPartitions: ErrorStatus(StatusCode.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
+    errors.KeyNotFound: ErrorStatus(StatusCode.NOT_FOUND, "KEY_NOT_FOUND"),
+    errors.LeaseNotFound: ErrorStatus(StatusCode.NOT_FOUND, "LEASE_NOT_FOUND"),
+    errors.LeaseExists: ErrorStatus(StatusCode.ALREADY_EXISTS, "LEASE_EXISTS"),
+    errors.NotAnInteger: ErrorStatus(StatusCode.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
+    errors.RangeTooLarge: ErrorStatus(StatusCode.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
+    LevelTooLow: ErrorStatus(StatusCode.FAILED_PRECONDITION, "LEVEL_TOO_LOW"),
+    errors.Unauthenticated: ErrorStatus(StatusCode.UNAUTHENTICATED, "UNAUTHENTICATED"),
+    errors.PermissionDenied: ErrorStatus(StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED"),
+    errors.OutOfBounds: ErrorStatus(StatusCode.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
+    errors.Compacted: ErrorStatus(StatusCode.OUT_OF_RANGE, "COMPACTED"),
+    errors.FutureRevision: ErrorStatus(StatusCode.OUT_OF_RANGE, "FUTURE_REVISION"),
+    errors.Locked: ErrorStatus(StatusCode.ABORTED, "LOCKED"),
+    errors.Busy: ErrorStatus(StatusCode.RESOURCE_EXHAUSTED, "BUSY"),
+    errors.DiskFull: ErrorStatus(StatusCode.RESOURCE_EXHAUSTED, "DISK_FULL"),
+    errors.Unavailable: ErrorStatus(StatusCode.UNAVAILABLE, "UNAVAILABLE"),
+    errors.TooStale: ErrorStatus(StatusCode.UNAVAILABLE, "TOO_STALE"),
+    errors.WrongGroup: ErrorStatus(StatusCode.UNAVAILABLE, "WRONG_GROUP"),
+    errors.ClientClosed: ErrorStatus(StatusCode.UNAVAILABLE, "STOPPING"),
+    errors.DeadlineExceeded: ErrorStatus(StatusCode.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED"),
+    errors.UnknownOutcome: ErrorStatus(StatusCode.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
+    errors.KvorumError: ErrorStatus(StatusCode.UNKNOWN, "UNSPECIFIED"),
 }
 """Of an error that is not here its nearest kind."""
 
 
-def refused(error: errors.KvorumError) -> Refused:
+def refused(error: errors.KvorumError) -> ErrorStatus:
     """The status and the code of an error."""
     if error._code in OF_CODES:
         return OF_CODES[error._code]

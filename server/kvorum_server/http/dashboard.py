@@ -18,8 +18,8 @@ from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRefused, Logins
 from kvorum_server.http.answers import POLICY, refuse
 from kvorum_server.http.origins import flaw_in
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
-from kvorum_server.transport.call_guard import Guard
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient
@@ -32,7 +32,7 @@ FILES = {
 }
 KEYS_MAX = 1000
 
-Client = Callable[[Caller], "AbstractAsyncContextManager[AsyncClient]"]
+Client = Callable[[RemoteCaller], "AbstractAsyncContextManager[AsyncClient]"]
 
 
 class Dashboard:
@@ -42,7 +42,7 @@ class Dashboard:
         self,
         client: Client,
         *,
-        guard: Guard,
+        guard: CallGuard,
         logins: Logins,
         hosts: Callable[[], Iterable[str]],
     ) -> None:

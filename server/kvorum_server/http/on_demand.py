@@ -13,8 +13,8 @@ from typing import Protocol, cast
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.connection import Connection, FollowedProtocol
-from kvorum_server.transport.tls_policy import Admission
-from kvorum_server.transport.unauthenticated import STRANGERS_MAX, Strangers
+from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import STRANGERS_MAX, UnauthenticatedConnections
 
 CONNECTIONS_MAX = 256 + STRANGERS_MAX
 """On each port: files are for the log and the state. Who only looks whether the node lives stays a
@@ -64,7 +64,7 @@ class HttpOnDemand:
         if not listen:
             return
         host, port = split_address(listen)
-        strangers = Strangers(files_max=CONNECTIONS_MAX)
+        strangers = UnauthenticatedConnections(files_max=CONNECTIONS_MAX)
         try:
             self._listening = await asyncio.get_running_loop().create_server(
                 lambda: ProbesProtocol(self._protocol(lambda pages: pages.probes()), strangers),
@@ -174,7 +174,7 @@ class WaitingProtocol(asyncio.Protocol):
 class ProbesProtocol(FollowedProtocol):
     """A connection on the port for probes alone, where strangers have as little time and room."""
 
-    def __init__(self, protocol: asyncio.Protocol, strangers: Strangers) -> None:
+    def __init__(self, protocol: asyncio.Protocol, strangers: UnauthenticatedConnections) -> None:
         super().__init__(protocol)
         self._strangers = strangers
 
@@ -184,7 +184,7 @@ class ProbesProtocol(FollowedProtocol):
         self.connection = Connection(
             transport.get_extra_info("peername") or NOBODY,
             strangers=self._strangers,
-            admission=Admission(),
+            admission=TlsPolicy(),
             drop=transport.abort,
         )
         self.connection.reached(transport)

@@ -5,27 +5,27 @@ from base64 import b64decode
 from aiohttp import web
 
 from kvorum_server.transport.connection import Connection, FollowedProtocol
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
 TOKEN_COOKIE = "kvorum-token"
 """What browsers show in place of an ``Authorization``."""
 
 
-def remember_caller(request: web.Request, caller: Caller) -> None:
+def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
     """Whoever has sent a password was checked, which takes a while: its token does for the rest."""
     request[CALLER] = caller
 
 
-def caller_of(request: web.Request) -> Caller:
+def caller_of(request: web.Request) -> RemoteCaller:
     """The caller, with the token of its ``Authorization`` or its cookie."""
     if CALLER in request:
-        known: Caller = request[CALLER]
+        known: RemoteCaller = request[CALLER]
         return known
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     token = token if scheme == "Bearer" else request.cookies.get(TOKEN_COOKIE, "")
     connection = connection_of(request)
-    return Caller(request.remote or "") if connection is None else connection.calls(token)
+    return RemoteCaller(request.remote or "") if connection is None else connection.calls(token)
 
 
 def password_in(request: web.Request) -> tuple[str, str] | None:

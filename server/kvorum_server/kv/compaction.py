@@ -9,7 +9,7 @@ may depend on how far it has come.
 from collections import deque
 
 from kvorum_server.config import Config
-from kvorum_server.kv.history import View
+from kvorum_server.kv.history import RowSource
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -129,7 +129,7 @@ class Retention:
         self._samples: deque[tuple[int, int]] = deque()
         """(stamp, revision the group had then), oldest first, a sixteenth of the age apart."""
 
-    def load(self, view: View, space: int, oldest_revision: int, revision: int) -> None:
+    def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
         """Samples the stamps of event rows, evenly over the revisions that are kept."""
         prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)

@@ -42,7 +42,7 @@ AFTER_REVISIONS = b"\xff"
 """Sorts after every revision, for none is negative."""
 
 
-class View(Protocol):
+class RowSource(Protocol):
     """Rows to read: an engine, its snapshot, or the overlay."""
 
     def get(self, key: bytes) -> bytes | None:
@@ -73,7 +73,7 @@ class History:
         self._event_end = table_end(space, Table.EVENT)
 
     def version_at(
-        self, view: View, key: bytes, revision: int, pending: Pending | None = None
+        self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
     ) -> bytes | None:
         """The version of one key at a revision, None when the key was not there.
 
@@ -91,7 +91,7 @@ class History:
             return None
         return self._resolve(view, escaped, *newest, pending)
 
-    def versions_at(self, view: View, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
+    def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
         """(escaped key, version) of every key of a range at the query's revision, in scan order.
 
         Yields None for work that found nothing, so that the reader can count what it spends and
@@ -140,13 +140,13 @@ class History:
                     found = self._resolve(view, escaped, *newest, None)
             yield None if found is None else (escaped, found)
 
-    def _newest(self, view: View, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
+    def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
         """The history row of a key that was its newest version at a revision, if there is one."""
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)
 
     def _scan(
-        self, view: View, table: Table, query: Range, *, beyond: bytes | None = None
+        self, view: RowSource, table: Table, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
         """The rows of a range, or those that come after the history of a key, in scan order."""
         start, end = table_range(self.space, table, query.key, query.range_end)
@@ -158,7 +158,7 @@ class History:
 
     def _resolve(
         self,
-        view: View,
+        view: RowSource,
         escaped: bytes,
         row_key: bytes,
         row: bytes,

@@ -43,7 +43,7 @@ def timestamp_command() -> Submission:
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
 
-class Lease(NamedTuple):
+class LeaseState(NamedTuple):
     """One lease. Deadline in milliseconds of log time.
 
     A *private* one is made by a put with a ttl, for that key alone. It goes with its last key, and
@@ -112,7 +112,7 @@ class LeaseTable:
         """The limit for that user, from the command being applied; 0 = none."""
         self._next_identity = 0
         self._changed: set[int] = set()
-        self._undo: dict[int, Lease | None] | None = None
+        self._undo: dict[int, LeaseState | None] | None = None
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
         self._leases = self._load()
         self.owners = _owners_of(self._leases)
@@ -122,11 +122,11 @@ class LeaseTable:
     def __len__(self) -> int:
         return len(self._leases)
 
-    def find(self, identity: int) -> Lease | None:
+    def find(self, identity: int) -> LeaseState | None:
         """The lease as it is now, None when there is none of this id."""
         return self._leases.get(identity)
 
-    def find_own(self, identity: int) -> Lease | None:
+    def find_own(self, identity: int) -> LeaseState | None:
         """The same for the present user, who cannot tell the leases of others from none: their ids
         can be guessed.
         """
@@ -198,7 +198,7 @@ class LeaseTable:
         if identity == 0:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
-        self._set(identity, Lease(ttl_ms, deadline, False, is_private, 0, self.user))
+        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, self.user))
         return identity
 
     def _choose(self) -> int:
@@ -270,7 +270,7 @@ class LeaseTable:
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):
             yield unescape(key[len(prefix) :])
 
-    def above(self, identity: int) -> Iterator[tuple[int, Lease]]:
+    def above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
         """The leases with larger ids, in the order of their ids; between entries."""
         start = self._prefix + LEASE_ID.pack(max(0, identity) + 1)
         for row_key, _ in self._overlay.scan(start, table_end(self._space, Table.LEASE)):
@@ -300,12 +300,12 @@ class LeaseTable:
 
     # --- Inside ---
 
-    def _keep_for_keys(self, identity: int, lease: Lease) -> None:
+    def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
         """Changes a lease; it is over when it has no key and lived only for that."""
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 
-    def _set(self, identity: int, lease: Lease | None) -> None:
+    def _set(self, identity: int, lease: LeaseState | None) -> None:
         """What a lease is from now on; None: it is gone."""
         before = self._leases.get(identity)
         if self._undo is not None:
@@ -343,7 +343,7 @@ class LeaseTable:
         self._heap = [(lease.deadline, identity) for identity, lease in self._leases.items()]
         heapify(self._heap)
 
-    def _load(self) -> dict[int, Lease]:
+    def _load(self) -> dict[int, LeaseState]:
         """The leases as the rows tell them. Raises DamagedRows."""
         keys: dict[int, int] = {}
         end = table_end(self._space, Table.LEASE_KEY)
@@ -355,7 +355,7 @@ class LeaseTable:
             (identity,) = LEASE_ID.unpack_from(row_key, len(self._prefix))
             ttl_ms, deadline, is_ending, is_private = LEASE_ROW.unpack_from(row)
             count, owner = keys.pop(identity, 0), owner_in(row, LEASE_ROW.size)
-            leases[identity] = Lease(ttl_ms, deadline, is_ending, is_private, count, owner)
+            leases[identity] = LeaseState(ttl_ms, deadline, is_ending, is_private, count, owner)
         if keys:
             raise DamagedRows(self._space, f"there are keys of leases that are not: {list(keys)}")
         return leases
@@ -378,7 +378,7 @@ class LeaseTable:
         assert len(self._heap) <= 2 * len(self._leases) + HEAP_SLACK, "the heap is bounded"
 
 
-def _owners_of(leases: dict[int, Lease]) -> Owners:
+def _owners_of(leases: dict[int, LeaseState]) -> Owners:
     owners = Owners()
     for identity, lease in leases.items():
         owners.move(identity, 0, lease.owner)

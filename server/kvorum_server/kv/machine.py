@@ -52,12 +52,12 @@ from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
 from kvorum_server.kv.transaction import Transactions
-from kvorum_server.kv.txn import Transaction
+from kvorum_server.kv.txn import TxnExecution
 from kvorum_server.state_machine import (
     HASH_FORMAT,
     DeferredRequest,
     MachineStatus,
-    Scan,
+    RunningScan,
     parse_batch,
 )
 from kvorum_server.storage.overlay import Overlay
@@ -373,7 +373,7 @@ class KvMachine:
         budget = Budget(self._config)
         try:
             level = self._transactions.level
-            Transaction(self._versions, self._operations, budget, level).run(txn, result)
+            TxnExecution(self._versions, self._operations, budget, level).run(txn, result)
         finally:
             self.effort += budget.spent(self._config)
         self._versions.commit()
@@ -426,7 +426,7 @@ class KvMachine:
 
     # --- Read ---
 
-    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
         """Answers from the applied state; a Scan when that takes more than a slice."""
         log_time = max(log_time, self._stamp)
         try:

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
-from kvorum_server.kv.history import History, View
+from kvorum_server.kv.history import History, RowSource
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
@@ -45,7 +45,7 @@ class Operations:
         versions: Versions,
         leases: LeaseTable,
         history: History,
-        overlay: View,
+        overlay: RowSource,
         locks: LockTable,
     ) -> None:
         self._locks = locks

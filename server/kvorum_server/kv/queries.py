@@ -26,14 +26,14 @@ from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.kv.footprint import footprint_of_range
 from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import Lease, LeaseTable
+from kvorum_server.kv.lease import LeaseState, LeaseTable
 from kvorum_server.kv.locks import NOW, TO_THE_END, locked
 from kvorum_server.kv.mvcc import FIRST_KEY, Versions, fill_item
 from kvorum_server.kv.operations import check_revision
 from kvorum_server.kv.refusal import Refusal, check_token
 from kvorum_server.kv.scan import Budget, Page, RangeScan, range_rows
 from kvorum_server.kv.transaction import Transactions
-from kvorum_server.state_machine import Scan
+from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
 
 
@@ -73,7 +73,7 @@ class Queries:
         self._keys: int | None = None
         """How many keys of users there were when none was ``added``; None: nobody has asked."""
 
-    def answer(self, query: Query, log_time: int) -> Result | Scan:
+    def answer(self, query: Query, log_time: int) -> Result | RunningScan:
         """The answer at this log time (ms); a Scan when it takes more than a slice.
 
         Raises Refusal.
@@ -170,7 +170,7 @@ class Queries:
             fill_item(answer.item, key, version)
         return result
 
-    def _range(self, query: Range) -> Result | Scan:
+    def _range(self, query: Range) -> Result | RunningScan:
         versions = self._versions
         if not query.key and not query.range_end:
             raise Refusal(ErrorCode.INVALID_REQUEST, "the key is empty")
@@ -237,7 +237,7 @@ class Queries:
         return result
 
 
-def _describe(info: LeaseInfo, identity: int, lease: Lease, log_time: int) -> None:
+def _describe(info: LeaseInfo, identity: int, lease: LeaseState, log_time: int) -> None:
     info.lease = identity
     info.ttl_ms = lease.ttl_ms
     info.remaining_ms = max(0, lease.deadline - log_time)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 from kvorum_proto.command_pb2 import Range, Result
 from kvorum_server.config import Config
-from kvorum_server.kv.history import History, View
+from kvorum_server.kv.history import History, RowSource
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
@@ -22,7 +22,7 @@ Rows = Iterator[tuple[bytes, bytes] | None]
 """(escaped key, version) in scan order; None = a row was read that gave nothing."""
 
 
-def range_rows(view: View, history: History, query: Range) -> Rows:
+def range_rows(view: RowSource, history: History, query: Range) -> Rows:
     """The versions that a range query sees."""
     if query.revision:
         return history.versions_at(view, query)

@@ -42,7 +42,7 @@ class Path:
     nested: tuple["Path", ...]
 
 
-class Transaction:
+class TxnExecution:
     """One run of one Txn command.
 
     The work is bounded for it as a whole: keys compared and keys deleted by ``range_keys_max``,

@@ -40,7 +40,7 @@ class WatchFilter:
 
 
 @dataclass(slots=True, eq=False)
-class Watch:
+class GroupWatch:
     """One watch of one connection."""
 
     connection: int
@@ -64,7 +64,7 @@ class Subscribers:
     """
 
     watch_filter: WatchFilter
-    watches: dict[Watch, None] = field(default_factory=dict)
+    watches: dict[GroupWatch, None] = field(default_factory=dict)
     told: list[bytes] = field(default_factory=list)
 
     @property
@@ -93,7 +93,7 @@ class WatchGroup:
         self._index: WatchIndex[Subscribers] = WatchIndex()
         self._told: list[Subscribers] = []
 
-    def add(self, watch: Watch) -> None:
+    def add(self, watch: GroupWatch) -> None:
         """A watch that is at the position of the watch group."""
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
@@ -104,7 +104,7 @@ class WatchGroup:
         watch.watch_group = self
         self.count += 1
 
-    def remove(self, watch: Watch) -> None:
+    def remove(self, watch: GroupWatch) -> None:
         """A watch leaves, with the position."""
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
@@ -114,7 +114,7 @@ class WatchGroup:
         watch.watch_group, watch.position = None, self.position
         self.count -= 1
 
-    def watches(self) -> list[Watch]:
+    def watches(self) -> list[GroupWatch]:
         """All of them."""
         return [
             watch for subscribers in self._subscribers.values() for watch in subscribers.watches
@@ -147,7 +147,7 @@ class WatchGroup:
             effort += 1 + len(subscribers.watches) * len(encoded) // EFFORT_BYTES
         return effort
 
-    def take_told(self) -> list[tuple[Watch, bytes]]:
+    def take_told(self) -> list[tuple[GroupWatch, bytes]]:
         """What the members were told since the last call: encoded WatchEvents without an id."""
         told = []
         for subscribers in self._told:
@@ -169,30 +169,30 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
     yield EncodedWatchEvents(events=events[begin:]).SerializeToString()
 
 
-class Watches:
+class GroupWatches:
     """All watches of a group; ``members`` has the parked ones as well."""
 
     __slots__ = ("_positions", "_told", "_watch_groups", "members")
 
     def __init__(self) -> None:
-        self.members: dict[Watch, None] = {}
+        self.members: dict[GroupWatch, None] = {}
         self._watch_groups: dict[Position, WatchGroup] = {}
         self._positions: list[Position] = []
         """Those of the watch groups, ascending."""
-        self._told: list[tuple[Watch, bytes]] = []
+        self._told: list[tuple[GroupWatch, bytes]] = []
 
     # --- Coming and going ---
 
-    def begin(self, watch: Watch) -> None:
+    def begin(self, watch: GroupWatch) -> None:
         """A new watch, parked at its position."""
         self.members[watch] = None
 
-    def end(self, watch: Watch) -> None:
+    def end(self, watch: GroupWatch) -> None:
         """A watch is over."""
         self.park(watch)
         del self.members[watch]
 
-    def join(self, watch: Watch) -> None:
+    def join(self, watch: GroupWatch) -> None:
         """A parked watch goes on from its position."""
         assert watch.watch_group is None, "a watch is in one watch group"
         watch_group = self._watch_groups.get(watch.position)
@@ -201,7 +201,7 @@ class Watches:
             self._add(watch_group)
         watch_group.add(watch)
 
-    def park(self, watch: Watch) -> None:
+    def park(self, watch: GroupWatch) -> None:
         """A watch is told nothing more until it joins again. Idempotent."""
         watch_group = watch.watch_group
         if watch_group is not None:
@@ -226,9 +226,9 @@ class Watches:
         """Whether anybody has not been told all that has happened."""
         return bool(self._positions) and self._positions[0] < changes.next_position
 
-    def too_old(self, changes: Changes) -> list[Watch]:
+    def too_old(self, changes: Changes) -> list[GroupWatch]:
         """Parks the watches whose next events were compacted; they cannot go on."""
-        ended: list[Watch] = []
+        ended: list[GroupWatch] = []
         while self._positions and self._positions[0][0] < changes.oldest_revision:
             watches = self._watch_groups[self._positions[0]].watches()
             for watch in watches:
@@ -294,7 +294,7 @@ class Watches:
         watch_group.position = position
         return watch_group
 
-    def take_told(self) -> list[tuple[Watch, bytes]]:
+    def take_told(self) -> list[tuple[GroupWatch, bytes]]:
         """What watches were told since the last call, in order: WatchEvents without an id."""
         told, self._told = self._told, []
         return told

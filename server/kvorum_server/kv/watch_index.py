@@ -46,7 +46,7 @@ class Span(Generic[AnyWatcher]):
 
 
 @dataclass(slots=True)
-class Node(Generic[AnyWatcher]):
+class IntervalNode(Generic[AnyWatcher]):
     """The spans that contain ``centre``, and the trees of those below and above it.
 
     They are here once by where they start and once by where they end. A key walks down one path and
@@ -57,8 +57,8 @@ class Node(Generic[AnyWatcher]):
     by_start: list[Span[AnyWatcher]]
     by_end: list[Span[AnyWatcher]]
     """Those that reach furthest first."""
-    below: "Node[AnyWatcher] | None"
-    above: "Node[AnyWatcher] | None"
+    below: "IntervalNode[AnyWatcher] | None"
+    above: "IntervalNode[AnyWatcher] | None"
 
 
 class WatchIndex(Generic[AnyWatcher]):
@@ -84,7 +84,7 @@ class WatchIndex(Generic[AnyWatcher]):
         self._count = 0
         self._points: dict[bytes, dict[AnyWatcher, None]] = {}
         self._spans: dict[tuple[bytes, bytes], Span[AnyWatcher]] = {}
-        self._tree: Node[AnyWatcher] | None = None
+        self._tree: IntervalNode[AnyWatcher] | None = None
         self._fresh: dict[Span[AnyWatcher], None] = {}
         """Spans that are not in the tree."""
         self._deserted = 0
@@ -167,7 +167,7 @@ class WatchIndex(Generic[AnyWatcher]):
         self._tree = _tree(sorted(self._spans.values(), key=lambda span: span.start))
 
 
-def _tree(spans: list[Span[AnyWatcher]]) -> Node[AnyWatcher] | None:
+def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
     """The tree of spans that are sorted by start; each subtree has at most half of them."""
     if not spans:
         return None
@@ -181,4 +181,4 @@ def _tree(spans: list[Span[AnyWatcher]]) -> Node[AnyWatcher] | None:
         else:
             below.append(span)
     by_end = sorted(across, key=lambda span: (not span.end, span.end), reverse=True)
-    return Node(centre, across, by_end, _tree(below), _tree(above))
+    return IntervalNode(centre, across, by_end, _tree(below), _tree(above))

@@ -21,11 +21,11 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.user_claim import claimed_user
-from kvorum_server.auth.accounts import CAPABILITIES, Accounts
+from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.auth.authorizer import Judge
+from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permission_checks import judge_capability, judge_watch
-from kvorum_server.auth.permissions import Capability, Rights
+from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.tokens import (
     RESCUE_NUMBER,
     Identity,
@@ -36,7 +36,7 @@ from kvorum_server.auth.tokens import (
 )
 from kvorum_server.config import Config
 from kvorum_server.events import Asked, Proposed
-from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
@@ -50,7 +50,7 @@ RESCUE_ROLE = Role(
     grants=[Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)],
     capabilities=CAPABILITIES,
 )
-UNLIMITED = Rights.of([RESCUE_ROLE])
+UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
@@ -61,7 +61,7 @@ class Access:
     def __init__(
         self,
         replicas: Mapping[GroupId, Replica],
-        directory: Directory,
+        directory: ClusterView,
         auditor: Auditor,
         *,
         is_guarded: bool,
@@ -74,8 +74,8 @@ class Access:
         self._is_guarded = is_guarded
         self._heard_at: int | None = None
         self._now = 0
-        self._compiled: dict[int, Rights] = {}
-        self._compiled_of: Accounts | None = None
+        self._compiled: dict[int, Permissions] = {}
+        self._compiled_of: AccountTable | None = None
         self._compiled_version = 0
 
     def tick(self, now: int) -> None:
@@ -103,7 +103,7 @@ class Access:
         return self._is_guarded and (accounts is None or self._heard_at is None)
 
     @property
-    def _accounts(self) -> Accounts | None:
+    def _accounts(self) -> AccountTable | None:
         catalog = self._directory.catalog
         return None if catalog is None else catalog.accounts
 
@@ -212,7 +212,7 @@ class Access:
         assert accounts is not None
         return make_token(accounts, identity, self.log_time + seconds * 1000)
 
-    def rights(self, identity: Identity | None, *, as_known: bool = False) -> Rights | Error:
+    def rights(self, identity: Identity | None, *, as_known: bool = False) -> Permissions | Error:
         """What somebody may do now; the error says why there is nothing. ``as_known``: also by what
         may be old.
         """
@@ -237,12 +237,12 @@ class Access:
             return Error(code=UNAUTHENTICATED, message=reason)
         return self._rights_of(accounts, identity)
 
-    def known_rights(self, identity: Identity | None) -> Rights | None:
+    def known_rights(self, identity: Identity | None) -> Permissions | None:
         """Return a user's permissions as last known, for its limits; None if there is no user."""
         rights = None if identity is None else self.rights(identity, as_known=True)
-        return rights if isinstance(rights, Rights) else None
+        return rights if isinstance(rights, Permissions) else None
 
-    def _rights_of(self, accounts: Accounts, identity: Identity) -> Rights:
+    def _rights_of(self, accounts: AccountTable, identity: Identity) -> Permissions:
         """Compiled once, and again when anything about users has changed."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
             self._compiled_of, self._compiled_version = accounts, accounts.version
@@ -250,12 +250,12 @@ class Access:
         rights = self._compiled.get(identity.number)
         if rights is None:
             roles = accounts.roles_of(accounts.users[identity.name])
-            rights = self._compiled[identity.number] = Rights.of(roles)
+            rights = self._compiled[identity.number] = Permissions.of(roles)
         return rights
 
     # --- What it may do ---
 
-    def judge(self, asked: Proposed | Asked, replica: Replica) -> Judge | Error | None:
+    def judge(self, asked: Proposed | Asked, replica: Replica) -> Authorizer | Error | None:
         """For requests to a replica; None: nobody is asked. An error is for each of them."""
         if not self.counts:
             return None
@@ -265,7 +265,7 @@ class Access:
             return rights
         is_catalog = replica.group == CATALOG_GROUP
         user = self.user(identity.name) if is_catalog and identity is not None else None
-        return Judge(
+        return Authorizer(
             rights,
             0 if identity is None else identity.number,
             replica.group,

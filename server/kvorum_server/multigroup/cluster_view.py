@@ -14,7 +14,7 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, ReplicaId
 
 
-class Directory:
+class ClusterView:
     """A view of the cluster from one node; ``replicas`` is the Host's own table."""
 
     def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:

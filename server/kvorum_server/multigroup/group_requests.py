@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_server.events import Proposed
-from kvorum_server.multigroup.cluster_view import Directory
+from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.requests import NODES
 from kvorum_server.state_machine import DeferredRequest
@@ -48,7 +48,7 @@ Conclude = Callable[[Result], None]
 
 
 @dataclass(slots=True)
-class Call:
+class GroupRequest:
     """A command on its way."""
 
     group: GroupId
@@ -62,7 +62,7 @@ class Call:
     is_overdue: bool = False
 
 
-class Calls:
+class GroupRequests:
     """The calls of one Host, in both directions; ``peers`` is the Host's own set.
 
     All calls are idempotent, and nobody relies on a single one: whoever wants the effect asks again
@@ -74,7 +74,7 @@ class Calls:
         self,
         *,
         identity: NodeId,
-        directory: Directory,
+        directory: ClusterView,
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
@@ -85,7 +85,7 @@ class Calls:
         self._peers = peers
         self._ticks = 0
         self._last_number = 0
-        self._calls: dict[int, Call] = {}
+        self._calls: dict[int, GroupRequest] = {}
         self._leaders: dict[GroupId, NodeId] = {}
         """Who led a group when it was asked last."""
         self._served: dict[int, tuple[NodeId, int]] = {}
@@ -123,7 +123,7 @@ class Calls:
         """Sends a command to the leader of a group; ``conclude`` gets its answer, if any comes."""
         self._last_number += 1
         commands = CommandBatch(submissions=[command]).SerializeToString()
-        call = self._calls[self._last_number] = Call(
+        call = self._calls[self._last_number] = GroupRequest(
             group, commands, conclude, self._ticks, deferred
         )
         self._send(self._last_number, call, self._leader_of(group), outbox)
@@ -177,7 +177,7 @@ class Calls:
         reachable = [one for one in holders if one != tried and one in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None
 
-    def _send(self, number: int, call: Call, target: NodeId | None, outbox: Outbox) -> None:
+    def _send(self, number: int, call: GroupRequest, target: NodeId | None, outbox: Outbox) -> None:
         if target is None:
             del self._calls[number]
             if call.deferred in self._deferred_requests and not call.is_overdue:

@@ -23,12 +23,12 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
 from kvorum_server.multigroup.balancing import Balancing
-from kvorum_server.multigroup.cluster_view import Directory
-from kvorum_server.multigroup.group_requests import Calls
+from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.group_requests import GroupRequests
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.multigroup.reconcile import next_step
 from kvorum_server.multigroup.removed_users import release_removed_users
-from kvorum_server.multigroup.replica_registry import Replicas
+from kvorum_server.multigroup.replica_registry import ReplicaRegistry
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
@@ -70,7 +70,7 @@ class SecretSource(Protocol):
         ...
 
 
-class Membership:
+class MembershipManager:
     """The part of one Host; ``peers`` is the Host's own set of connected nodes."""
 
     def __init__(
@@ -78,10 +78,10 @@ class Membership:
         *,
         identity: NodeId,
         config: Config,
-        replicas: Replicas,
-        directory: Directory,
+        replicas: ReplicaRegistry,
+        directory: ClusterView,
         peers: Collection[NodeId],
-        calls: Calls,
+        calls: GroupRequests,
         secrets: SecretSource,
     ) -> None:
         self._calls = calls

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from kvorum_server.auth.accounts import Accounts
+from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 
@@ -10,7 +10,7 @@ COMMANDS_MAX = 256
 """Commands of each kind that a partition has in flight for removed users."""
 
 
-def release_removed_users(accounts: Accounts, replicas: Iterable[Replica]) -> None:
+def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> None:
     """Queue the next commands for removed users in each partition that this node leads."""
     machines = [
         (replica, replica.machine)

@@ -37,13 +37,13 @@ from kvorum_server.kv.group_view import GroupView
 from kvorum_server.kv.lease import timestamp_command
 from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.checkpoints import Checkpoints
-from kvorum_server.multigroup.cluster_view import Directory
-from kvorum_server.multigroup.group_requests import Calls
+from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.group_requests import GroupRequests
 from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
-from kvorum_server.multigroup.membership import Membership, SecretSource
+from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
-from kvorum_server.multigroup.replica_registry import Replicas
-from kvorum_server.multigroup.watch_manager import Watching
+from kvorum_server.multigroup.replica_registry import ReplicaRegistry
+from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.multigroup.writes import Writes
 from kvorum_server.placement.bootstrap import initial_configurations
 from kvorum_server.replica.batching import error_result
@@ -71,15 +71,15 @@ def _is_guarded(config: Config) -> bool:
     return bool(config.tls_certificate) and config.tls_plain == "refused"
 
 
-class HostRandomness(Randomness, SecretSource, Protocol):
+class NodeRandomness(Randomness, SecretSource, Protocol):
     """Where all chance of a node comes from."""
 
 
-class Host:
+class ReplicaManager:
     """All replicas of a node. Every method but ``turn`` only looks."""
 
     def __init__(
-        self, *, config: Config, engine: Engine, recovered: Recovered, randomness: HostRandomness
+        self, *, config: Config, engine: Engine, recovered: Recovered, randomness: NodeRandomness
     ) -> None:
         self.config = config
         self.identity: NodeId = recovered.identity
@@ -100,7 +100,7 @@ class Host:
         """Whether all replicas could do without a tick when they were looked at last."""
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
-        self._replicas = Replicas(
+        self._replicas = ReplicaRegistry(
             config=config,
             overlay=self._overlay,
             recovered=recovered,
@@ -110,14 +110,14 @@ class Host:
             unguarded=self._unguarded,
         )
         self.replicas = self._replicas.by_group
-        self.directory = Directory(self.replicas)
-        self._calls = Calls(
+        self.directory = ClusterView(self.replicas)
+        self._calls = GroupRequests(
             identity=self.identity,
             directory=self.directory,
             peers=self.peers,
             activate=self._activate,
         )
-        self._membership = Membership(
+        self._membership = MembershipManager(
             identity=self.identity,
             config=config,
             replicas=self._replicas,
@@ -132,7 +132,7 @@ class Host:
         self.access = Access(
             self.replicas, self.directory, self._auditor, is_guarded=_is_guarded(config)
         )
-        self._watching = Watching(config, self.replicas, self.access)
+        self._watching = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
         self._checkpoints = Checkpoints(config, self.replicas)
         if recovered.bootstrap is not None:

@@ -21,7 +21,7 @@ from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.replica.snapshot_stream import SnapshotReceiver
-from kvorum_server.replica.snapshot_transfers import Transfers
+from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.errors import StateDamaged, WalDamage
 from kvorum_server.storage.lost_state import start_over
@@ -46,7 +46,7 @@ from kvorum_server.types import (
 )
 
 
-class Replicas:
+class ReplicaRegistry:
     """All replicas of a node, ``by_group``; a node holds at most one of each group.
 
     An id that was removed once never comes back (``retired``), however late a message is.
@@ -141,7 +141,7 @@ class Replicas:
             machine=machine,
             applied_configuration=applied_configuration,
             log_start=recovered.log_start[0],
-            transfers=Transfers(
+            transfers=SnapshotTransfers(
                 overlay=self._overlay,
                 config=self.config,
                 new_transfer=self._new_transfer,

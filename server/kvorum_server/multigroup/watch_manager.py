@@ -29,7 +29,7 @@ from kvorum_server.config import Config
 from kvorum_server.events import WatchesAsked
 from kvorum_server.kv.changes import Changes, Position
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import Watch, Watches, WatchFilter
+from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
 from kvorum_server.kv.watch_index import KEY_SPACE_END
 from kvorum_server.multigroup.access import Access
 from kvorum_server.replica.outbox import Outbox
@@ -42,10 +42,10 @@ BUSY_RETRY_MS = 1000
 
 
 @dataclass(slots=True)
-class Watcher:
+class ConnectionWatches:
     """What one connection watches."""
 
-    watches: dict[int, tuple[GroupId, Watch]] = field(default_factory=dict)
+    watches: dict[int, tuple[GroupId, GroupWatch]] = field(default_factory=dict)
     is_paused: bool = False
     newest: int = 0
     """The last watch that was asked for."""
@@ -75,7 +75,7 @@ class Watcher:
         return position, min([self.newest, *not_yet])
 
 
-class Watching:
+class WatchManager:
     """The watches of one Host; ``replicas`` is the Host's own table.
 
     Any replica serves, from what it has applied; where it has got its state from, log or snapshot,
@@ -89,8 +89,8 @@ class Watching:
         self._access = access
         self._judged_by = access.version
         self._replicas = replicas
-        self._watchers: dict[int, Watcher] = {}
-        self._groups: dict[GroupId, Watches] = {}
+        self._watchers: dict[int, ConnectionWatches] = {}
+        self._groups: dict[GroupId, GroupWatches] = {}
         self._due_marks: dict[tuple[int, GroupId], bool] = {}
         """Connections that are to be told how far they are in a group; True: now, not only when
         they are up to date."""
@@ -104,7 +104,9 @@ class Watching:
 
     def ask(self, event: WatchesAsked, outbox: Outbox) -> None:
         """Begins and ends watches of a connection."""
-        watcher = self._watchers.setdefault(event.connection, Watcher(identity=event.identity))
+        watcher = self._watchers.setdefault(
+            event.connection, ConnectionWatches(identity=event.identity)
+        )
         for created in event.created:
             assert created.watch > watcher.newest, "the ids of watches rise"
             watcher.newest = created.watch
@@ -118,7 +120,9 @@ class Watching:
         for group in event.progress:
             self._due_marks[event.connection, group] = True
 
-    def _refuse(self, connection: int, watcher: Watcher, created: WatchCreate) -> Error | None:
+    def _refuse(
+        self, connection: int, watcher: ConnectionWatches, created: WatchCreate
+    ) -> Error | None:
         """Why a watch cannot begin. Where its group is not here, the next ``serve`` says so."""
         denied = self._access.refuse_watch(connection, watcher.identity, created)
         if denied is not None:
@@ -153,17 +157,17 @@ class Watching:
             return error
         return None
 
-    def _begin(self, connection: int, watcher: Watcher, created: WatchCreate) -> None:
+    def _begin(self, connection: int, watcher: ConnectionWatches, created: WatchCreate) -> None:
         changes = self._changes(created.group)
         watches = self._groups.get(created.group)
         if watches is None:
-            watches = self._groups[created.group] = Watches()
+            watches = self._groups[created.group] = GroupWatches()
             if changes is not None:
                 changes.listen()
         position, now = (created.from_revision, 0), (0, 0)
         if not created.from_revision and changes is not None:
             position = now = changes.next_position
-        watch = Watch(
+        watch = GroupWatch(
             connection=connection,
             number=created.watch,
             watch_filter=WatchFilter(
@@ -184,7 +188,7 @@ class Watching:
         if not watcher.is_paused:
             watches.join(watch)
 
-    def _forget(self, watcher: Watcher, number: int) -> None:
+    def _forget(self, watcher: ConnectionWatches, number: int) -> None:
         """A watch is over; one that is not there has ended already."""
         known = watcher.watches.pop(number, None)
         if known is not None:
@@ -297,7 +301,7 @@ class Watching:
             return False
         return elapsed > silence_ms
 
-    def _advance(self, watches: Watches, changes: Changes, outbox: Outbox) -> None:
+    def _advance(self, watches: GroupWatches, changes: Changes, outbox: Outbox) -> None:
         oldest = changes.oldest_revision
         for watch in watches.too_old(changes):
             error = _error(
@@ -330,7 +334,7 @@ class Watching:
         for watch in list(self._groups[group].members):
             self._end_watch(watch, error, outbox)
 
-    def _end_watch(self, watch: Watch, error: Error, outbox: Outbox) -> None:
+    def _end_watch(self, watch: GroupWatch, error: Error, outbox: Outbox) -> None:
         self._forget(self._watchers[watch.connection], watch.number)
         outbox.watched(watch.connection).ended.append((watch.number, error))
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterator
 
 from kvorum_server.http.probes import Check
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
@@ -17,9 +17,9 @@ class Health:
     whether the node wants to join a cluster that exists.
     """
 
-    def __init__(self, host: Host, joins: Callable[[], bool]) -> None:
-        config = host.config
-        self._host = host
+    def __init__(self, manager: ReplicaManager, joins: Callable[[], bool]) -> None:
+        config = manager.config
+        self._manager = manager
         self._joins = joins
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
         self._led_at: float | None = None
@@ -38,7 +38,7 @@ class Health:
         """Whether a leader of any partition of this node is known, or of the catalog where it holds
         none. That one partition of many has lost its quorum takes no node out of service.
         """
-        replicas = self._host.replicas
+        replicas = self._manager.replicas
         partitions = (one for group, one in replicas.items() if group != CATALOG_GROUP)
         if any(replica.consensus.hears_leader for replica in partitions):
             return True
@@ -50,23 +50,25 @@ class Health:
         return (
             Check("member", self._flaw_of_membership()),
             Check("leader", "" if self._is_led else "no leader has been heard; is there a quorum?"),
-            Check("disk", "writes are refused until space is free" if self._host.disk_full else ""),
+            Check(
+                "disk", "writes are refused until space is free" if self._manager.disk_full else ""
+            ),
             Check("state", ", ".join(self._incomplete())),
-            Check("running", "the node hands over and leaves" if self._host.stopping else ""),
+            Check("running", "the node hands over and leaves" if self._manager.stopping else ""),
         )
 
     def _flaw_of_membership(self) -> str:
-        host = self._host
-        if host.was_removed:
+        manager = self._manager
+        if manager.was_removed:
             return "removed from the cluster"
-        if host.bootstrap is None:
+        if manager.bootstrap is None:
             others = "to be let in" if self._joins() else "for the other initial nodes"
             return f"waiting {others}"
         return ""
 
     def _incomplete(self) -> Iterator[str]:
         """The states that this node should have and has not: lost ones, and those of a newcomer."""
-        replicas = self._host.replicas
+        replicas = self._manager.replicas
         missing = self._wanted().difference(replicas)
         missing.update(
             group
@@ -77,7 +79,7 @@ class Health:
             yield f"group {group} waits for its state"
 
     def _wanted(self) -> set[GroupId]:
-        catalog = self._host.directory.catalog
+        catalog = self._manager.directory.catalog
         if catalog is None:
             return set()
         index = catalog.status().applied_index
@@ -86,7 +88,7 @@ class Health:
             wanted = {
                 group
                 for group, placement in catalog.roster.placements.items()
-                if any(seat.identity == self._host.identity for seat in placement.seats)
+                if any(seat.identity == self._manager.identity for seat in placement.seats)
             }
             self._placed = catalog, index, wanted
         return wanted

@@ -1,7 +1,7 @@
 """Tells an operator which groups of this node have no leader, and whom it does not reach."""
 
 from kvorum_proto.shorten import shorten
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog
 
@@ -15,10 +15,10 @@ class LeaderlessGroups:
     ``now`` is seconds of a monotonic clock.
     """
 
-    def __init__(self, host: Host, peers: PeerStreams, log: OperatorLog) -> None:
-        config = host.config
+    def __init__(self, manager: ReplicaManager, peers: PeerStreams, log: OperatorLog) -> None:
+        config = manager.config
         self._grace_seconds = PATIENCE_TIMEOUTS * config.election_ticks_max * config.tick_ms / 1000
-        self._host = host
+        self._manager = manager
         self._peers = peers
         self._log = log
         self._since: dict[GroupId, float] = {}
@@ -28,13 +28,13 @@ class LeaderlessGroups:
 
     def look(self, now: float) -> None:
         """Once in a while."""
-        replicas = self._host.replicas.items()
+        replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.hears_leader]
         self._since = {group: self._since.get(group, now) for group in missing}
         late = [group for group in missing if now - self._since[group] > self._grace_seconds]
         if late and now - self._told_at >= REPEAT_SECONDS:
             self._is_told, self._told_at = True, now
-            absent = self._peers.without_stream(self._host.directory.contacts())
+            absent = self._peers.without_stream(self._manager.directory.contacts())
             self._log.warning(
                 "no leader",
                 groups=shorten(", ".join(map(str, sorted(late)))),

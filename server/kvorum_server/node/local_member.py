@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, is_everywhere, parse_addresses
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.startup_checks import (
     address_of_member,
     check_first_start,
@@ -29,13 +29,13 @@ class LocalMember:
         self,
         *,
         config: Config,
-        host: Host,
+        manager: ReplicaManager,
         wal: WriteAheadLog,
         recovered_end: Position,
         random_bits: Callable[[int], int],
     ) -> None:
         self._config = config
-        self._host = host
+        self._manager = manager
         self._wal = wal
         self._recovered_end = recovered_end
         self._random_bits = random_bits
@@ -66,10 +66,10 @@ class LocalMember:
 
     def check_beginning(self) -> None:
         """Raises ConfigError when the node was told something else than its directory says."""
-        host, bootstrap = self._host, self._host.bootstrap
+        manager, bootstrap = self._manager, self._manager.bootstrap
         if bootstrap is not None:
             born = {member.identity: member.name for member in bootstrap.members}
-            own = host.directory.name_of(host.identity) or born.get(host.identity)
+            own = manager.directory.name_of(manager.identity) or born.get(manager.identity)
             text = None if self.joins else self._initial_cluster
             check_restart(self._config, text, bootstrap, own or "")
         elif not self.joins:
@@ -79,16 +79,16 @@ class LocalMember:
 
     def introduction(self) -> Self:
         """What it says of itself."""
-        config, host = self._config, self._host
-        directory = host.directory
+        config, manager = self._config, self._manager
+        directory = manager.directory
         catalog = directory.catalog
         roster = None if catalog is None else catalog.roster
-        bootstrap = host.bootstrap if host.has_bootstrapped else None
+        bootstrap = manager.bootstrap if manager.has_bootstrapped else None
         told = choices_told(config, founds=self._is_founder)
         return Self(
             name=config.name,
-            identity=host.identity,
-            boot=host.boot,
+            identity=manager.identity,
+            boot=manager.boot,
             supported_level=FEATURE_LEVEL,
             initial_cluster_hash=self._initial_cluster.hash if self._initial_cluster else b"",
             bootstrap=bootstrap,
@@ -118,7 +118,7 @@ class LocalMember:
         told = config.advertise or self._moved.get(config.name, config.listen)
         if not is_everywhere(told):
             return told
-        _, known = self._host.directory.addresses().get(self._host.identity, ("", ""))
+        _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         named = self._initial_cluster.addresses if self._initial_cluster else {}
         return known or named.get(config.name, told)
 
@@ -129,8 +129,8 @@ class LocalMember:
         record or its operator names. Members may have moved: what the operator says of that counts
         as well, and every address that he names while this node is without most of them.
         """
-        host, bootstrap = self._host, self._host.bootstrap
-        known = host.directory.contacts()
+        manager, bootstrap = self._manager, self._manager.bootstrap
+        known = manager.directory.contacts()
         if not known:
             known = tuple(Contact(address) for address in self.joins)
             if bootstrap is not None:
@@ -151,7 +151,7 @@ class LocalMember:
         return [
             contact
             for contact in known
-            if contact.identity != host.identity
+            if contact.identity != manager.identity
             and (contact.identity or contact.name != self._config.name)
             and contact.address != self._config.listen
             and (contact.name or contact.address != self._config.advertise)
@@ -159,21 +159,23 @@ class LocalMember:
 
     def _exchanged(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
         """A member whose address this node has today may have taken the one that this node had."""
-        own = next((one.address for one in known if one.identity == self._host.identity), "")
+        own = next((one.address for one in known if one.identity == self._manager.identity), "")
         here = self._config.listen
         return tuple(
             Contact(own, one.name, one.identity)
             for one in known
-            if one.address == here and own not in ("", here) and one.identity != self._host.identity
+            if one.address == here
+            and own not in ("", here)
+            and one.identity != self._manager.identity
         )
 
     @property
     def _moved(self) -> Mapping[str, str]:
-        return moved_members(self._initial_cluster, self._host.bootstrap)
+        return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
         """Where the others should reach it; empty while the cluster does not know it."""
-        _, known = self._host.directory.addresses().get(self._host.identity, ("", ""))
+        _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
 
     # --- A new cluster ---

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 
 from kvorum_server.events import Write
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.wal import WriteAheadLog
 
 
@@ -82,12 +82,12 @@ class LogWriter:
         count = len(self._writes)
         try:
             self._append(count)
-        except DiskFull as error:
+        except NoSpaceLeft as error:
             self._disk_full(str(error), count)
             count = 1
             try:
                 self._append(count)
-            except DiskFull:
+            except NoSpaceLeft:
                 return
         self._was_busy, self._has_claimed = True, False
         self._sync([self._writes.popleft().number for _ in range(count)][-1])

@@ -25,7 +25,7 @@ from kvorum_proto.cluster_pb2 import Activity
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_files import expand_home
 from kvorum_server.auth.auditor import Act
-from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
@@ -37,7 +37,7 @@ from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.on_demand import HttpOnDemand
 from kvorum_server.initial_cluster import split_address
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog
 from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.health import Absences, Health
@@ -50,12 +50,12 @@ from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import leave_note, open_directory
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
 from kvorum_server.node.worker import Worker
-from kvorum_server.peers.peer_connections import Peers
+from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import Anchors, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.transport.call_guard import Guard, Note
+from kvorum_server.transport.call_guard import CallGuard, Note
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.transport.tls_policy import PlainHosts
 from kvorum_server.types import NodeId
@@ -111,16 +111,16 @@ class Node:
         self._stopped = self._loop.create_future()
         self._tls = open_tls(self.config, self._warn_of_tls)
         with contextlib.ExitStack() as resources:
-            opened, engine, host = self._open(resources)
-            self._dialler = self._make_dialler(host)
+            opened, engine, manager = self._open(resources)
+            self._dialler = self._make_dialler(manager)
             member = LocalMember(
                 config=self.config,
-                host=host,
+                manager=manager,
                 wal=opened.log,
                 recovered_end=opened.recovered.end,
                 random_bits=secrets.randbits,
             )
-            if host.bootstrap is None and self.config.discovery_srv:
+            if manager.bootstrap is None and self.config.discovery_srv:
                 from kvorum_server.discovery.search import find_cluster
 
                 found = await find_cluster(self.config, self._log, self._dialler)
@@ -137,10 +137,10 @@ class Node:
             resources.callback(self._flush_worker.stop)
             self._sync_worker = Worker("sync", self._fail)
             resources.callback(self._sync_worker.stop)
-            self._peers = Peers(self._fail, self.config.peer_transport, self._dialler)
+            self._peers = PeerConnections(self._fail, self.config.peer_transport, self._dialler)
             self.core = NodeCore(
                 config=self.config,
-                host=host,
+                manager=manager,
                 engine=engine,
                 disk=opened.disk,
                 wal=opened.log,
@@ -164,15 +164,15 @@ class Node:
                 await server.stop(0.2)
                 self._log.info("stopped")
 
-    def _make_dialler(self, host: Host) -> NodeDialler:
-        return NodeDialler(self._tls, self.config.accepts_plaintext, host.access.is_revoked)
+    def _make_dialler(self, manager: ReplicaManager) -> NodeDialler:
+        return NodeDialler(self._tls, self.config.accepts_plaintext, manager.access.is_revoked)
 
     def _warn_of_tls(self, reason: str) -> None:
         self._log.warning("certificates not renewed", reason=reason)
 
-    def _open(self, resources: contextlib.ExitStack) -> tuple[OpenLog, RocksEngine, Host]:
+    def _open(self, resources: contextlib.ExitStack) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
         """Opens log and engine; raises a StorageError with one line when that cannot be."""
-        opened, engine, host = open_directory(
+        opened, engine, manager = open_directory(
             self.config,
             may_join=bool(named_others(self.config) or self.config.discovery_srv),
             moved=self._state_moved,
@@ -184,7 +184,7 @@ class Node:
             self._log.error("quarantined", damage=opened.damage.found, moved_to=str(opened.place))
         if opened.recovered.torn_bytes:
             self._log.info("torn tail cut", bytes=opened.recovered.torn_bytes)
-        return opened, engine, host
+        return opened, engine, manager
 
     def _close_engine(self, engine: RocksEngine) -> None:
         """What a node stops over is told, and not what its state says to that."""
@@ -199,17 +199,17 @@ class Node:
 
     async def _serve(self, resources: contextlib.ExitStack) -> Server:
         """Lets clients and peers in, and begins to tick."""
-        core, host = self.core, self.core.host
+        core, manager = self.core, self.core.manager
         self.absences = Absences(self._loop.time())
         self.last_backups = LastBackups(self.config.data)
         self.clock_steps = ClockSteps(time.time(), boot_time())
         self.certificates = Certificates(self._tls)
         self._activity = ActivityLog(self._instruments, self._loop.time())
         note = self._open_audit_log(resources)
-        guard, logins = Guard(host.access, note), Logins(host.access, note)
+        guard, logins = CallGuard(manager.access, note), Logins(manager.access, note)
         self.gateway = Gateway(
             self.config,
-            lambda: host.directory.level,
+            lambda: manager.directory.level,
             dialler=self._dialler,
             identity=guard.identity,
             token=guard.token,
@@ -220,15 +220,15 @@ class Node:
             self.config,
             ClientCalls(core.sessions, core.watches, self._fail),
             ClusterCalls(
-                directory=host.directory,
+                directory=manager.directory,
                 status=lambda question: node_status(self, question),
                 post=core.post,
             ),
             self._peers,
-            Backups(
+            BackupService(
                 config=self.config,
-                header=lambda: backup_header(host, self.version),
-                view=host.view,
+                header=lambda: backup_header(manager, self.version),
+                view=manager.view,
                 complete=lambda group: self.last_backups.note(group, time.time()),
                 fail=self._fail,
             ),
@@ -239,7 +239,7 @@ class Node:
             guard.refuse,
             self._tls,
             PlainHosts(lambda host: self._log.warning("speaks no TLS yet", address=host)),
-            host.access.is_revoked,
+            manager.access.is_revoked,
             guard.note_rejection,
         )
         await self._answer_dns(resources)
@@ -253,7 +253,7 @@ class Node:
         self._guard(self._look_at_health)
         self._guard(self._look_at_directory)
         self._warn_of_slowness()
-        self._log.info("serving", address=self.config.listen, identity=f"{host.identity:016x}")
+        self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
 
     async def _answer_dns(self, resources: contextlib.ExitStack) -> None:
@@ -263,13 +263,15 @@ class Node:
             from kvorum_server.discovery.members import view_of
             from kvorum_server.discovery.name_server import NameServer
 
-            name_server = NameServer(self.config, lambda: view_of(self.core.host), self.dns_counts)
+            name_server = NameServer(
+                self.config, lambda: view_of(self.core.manager), self.dns_counts
+            )
             resources.callback(name_server.close)
             await name_server.start()
 
-    def _make_http(self, guard: Guard, logins: Logins) -> HttpOnDemand:
-        host = self.core.host
-        self._health = Health(host, lambda: bool(self.core.member.joins))
+    def _make_http(self, guard: CallGuard, logins: Logins) -> HttpOnDemand:
+        manager = self.core.manager
+        self._health = Health(manager, lambda: bool(self.core.member.joins))
         checks = self._health.checks
 
         async def load() -> "HttpServer":
@@ -315,7 +317,7 @@ class Node:
                 if act.origin and caller is not None and (caller.names.node or self._tls is None):
                     address, via = shorten(act.origin), address
                 self._audit.write(
-                    user=self.core.host.access.name_of(act.user) or proved,
+                    user=self.core.manager.access.name_of(act.user) or proved,
                     address=address,
                     via=via,
                     act=act.what,
@@ -326,7 +328,7 @@ class Node:
 
     def _hosts(self) -> set[str]:
         """The names under which this node and the others are known."""
-        config, known = self.config, self.core.host.directory.addresses().values()
+        config, known = self.config, self.core.manager.directory.addresses().values()
         addresses = [address for _, address in known] + [config.advertise or config.listen]
         return {split_address(one)[0] for one in addresses} | {
             *map(str.strip, config.http_hosts.split(","))
@@ -348,10 +350,10 @@ class Node:
         from kvorum_server.discovery.search import RETRY_SECONDS, search
 
         core = self.core
-        while core.host.bootstrap is None:
+        while core.manager.bootstrap is None:
             await asyncio.sleep(RETRY_SECONDS)
             found = await search(self.config, self._dialler)
-            if found is None or core.host.bootstrap is not None:
+            if found is None or core.manager.bootstrap is not None:
                 continue
             if core.member.follow(found.initial_cluster, found.members):
                 self._log.info("nodes changed in DNS", nodes=found.describe())
@@ -374,11 +376,13 @@ class Node:
     def _stop_when_led_elsewhere(self, deadline: float) -> None:
         if self._stopped.done():
             return
-        host, remaining = self.core.host, deadline - self._loop.time()
+        manager, remaining = self.core.manager, deadline - self._loop.time()
         # Without a leader no entry can arrive, so log time gets only a short part of the wait.
         waited = self.config.shutdown_grace_ms / 2000 - remaining
-        has_log_time = host.has_saved_log_time or waited >= self.config.election_timeout_ms / 1000
-        if (has_log_time and not host.leads) or remaining <= 0:
+        has_log_time = (
+            manager.has_saved_log_time or waited >= self.config.election_timeout_ms / 1000
+        )
+        if (has_log_time and not manager.leads) or remaining <= 0:
             self._stopped.set_result(0)
         else:
             self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_when_led_elsewhere, deadline)
@@ -408,7 +412,7 @@ class Node:
             except BaseException as error:  # noqa: BLE001 - a bug or a broken machine: stop
                 self._fail(error)
 
-    def sent_away(self, reason: str) -> None:
+    def expelled(self, reason: str) -> None:
         """See ``Driver``."""
         if not self._stopped.done():
             self._stopped.set_exception(ConfigError(reason))
@@ -443,7 +447,7 @@ class Node:
 
     def _close_revoked(self) -> None:
         """Close the connections of certificates that were revoked in this turn."""
-        revoked = self.core.host.access.revoked_certificates
+        revoked = self.core.manager.access.revoked_certificates
         if revoked is not self._revoked:
             self._revoked = revoked
             self._server.close_revoked()
@@ -471,10 +475,10 @@ class Node:
     def _look_at_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._anchors.check()
-        self.absences.look(self.core.host.peers, now)
+        self.absences.look(self.core.manager.peers, now)
         if step := self.clock_steps.look(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
-        alarm = plaintext_alarm(self.core.host, self.config)
+        alarm = plaintext_alarm(self.core.manager, self.config)
         if alarm and not self._plaintext_alarm:
             self._log.warning("plaintext accepted", reason=alarm)
         self._plaintext_alarm = alarm

@@ -14,7 +14,7 @@ from typing import Protocol
 from kvorum_proto.kv_pb2 import ServerHello
 from kvorum_server.clients.client_streams import ClientStreams
 from kvorum_server.clients.hello import HelloCache
-from kvorum_server.clients.request_streams import Sessions
+from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import MIB, Config
 from kvorum_server.events import (
@@ -26,11 +26,11 @@ from kvorum_server.events import (
     Stopping,
     Ticked,
 )
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.leaderless import LeaderlessGroups
 from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.log_writer import LogWriter
-from kvorum_server.node.startup_checks import doubt_about_address
+from kvorum_server.node.startup_checks import address_warning
 from kvorum_server.node.tick_clock import TickClock
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.placement.bootstrap import ignored_settings
@@ -82,7 +82,7 @@ class Driver(Protocol):
         """Keeps a stream to whoever is at an address, as ``Dialling`` says."""
         ...
 
-    def sent_away(self, reason: str) -> None:
+    def expelled(self, reason: str) -> None:
         """Ends the node: its peers will not have it, and its operator has to do something."""
         ...
 
@@ -101,7 +101,7 @@ class NodeCore:
         self,
         *,
         config: Config,
-        host: Host,
+        manager: ReplicaManager,
         engine: Engine,
         disk: Disk,
         wal: WriteAheadLog,
@@ -110,7 +110,7 @@ class NodeCore:
         log: OperatorLog,
     ) -> None:
         self.config = config
-        self.host = host
+        self.manager = manager
         self.engine = engine
         self.wal = wal
         self.member = member
@@ -128,7 +128,7 @@ class NodeCore:
         self._room_bytes = self._volume_bytes = 0
         self._flush: int | None = None
         """A flush that waits for room on the disk."""
-        self._hello = HelloCache(host, config.name)
+        self._hello = HelloCache(manager, config.name)
         self.log_writer = LogWriter(
             wal=wal,
             claim_idle_ms=config.claim_idle_ms,
@@ -143,14 +143,14 @@ class NodeCore:
             member=member,
             post=self.post,
             dial=driver.dial,
-            sent_away=driver.sent_away,
+            expelled=driver.expelled,
             log=log,
         )
-        self._leaderless = LeaderlessGroups(host, self.peers, log)
+        self._leaderless = LeaderlessGroups(manager, self.peers, log)
         self.clients = clients = ClientStreams(
-            config=config, post=self.post, hello=self.hello, access=host.access
+            config=config, post=self.post, hello=self.hello, access=manager.access
         )
-        self.sessions = Sessions(clients, self._is_flooded)
+        self.sessions = RequestStreams(clients, self._is_flooded)
         self.watches = WatchStreams(clients)
         self.tick_clock = TickClock(
             tick_seconds=config.tick_ms / 1000,
@@ -162,7 +162,7 @@ class NodeCore:
         """Begins to reach the others and to count ticks; who is alone founds a cluster."""
         self.tick_clock.next_at = now
         self._wake_when_due()
-        if self.host.bootstrap is None and not self.member.joins and not self.member.contacts(0):
+        if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
             alone = self.member.found({})
             assert alone is not None
             self.post(Bootstrapped(alone))
@@ -183,9 +183,9 @@ class NodeCore:
         left = event if self._turn_is_due else self._absorb(event)
         if left is not None:
             self._inbox.append(left)
-        if left is not None or self.host.has_work:
+        if left is not None or self.manager.has_work:
             self._turn_soon()
-        elif self.tick_clock.is_resting and not self.host.rest_ticks:
+        elif self.tick_clock.is_resting and not self.manager.rest_ticks:
             self.tick_clock.rest(0)
             self._wake_when_due()
 
@@ -196,7 +196,7 @@ class NodeCore:
         now = self._driver.clock()
         try:
             self._count_rested(now)
-            return self.host.absorb(event, now)
+            return self.manager.absorb(event, now)
         except Exception as error:  # noqa: BLE001 - a bug: the next turn raises it
             self._failure = error
             return event
@@ -218,7 +218,7 @@ class NodeCore:
         self._turn_is_due = False
         self._count_rested(now)
         events, self._inbox = self._inbox, []
-        effects = self.host.turn(int(now * 1000), events, now, waited)
+        effects = self.manager.turn(int(now * 1000), events, now, waited)
         self.tick_clock.rest(0 if self._is_busy(effects) else self._rest_ticks())
         self._wake_when_due()
         return effects
@@ -275,13 +275,13 @@ class NodeCore:
 
     def _rest_ticks(self) -> int:
         """In how many of the next ticks there is nothing to look at, here and in the Host."""
-        return min(self.host.rest_ticks, -self._ticks % SECOND_TICKS)
+        return min(self.manager.rest_ticks, -self._ticks % SECOND_TICKS)
 
     def _count_rested(self, now: float) -> None:
         """The Host has to know how many ticks have passed before it takes in anything else."""
         if rested := self.tick_clock.rested(now):
             self._ticks += rested
-            self.host.rest(rested)
+            self.manager.rest(rested)
 
     def _wake_when_due(self) -> None:
         at = self.tick_clock.wakes_at
@@ -316,7 +316,7 @@ class NodeCore:
             if self._told_log_end != self.wal.durable_end:
                 self._told_log_end = self.wal.durable_end
                 self.peers.tell_log_end()
-        self.sessions.look_around(engine_is_behind=self.engine.stats().pressure >= 1)
+        self.sessions.refresh_overload(engine_is_behind=self.engine.stats().pressure >= 1)
         self.log_writer.tick(now)
         self._flush_if_it_fits()
         if (self._has_news or self._is_due(HELLO_TICKS)) and self._hello.refresh():
@@ -327,9 +327,9 @@ class NodeCore:
         if self.clients.have_other_rights():
             self.sessions.judge_again()
             self.watches.judge_again()
-        if self.host.was_removed:
+        if self.manager.was_removed:
             self._driver.leave()
-        if self.host.has_bootstrapped and not self._has_announced:
+        if self.manager.has_bootstrapped and not self._has_announced:
             self._has_announced = True
             self.peers.announce()
         self._looked_at = self._ticks
@@ -346,10 +346,10 @@ class NodeCore:
         """Tells the cluster where this node is if it has moved, and dials those who have."""
         address = self.member.address()
         if address:
-            _, known = self.host.directory.addresses()[self.host.identity]
+            _, known = self.manager.directory.addresses()[self.manager.identity]
             # What the cluster knows already is not said again: it would undo 'kvorum member move'.
             is_news = address != known and not self._is_taken(address)
-            self.host.moved_to(address if is_news else "")
+            self.manager.moved_to(address if is_news else "")
             if not self._has_doubted:
                 self._has_doubted = True
                 self._warn_once(address)
@@ -357,8 +357,8 @@ class NodeCore:
 
     def _is_taken(self, address: str) -> bool:
         """Whether another member has this address, or may have it: clients would be sent there."""
-        for identity, (name, known) in self.host.directory.addresses().items():
-            if known == address and identity != self.host.identity:
+        for identity, (name, known) in self.manager.directory.addresses().items():
+            if known == address and identity != self.manager.identity:
                 hello = self.peers.hellos.get(identity)
                 if hello is None:
                     return self._ticks < MEETING_TICKS
@@ -375,8 +375,8 @@ class NodeCore:
 
     def _warn_once(self, address: str) -> None:
         """What an operator should know of a node that serves other than he may believe."""
-        if doubt := doubt_about_address(self.config, address):
+        if doubt := address_warning(self.config, address):
             self._log.warning("known elsewhere", reason=doubt)
-        if self.host.bootstrap is not None:
-            for reason in ignored_settings(self.config, self.host.bootstrap):
+        if self.manager.bootstrap is not None:
+            for reason in ignored_settings(self.config, self.manager.bootstrap):
                 self._log.warning("option ignored", reason=reason)

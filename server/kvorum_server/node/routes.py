@@ -18,12 +18,12 @@ from grpc_reflection.v1alpha import reflection
 from kvorum_proto import auth_pb2, cluster_pb2, kv_pb2, store_pb2
 from kvorum_proto.net.certificate_names import parse_san_patterns
 from kvorum_proto.net.tls import Tls
-from kvorum_server.clients.backup_service import Backups
+from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
 from kvorum_server.config import Config
-from kvorum_server.peers.peer_connections import EXCHANGE, Peers
+from kvorum_server.peers.peer_connections import EXCHANGE, PeerConnections
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
 from kvorum_server.transport.call_guard import Refuse
 from kvorum_server.transport.context import GrpcContext, ServicerContext
@@ -31,9 +31,9 @@ from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.grpc_calls import CallerInterceptor
 from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
 from kvorum_server.transport.listener import Listener, PortInUse
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.socket_directory import SocketDirectory
-from kvorum_server.transport.tls_policy import Admission, PlainHosts
+from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 
 SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),
@@ -87,8 +87,8 @@ class Server:
         config: Config,
         clients: ClientCalls,
         cluster: ClusterCalls,
-        peers: Peers,
-        backups: Backups,
+        peers: PeerConnections,
+        backups: BackupService,
         http: HttpSide,
         store: GrpcOnly,
         fail: Callable[[BaseException], None],
@@ -97,7 +97,7 @@ class Server:
         tls: Tls | None = None,
         plain_hosts: PlainHosts | None = None,
         is_revoked: Callable[[str], bool] = lambda _: False,
-        rejected: Callable[[Caller, str, str], object] = lambda caller, method, reason: None,
+        rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None,
     ) -> None:
         self._config = config
         self._http = http
@@ -149,7 +149,7 @@ class Server:
         refuse: Refuse,
         plain_hosts: PlainHosts | None,
         is_revoked: Callable[[str], bool],
-        rejected: Callable[[Caller, str, str], object],
+        rejected: Callable[[RemoteCaller, str, str], object],
     ) -> Listener:
         handlers: dict[str, Handler] = {
             **self._streams,
@@ -165,7 +165,7 @@ class Server:
             fail=self._fail,
             tls=tls,
             refuse=refuse,
-            admission=Admission(
+            admission=TlsPolicy(
                 speaks_tls=tls is not None,
                 takes_plain=self._config.tls_plain == "accepted",
                 wants_certificate=self._config.tls_client_certificates == "required",

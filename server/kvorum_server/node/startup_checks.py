@@ -100,7 +100,7 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
     return config.listen if same_host else known
 
 
-def doubt_about_address(config: Config, address: str) -> str:
+def address_warning(config: Config, address: str) -> str:
     """What an operator should know when a member listens elsewhere than where others reach it, by
     IP address both; empty when nothing is odd.
     """

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvorum_server.config import Config
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,
     OpenLog,
@@ -59,7 +59,7 @@ def is_state_damage(error: Exception) -> bool:
 
 def open_directory(
     config: Config, *, may_join: bool, moved: Callable[[StorageError, Path], None]
-) -> tuple[OpenLog, RocksEngine, Host]:
+) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
     """The log of a data directory, the engine, and a Host on both; see ``open_log`` for
     ``may_join`` and ``open_state`` for ``moved``. Raises StorageError.
     """
@@ -95,7 +95,7 @@ def open_directory(
 
 def _open_with_reserve(
     config: Config, opened: OpenLog, moved: Callable[[StorageError, Path], None]
-) -> tuple[RocksEngine, Host]:
+) -> tuple[RocksEngine, ReplicaManager]:
     """The engine writes some files when it opens: on a full disk in place of a spare segment."""
     try:
         return open_state(config, opened.recovered, moved)
@@ -111,7 +111,7 @@ def _new_identity() -> int:
 
 def open_state(
     config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
-) -> tuple[RocksEngine, Host]:
+) -> tuple[RocksEngine, ReplicaManager]:
     """The engine of a data directory and a Host on it; on an empty one if the state is damaged.
 
     ``moved`` is told what was wrong and where the damaged state is now. Raises WalDamage when it is
@@ -148,15 +148,15 @@ def leave_note(config: Config, error: StorageError) -> None:
             note_damage(config.data, error)
 
 
-def _open(config: Config, recovered: Recovered) -> tuple[RocksEngine, Host]:
+def _open(config: Config, recovered: Recovered) -> tuple[RocksEngine, ReplicaManager]:
     make_state_directory(config.data, recovered.identity)
     engine = RocksEngine(config.data / STATE_DIRECTORY, config)
     note_owner(config.data, recovered.identity)
     try:
-        host = Host(
+        manager = ReplicaManager(
             config=config, engine=engine, recovered=recovered, randomness=random.SystemRandom()
         )
     except StorageError:
         engine.close()
         raise
-    return engine, host
+    return engine, manager

@@ -26,7 +26,7 @@ from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
 
 if TYPE_CHECKING:
-    from kvorum_server.multigroup.replica_manager import Host
+    from kvorum_server.multigroup.replica_manager import ReplicaManager
     from kvorum_server.node.node import Node
 
 IS_COMPILED = is_compiled()
@@ -36,26 +36,26 @@ PAGE_BYTES = resource.getpagesize()
 
 def node_status(node: "Node", question: StatusRequest | None = None) -> StatusResponse:
     """The answer to ``Cluster.Status``."""
-    core, host = node.core, node.core.host
-    bootstrap = host.bootstrap
+    core, manager = node.core, node.core.manager
+    bootstrap = manager.bootstrap
     engine = core.engine.stats()
     files, files_max = open_files()
     status = StatusResponse(
         cluster_id=bootstrap.cluster_id if bootstrap is not None else b"",
-        identity=host.identity,
+        identity=manager.identity,
         name=node.config.name,
         version=node.version,
         protocol=bootstrap.protocol if bootstrap is not None else node.config.protocol,
-        level=host.directory.level,
+        level=manager.directory.level,
         groups=[
             group_status(
                 replica,
-                host.directory.name_of(host.directory.leader_of(group))
+                manager.directory.name_of(manager.directory.leader_of(group))
                 if replica.consensus.hears_leader
                 else "",
                 node.last_backups.of.get(group, 0.0),
             )
-            for group, replica in sorted(host.replicas.items())
+            for group, replica in sorted(manager.replicas.items())
         ],
         members=member_statuses(node),
         disk_bytes=core.wal.disk_bytes + engine.disk_bytes,
@@ -63,12 +63,12 @@ def node_status(node: "Node", question: StatusRequest | None = None) -> StatusRe
         resident_bytes=resident_bytes(),
         uptime_seconds=node.uptime_seconds,
         loop_lag_ms=core.tick_clock.worst_lag_seconds * 1000,
-        alarms=alarms(host, joins=bool(core.member.joins)),
+        alarms=alarms(manager, joins=bool(core.member.joins)),
         table=core.hello().table,
         log_bytes=core.wal.disk_bytes,
         state_bytes=engine.disk_bytes,
         client_streams=core.sessions.clients,
-        watches=host.watches,
+        watches=manager.watches,
         answered=core.sessions.answered,
         dns_answered=node.dns_counts.answered,
         dns_limited=node.dns_counts.limited,
@@ -88,7 +88,7 @@ def node_status(node: "Node", question: StatusRequest | None = None) -> StatusRe
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
-    validity, catalog = node.certificates.validity(), node.core.host.directory.catalog
+    validity, catalog = node.certificates.validity(), node.core.manager.directory.catalog
     status.certificate_serial = validity.serial
     status.certificate_begins, status.certificate_ends = validity.begins, validity.ends
     status.ca_begins, status.ca_ends = validity.ca_begins, validity.ca_ends
@@ -96,13 +96,13 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
     if catalog is not None:
         status.auth_enabled = catalog.accounts.enabled
         status.administrators = catalog.accounts.administrators
-    if alarm := plaintext_alarm(node.core.host, node.config):
+    if alarm := plaintext_alarm(node.core.manager, node.config):
         status.alarms.append(alarm)
 
 
-def plaintext_alarm(host: "Host", config: Config) -> str:
+def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str:
     """Return an alarm if ``tls_plain`` lets unauthenticated peers bypass auth, else ``""``."""
-    catalog = host.directory.catalog
+    catalog = manager.directory.catalog
     if config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
         return ""
     return "accepts plaintext although auth is enabled: restart it without --tls-plain"
@@ -110,11 +110,11 @@ def plaintext_alarm(host: "Host", config: Config) -> str:
 
 def member_statuses(node: "Node") -> list[MemberStatus]:
     """Everybody whom the catalog knows, those who are expected last."""
-    host, round_trips, now = node.core.host, node.round_trips(), node.now
-    catalog = host.directory.catalog
+    manager, round_trips, now = node.core.manager, node.round_trips(), node.now
+    catalog = manager.directory.catalog
     if catalog is None:
         return []
-    present = {host.identity, *host.peers}
+    present = {manager.identity, *manager.peers}
     members = [
         MemberStatus(
             identity=member.identity,
@@ -138,23 +138,23 @@ def member_statuses(node: "Node") -> list[MemberStatus]:
             address=one.address,
             learner=one.learner,
             expected=True,
-            replaces=host.directory.name_of(one.replaces),
+            replaces=manager.directory.name_of(one.replaces),
         )
         for _, one in sorted(catalog.roster.expected.items())
     ]
     return members + expected
 
 
-def backup_header(host: "Host", version: str) -> BackupHeader | None:
+def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | None:
     """What a backup says of the cluster; None while the node belongs to none."""
-    bootstrap = host.bootstrap
+    bootstrap = manager.bootstrap
     if bootstrap is None:
         return None
-    catalog = host.directory.catalog
+    catalog = manager.directory.catalog
     return BackupHeader(
         cluster_id=bootstrap.cluster_id,
         partitions=bootstrap.partitions,
-        level=host.directory.level,
+        level=manager.directory.level,
         protocol=bootstrap.protocol,
         settings=bootstrap.settings,
         version=version,
@@ -162,15 +162,15 @@ def backup_header(host: "Host", version: str) -> BackupHeader | None:
     )
 
 
-def alarms(host: "Host", *, joins: bool) -> list[str]:
+def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     """What an operator should look into; an alarm goes by itself when its reason has gone."""
     found = []
-    if host.disk_full:
+    if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
-    if host.bootstrap is None:
+    if manager.bootstrap is None:
         found.append("waiting to be let in" if joins else "waiting for the other initial nodes")
-    for group, replica in sorted(host.replicas.items()):
-        if not host.disk_full and replica.quorum_is_full():
+    for group, replica in sorted(manager.replicas.items()):
+        if not manager.disk_full and replica.quorum_is_full():
             found.append(f"group {group} refuses writes: no quorum of its disks has room")
         if replica.consensus.rebuilding:
             found.append(

@@ -65,7 +65,7 @@ TRANSACTIONS_SHOWN_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class SurvivorState:
     """What a survivor has of its cluster. ``founded``: the partitions that begin anew, empty."""
 
     survivor: MemberInfo
@@ -122,7 +122,7 @@ def force_new_cluster(
 # --- What there is ---
 
 
-def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> Holding:
+def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
     """Raises ToolRefused when the node cannot found anything."""
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
@@ -161,7 +161,7 @@ def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> Holding:
     others = [member.name for member in members.values()]
     torn = list(_torn_transactions(transactions, missing))
     revision = max((one.status().revision for one in partitions.values()), default=0)
-    return Holding(survivor, others, level, held, founded, torn, revision)
+    return SurvivorState(survivor, others, level, held, founded, torn, revision)
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
@@ -407,7 +407,7 @@ def _end_of(replica: RecoveredReplica) -> Entry:
 # --- What the operator has to know ---
 
 
-def warning_text(old: Bootstrap, holding: Holding) -> str:
+def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
     """All that the operator has to know before."""
     own, other_names = holding.survivor.name, ", ".join(sorted(holding.others)) or "none"
     torn = list(holding.transactions[:TRANSACTIONS_SHOWN_MAX])

@@ -74,7 +74,7 @@ class GroupReport:
 
 
 @dataclass(slots=True)
-class Report:
+class DirectoryReport:
     """Everything about one data directory."""
 
     directory: str

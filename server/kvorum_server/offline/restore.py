@@ -34,7 +34,7 @@ from kvorum_server.placement.bootstrap import (
     make_bootstrap,
     with_cluster_settings,
 )
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import (
     BootstrapRecord,
@@ -265,7 +265,7 @@ def _write_log(
         log.append(records)
         log.sync()
         log.close()
-    except DiskFull as error:
+    except NoSpaceLeft as error:
         raise RestoreRefused(
             f"cannot write {path}: its disk has {disk.free_bytes()} free bytes; free some space"
         ) from error

@@ -14,7 +14,7 @@ from kvorum_server.offline import ToolRefused
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import Findings
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import NoRoom
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import Record
@@ -54,7 +54,7 @@ def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
         with closing(log):
             log.append(records)
             log.sync()
-    except DiskFull:
+    except NoSpaceLeft:
         raise NoRoom(str(disk.path), disk.free_bytes()) from None
 
 

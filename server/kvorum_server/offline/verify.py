@@ -21,7 +21,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.offline import ToolOptions, path_of
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
-from kvorum_server.offline.report import Findings, GroupReport, Report
+from kvorum_server.offline.report import DirectoryReport, Findings, GroupReport
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
@@ -97,7 +97,7 @@ def _bar(what: str, done: int, count: int) -> None:
     print(f"\r\x1b[K{what} {bar}{end}", end="", file=sys.stderr, flush=True)
 
 
-def verify(data: Path, progress: Progress) -> Report:
+def verify(data: Path, progress: Progress) -> DirectoryReport:
     """Checks all of a data directory. Raises ConfigError when it is none, DirectoryInUse when a
     node runs on it, NewerFormat when this program is too old for it.
 
@@ -106,7 +106,7 @@ def verify(data: Path, progress: Progress) -> Report:
     there is nothing to compare them with.
     """
     with _log_of(data) as disk:
-        report = Report(str(data))
+        report = DirectoryReport(str(data))
         check = _check_log(disk, report, progress)
         replicas = list(check.replicas.values())
         report.groups = [_group_report(replica) for replica in replicas]
@@ -157,7 +157,7 @@ def _log_of(data: Path) -> Iterator[ReadOnlyDisk]:
         yield disk
 
 
-def _check_log(disk: ReadOnlyDisk, report: Report, progress: Progress) -> LogCheck:
+def _check_log(disk: ReadOnlyDisk, report: DirectoryReport, progress: Progress) -> LogCheck:
     check = LogCheck(report.findings, report.notes)
     check.run(disk, lambda done, count: progress("log segments", done, count))
     if not check.files and report.is_clean:
@@ -203,7 +203,7 @@ def _group_report(replica: RecoveredReplica) -> GroupReport:
 # --- The state ---
 
 
-def _check_state(data: Path, check: LogCheck, report: Report, progress: Progress) -> None:
+def _check_state(data: Path, check: LogCheck, report: DirectoryReport, progress: Progress) -> None:
     directory = data / STATE_DIRECTORY
     if not _has_state(directory):
         for replica in check.replicas.values():
@@ -246,7 +246,9 @@ def _shadow(directory: Path) -> Iterator[Path]:
         yield shadow
 
 
-def _check_spaces(engine: Engine, check: LogCheck, report: Report, progress: Progress) -> None:
+def _check_spaces(
+    engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
+) -> None:
     """Every space that the log names against its replica; the rows of others for their checksums
     only.
     """

@@ -27,15 +27,15 @@ WIRE_VERSION_MIN = 1
 WIRE_VERSION_MAX = 1
 
 
-class Refused(Exception):
+class HandshakeRejected(Exception):
     """The other node must not speak with this one; the message names the reason and the remedy."""
 
 
-class Removed(Refused):
+class Removed(HandshakeRejected):
     """Never again: the cluster has decided that the other node is no member any more."""
 
 
-class NotExpected(Refused):
+class NotExpected(HandshakeRejected):
     """Not yet: an operator can still let the other node in."""
 
 
@@ -122,28 +122,28 @@ def judge(
     >>> own = Self("n1", 7, 1, 1, b"hash", None)
     >>> try:
     ...     judge(own, PeerHello(wire_version_min=1, wire_version_max=1, name="n2", identity=7))
-    ... except Refused as refusal:
+    ... except HandshakeRejected as refusal:
     ...     print(str(refusal).split(":")[0])
     n1 and n2 have the same identity
     """
     if other.wire_version_min > WIRE_VERSION_MAX or other.wire_version_max < WIRE_VERSION_MIN:
-        raise Refused(
+        raise HandshakeRejected(
             f"{other.name} speaks wire versions {other.wire_version_min} to "
             f"{other.wire_version_max}, {own.name} {WIRE_VERSION_MIN} to {WIRE_VERSION_MAX}; "
             "upgrade the older node"
         )
     if other.identity == own.identity and other.name == own.name:
-        raise Refused(
+        raise HandshakeRejected(
             f"{own.name} has met itself or a copy of its data directory; check --listen and "
             "--initial-cluster, and give every node a --data directory of its own"
         )
     if other.identity == own.identity:
-        raise Refused(
+        raise HandshakeRejected(
             f"{own.name} and {other.name} have the same identity: one data directory is a copy of "
             f"the other; give {other.name} an empty --data directory"
         )
     if before is not None and _is_another_copy(other, before):
-        raise Refused(
+        raise HandshakeRejected(
             f"another process runs with the identity of {other.name}: one data directory is an old "
             "or second copy of the other; stop one of them and remove its copy"
         )
@@ -152,7 +152,7 @@ def judge(
     # A process that was let in has written more since than what it began with.
     is_known = before is not None and (before.boot, before.process) == (other.boot, other.process)
     if position(other.recovered_end) < reached and not is_known:
-        raise Refused(
+        raise HandshakeRejected(
             f"the data directory of {other.name} is an old copy: its log ends before what "
             f"{other.name} had made durable, so it may have forgotten votes and entries; give it "
             f"an empty --data directory and run `kvorum member replace {other.name}`"
@@ -210,12 +210,12 @@ def _judge_as_fresh(own: Self, other: PeerHello) -> None:
             "find the same"
         )
     if other.initial_cluster_hash != own.initial_cluster_hash:
-        raise Refused(
+        raise HandshakeRejected(
             f"{own.name} and {other.name} were started with different --initial-cluster texts; "
             "give all initial nodes the same text"
         )
     if option := _contradiction(own, other):
-        raise Refused(
+        raise HandshakeRejected(
             f"{own.name} and {other.name} were started with different values of {option}; give all "
             "initial nodes the same"
         )
@@ -226,34 +226,34 @@ def _judge_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
     speak, also while our copy of the catalog does not know it yet.
     """
     if other.cluster_id and other.cluster_id == bootstrap.recovered_from:
-        raise Refused(
+        raise HandshakeRejected(
             f"the data directory of {other.name} belongs to the cluster that the one of {own.name} "
             f"was recovered from, and must not come back; remove it, give {other.name} an empty "
             f"--data directory and run `kvorum member add {other.name} {other.address}`"
         )
     if not other.fresh and other.cluster_id != bootstrap.cluster_id:
-        raise Refused(
+        raise HandshakeRejected(
             f"the data directory of {other.name} belongs to cluster {other.cluster_id.hex()}, "
             f"{own.name} to {bootstrap.cluster_id.hex()}; check --data and --initial-cluster"
         )
     members = {member.identity: member.name for member in own.members or bootstrap.members}
     name = members.get(other.identity)
     if name is not None and name != other.name:
-        raise Refused(
+        raise HandshakeRejected(
             f"{other.name} uses the data directory of {name}: two nodes with one identity; "
             f"give {other.name} its own --data directory"
         )
     if name is None and other.fresh and other.name not in own.expected:
         _refuse_unexpected(own, other)
     if other.fresh and other.supported_level < own.level:
-        raise Refused(
+        raise HandshakeRejected(
             f"the cluster of {own.name} is at feature level {own.level}, {other.name} supports "
             f"{other.supported_level} only: upgrade kvorum-server on that node"
         )
     if name is not None and other.fresh and not other.joining:
         _check_text(own, bootstrap, other)
     if other.fresh and (option := _contradiction(own, other)):
-        raise Refused(
+        raise HandshakeRejected(
             f"{other.name} was started with {option} = {other.choices[option]}, but the cluster "
             f"of {own.name} has {own.choices[option]} for its life; leave the option out"
         )
@@ -292,7 +292,7 @@ def _refuse_unexpected(own: Self, other: PeerHello) -> None:
             f"`kvorum member add {other.name} {other.address}`, or `kvorum member replace` if it "
             "takes the place of another node"
         )
-    raise Refused(
+    raise HandshakeRejected(
         f"the cluster of {own.name} runs already and does not know the data directory of "
         f"{other.name}: was it emptied or lost? Bring the node back with "
         f"`kvorum member replace {other.name}`"
@@ -301,7 +301,7 @@ def _refuse_unexpected(own: Self, other: PeerHello) -> None:
 
 def _check_text(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
     if other.initial_cluster_hash != bootstrap.initial_cluster_hash:
-        raise Refused(
+        raise HandshakeRejected(
             f"{other.name} was started with another --initial-cluster text than the one that the "
             f"cluster of {own.name} began with; give it the same text"
         )

@@ -11,7 +11,7 @@ from kvorum_proto.peer_pb2 import PeerHello
 from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
-from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, Verdict
+from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, StreamDecision
 from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext, Transport
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.node_tls import AnyStream, NodeDialler
@@ -26,7 +26,7 @@ EXPECTED = (*STREAM_ERRORS, MalformedFrame, RefusedByPeer)
 """What may end a stream; all else is a bug."""
 
 
-class Peers:
+class PeerConnections:
     """The tasks that dial and serve them. Runs on the node's event loop."""
 
     def __init__(
@@ -103,7 +103,7 @@ class Peers:
         except StreamBroken as broken:
             self.streams.failed(contact, broken.status, str(broken))
             return 0
-        verdict = Verdict(PeerHello())
+        verdict = StreamDecision(PeerHello())
         try:
             await stream.write(self.streams.hello(contact))
             first = await _first_of(stream)
@@ -122,7 +122,7 @@ class Peers:
             self.streams.failed(contact, broken.status, str(broken))
             return 0
         except asyncio.CancelledError:
-            verdict = Verdict(verdict.peer, status="ABORTED", reason="the node stops")
+            verdict = StreamDecision(verdict.peer, status="ABORTED", reason="the node stops")
             raise
         finally:
             if verdict.status:
@@ -165,10 +165,10 @@ class Peers:
 
     # --- Both ---
 
-    async def _exchange(self, peer: PeerHello, transport: Transport) -> Verdict:
+    async def _exchange(self, peer: PeerHello, transport: Transport) -> StreamDecision:
         """A stream from its beginning to its end, and how this node ends it."""
         stream = self.streams.begin(peer)
-        verdicts: list[Verdict] = []
+        verdicts: list[StreamDecision] = []
         self._transports[peer.identity] = transport
         self.close_revoked()  # a revocation may have arrived during the hellos
         for error in await drive(

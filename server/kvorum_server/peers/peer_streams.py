@@ -31,8 +31,8 @@ from kvorum_server.events import (
 from kvorum_server.initial_cluster import is_everywhere, split_address
 from kvorum_server.peers.codec import MalformedFrame, envelopes_of, parse_frame
 from kvorum_server.peers.handshake import (
+    HandshakeRejected,
     NotExpected,
-    Refused,
     Removed,
     Self,
     check_certificate,
@@ -43,7 +43,7 @@ from kvorum_server.peers.handshake import (
 )
 from kvorum_server.peers.peer_frames import Packet, encode_packets, envelope_bytes
 from kvorum_server.placement.bootstrap import flaw_in
-from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.types import Contact, Envelope, NodeId, OperatorLog
 
 RETRY_SECONDS_MAX = 0.4
@@ -62,7 +62,7 @@ class RefusedByPeer(Exception):
     """The other node will not speak with this one; the message is its reason and remedy."""
 
 
-class Member(Protocol):
+class LocalPeer(Protocol):
     """This node as its peers get to know it."""
 
     def introduction(self) -> Self:
@@ -79,7 +79,7 @@ class Member(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class StreamDecision:
     """What becomes of a stream after both hellos, or at its end."""
 
     peer: PeerHello
@@ -93,7 +93,7 @@ class Verdict:
     """What is said before the end: who has dialled can refuse with a frame only."""
 
 
-class PeerStream(FrameStream[Packet]):
+class PeerStream(QueuedStream[Packet]):
     """A stream that stands."""
 
     __slots__ = ("_receive", "has_ended", "peer")
@@ -175,7 +175,7 @@ class Dialling:
 class PeerStreams:
     """All streams of a node with its peers.
 
-    ``dial`` has the driver begin to keep a stream to an address; ``sent_away`` hears why the peers
+    ``dial`` has the driver begin to keep a stream to an address; ``expelled`` hears why the peers
     will not have this node.
     """
 
@@ -183,10 +183,10 @@ class PeerStreams:
         self,
         *,
         config: Config,
-        member: Member,
+        member: LocalPeer,
         post: Callable[[Event], None],
         dial: Callable[[str], None],
-        sent_away: Callable[[str], None],
+        expelled: Callable[[str], None],
         log: OperatorLog,
     ) -> None:
         self._bytes_max = config.peer_outbox_bytes_max
@@ -194,7 +194,7 @@ class PeerStreams:
         self._member = member
         self._post = post
         self._dial = dial
-        self._sent_away = sent_away
+        self._expelled = expelled
         self._log = log
         self._contacts: dict[str, Contact] = {}
         self._dialled: set[str] = set()
@@ -309,13 +309,13 @@ class PeerStreams:
         hello.keeps_stream = own.bootstrap is not None and 0 < contact.identity < own.identity
         return PeerFrame(hello=hello).SerializeToString()
 
-    def answer(self, verdict: Verdict) -> bytes:
+    def answer(self, verdict: StreamDecision) -> bytes:
         """The first frame to who has dialled, and was not refused."""
         hello = self._member.introduction().hello()
         hello.keeps_stream, hello.removal = verdict.stands, verdict.removal
         return PeerFrame(hello=hello).SerializeToString()
 
-    def accept(self, first: bytes, certified: str = "") -> Verdict:
+    def accept(self, first: bytes, certified: str = "") -> StreamDecision:
         """Somebody has dialled. Unless the verdict has a status, our hello is the answer.
 
         ``certified`` is the name in the certificate of the other side; none without TLS.
@@ -324,14 +324,14 @@ class PeerStreams:
         try:
             hello = _hello_in(first)
             if hello.expected_peer not in ("", self._member.introduction().name):
-                return Verdict(hello)
+                return StreamDecision(hello)
             self._meet(hello, certified)
         except NotExpected as refusal:
             return self._reject(hello, "peer not expected", NOT_EXPECTED, refusal)
         except Removed as refusal:
             told = self._reject(hello, "peer refused", REFUSED, refusal)
-            return Verdict(hello, removal=told.reason) if hello.expected_peer else told
-        except Refused as refusal:
+            return StreamDecision(hello, removal=told.reason) if hello.expected_peer else told
+        except HandshakeRejected as refusal:
             return self._reject(hello, "peer refused", REFUSED, refusal)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
@@ -339,23 +339,25 @@ class PeerStreams:
         if not self._may_exchange(hello):
             # A hello would have the newcomer begin a stream, again and again until it is in.
             reason = f"the cluster of {own.name} has yet to let {hello.name} in"
-            return Verdict(hello, status=NOT_EXPECTED, reason=reason)
+            return StreamDecision(hello, status=NOT_EXPECTED, reason=reason)
         stands = not self._is_closing
         if hello.identity > own.identity:
             self._has_waited(hello)
             stands = stands and hello.keeps_stream and not self._has_stream_with(hello)
-        return Verdict(hello, stands=stands)
+        return StreamDecision(hello, stands=stands)
 
     def _has_stream_with(self, hello: PeerHello) -> bool:
         """Whether there is a stream with this process; one with an earlier process is dead."""
         stream = self._streams.get(hello.identity)
         return stream is not None and stream.peer.process == hello.process
 
-    def _reject(self, hello: PeerHello, event: str, status: str, error: Exception) -> Verdict:
+    def _reject(
+        self, hello: PeerHello, event: str, status: str, error: Exception
+    ) -> StreamDecision:
         self._warn_once(event, hello.name, str(error), str(error))
-        return Verdict(hello, status=status, reason=str(error))
+        return StreamDecision(hello, status=status, reason=str(error))
 
-    def answered(self, contact: Contact, first: bytes, certified: str = "") -> Verdict:
+    def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
         """Whom we have dialled has said hello, too; ``certified`` is as for :meth:`accept`."""
         peer = contact.name or contact.address
         hello = PeerHello(name=peer)
@@ -364,41 +366,41 @@ class PeerStreams:
             check_certificate(hello, certified)
             if hello.removal:
                 self._removed(peer, hello)
-                return Verdict(hello)
+                return StreamDecision(hello)
             is_elsewhere = bool(contact.name) and hello.name != contact.name
             own = self._member.introduction()
             if is_elsewhere and _is_led_astray(contact, hello):
                 reason = f"{contact.address} leads to {hello.name}, not to {contact.name}"
                 remedy = "if it should, check --initial-cluster and --advertise"
                 self._warn_once("peer unreachable", peer, "", f"{reason}; {remedy}")
-                return Verdict(hello, status=REPLACED, reason=reason)
+                return StreamDecision(hello, status=REPLACED, reason=reason)
             if is_elsewhere and (
                 hello.identity == own.identity or not is_member(own, hello.identity)
             ):
                 self._refuse(
                     peer,
-                    Refused(
+                    HandshakeRejected(
                         f"the node at {contact.address} is {hello.name}, not {contact.name}; check "
                         "--listen and --initial-cluster"
                     ),
                 )
-                return Verdict(hello)
+                return StreamDecision(hello)
             self._meet(hello, certified)
-        except Refused as refusal:
+        except HandshakeRejected as refusal:
             self._refuse(peer, refusal)
             # It may run on an old copy of its data, and not hear otherwise that it must stop.
             is_told = not isinstance(refusal, NotExpected)
             last = PeerFrame(refusal=str(refusal)).SerializeToString() if is_told else b""
-            return Verdict(hello, last_frame=last)
+            return StreamDecision(hello, last_frame=last)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
         if is_elsewhere:
             self._is_found_at(contact.address, hello)
             reason = f"{contact.name} was expected at {contact.address}"
-            return Verdict(hello, status=REPLACED, reason=reason)
+            return StreamDecision(hello, status=REPLACED, reason=reason)
         is_kept = hello.keeps_stream and hello.identity not in self._streams
         stands = (hello.identity > own.identity or is_kept) and self._may_exchange(hello)
-        return Verdict(hello, stands=stands and not self._is_closing)
+        return StreamDecision(hello, stands=stands and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
         """Whom we have dialled has not said hello, but ended the stream, or was not there."""
@@ -482,7 +484,7 @@ class PeerStreams:
         ours = own.bootstrap.cluster_id if own.bootstrap is not None else b""
         if hello.cluster_id == ours and is_member(own, hello.identity, hello.name):
             self._warn_once("refused by peer", peer, hello.removal, hello.removal)
-            self._sent_away(hello.removal)
+            self._expelled(hello.removal)
         else:
             self._refused(peer, hello.removal)
 
@@ -496,14 +498,14 @@ class PeerStreams:
         if self._member.introduction().bootstrap is None or (
             len(self._refused_by) * 2 > others and not self._reported
         ):
-            self._sent_away(reason)
+            self._expelled(reason)
 
-    def _refuse(self, name: str, refusal: Refused) -> None:
+    def _refuse(self, name: str, refusal: HandshakeRejected) -> None:
         """A fresh node stops, because its operator is watching; a member says so and goes on."""
         self._warn_once("peer refused", name, str(refusal), str(refusal))
         is_fresh = self._member.introduction().bootstrap is None
         if is_fresh and not isinstance(refusal, NotExpected):
-            self._sent_away(str(refusal))
+            self._expelled(str(refusal))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
         """What is repeated several times a second is told when it begins and when it changes."""
@@ -570,7 +572,7 @@ class PeerStreams:
             ]
             self._post(Bootstrapped(bootstrap))
 
-    def end(self, stream: PeerStream, error: BaseException | None) -> Verdict:
+    def end(self, stream: PeerStream, error: BaseException | None) -> StreamDecision:
         """A stream is over, because of this error or without one. Whoever ends a stream that stood
         says why, so that the reason is in the logs of both.
         """
@@ -581,7 +583,7 @@ class PeerStreams:
             self.report_lost(peer.identity)
             if is_member(self._member.introduction(), peer.identity):
                 self._refused(peer.name, str(error))
-            return Verdict(peer)
+            return StreamDecision(peer)
         if isinstance(error, MalformedFrame):
             return self._reject(peer, "malformed peer frame", MALFORMED, error)
         ours = ""
@@ -589,7 +591,7 @@ class PeerStreams:
             ours = "the node stops" if self._is_closing else "a newer stream has taken its place"
         reason = ours or str(error or "it has ended the stream")
         self._log.info("peer lost", peer=peer.name, reason=reason)
-        return Verdict(peer, status=REPLACED if ours else "", reason=ours)
+        return StreamDecision(peer, status=REPLACED if ours else "", reason=ours)
 
     def grace_seconds(self, chance: float) -> float:
         """How long the other side, which dials, has for one attempt before its silence counts."""

@@ -32,16 +32,16 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
-from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, Accounts
+from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, AccountTable
 from kvorum_server.config import Config
 from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
 from kvorum_server.state_machine import (
     CATALOG_COMMANDS,
     HASH_FORMAT,
+    CatalogRejection,
     DeferredRequest,
     MachineStatus,
-    Refused,
-    Scan,
+    RunningScan,
     parse_batch,
 )
 from kvorum_server.storage.overlay import Overlay
@@ -105,7 +105,7 @@ class CatalogMachine:
                 member.supported_level = max(member.supported_level, level)
             self._write({}, dict(self._rows(roster)))
             if bootstrap.HasField("users"):
-                self._write_users(Accounts(), Accounts.from_backup(bootstrap.users))
+                self._write_users(AccountTable(), AccountTable.from_backup(bootstrap.users))
         self._replaced_versions: set[tuple[int, int]] = set()
         """User numbers with replaced password versions that the log index can still reach."""
         self._has_reused_version = False
@@ -233,7 +233,7 @@ class CatalogMachine:
         before = dict(self._rows(self.roster))
         try:
             self._change(submission, index)
-        except Refused as refusal:
+        except CatalogRejection as refusal:
             return _invalid(str(refusal))
         self._write(before, dict(self._rows(self.roster)))
         return None
@@ -244,7 +244,7 @@ class CatalogMachine:
         before = copy(self.accounts)
         try:
             self.accounts.change(submission, index, level=self._level)
-        except Refused as refusal:
+        except CatalogRejection as refusal:
             return _invalid(str(refusal))
         self._write_users(before, self.accounts)
         if submission.HasField("set_token_key"):
@@ -269,7 +269,7 @@ class CatalogMachine:
         has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
         return has_no_key or self._has_reused_version
 
-    def _write_users(self, before: Accounts, after: Accounts) -> None:
+    def _write_users(self, before: AccountTable, after: AccountTable) -> None:
         self._write_changed(Table.USER, before.users, after.users)
         self._write_changed(Table.ROLE, before.roles, after.roles)
         self._write_changed(Table.AUTH, {"": before.state}, {"": after.state})
@@ -300,7 +300,7 @@ class CatalogMachine:
                 roster.replace(submission.replace_member)
             case "join_member":
                 if submission.join_member.supported_level < self._level:
-                    raise Refused(self._too_old(submission.join_member.name))
+                    raise CatalogRejection(self._too_old(submission.join_member.name))
                 roster.join(submission.join_member, index)
             case "promote_member":
                 roster.promote(submission.promote_member.name, index)
@@ -325,12 +325,12 @@ class CatalogMachine:
         """A known node describes itself."""
         member = self.roster.members.get(described.identity)
         if member is None:
-            raise Refused(f"{described.identity:016x} is no member of this cluster")
+            raise CatalogRejection(f"{described.identity:016x} is no member of this cluster")
         if described.supported_level < self._level:
-            raise Refused(self._too_old(described.name))
+            raise CatalogRejection(self._too_old(described.name))
         other = self.roster.named(described.name)
         if other is not None and other.identity != described.identity:
-            raise Refused(f"another member has the name {described.name}")
+            raise CatalogRejection(f"another member has the name {described.name}")
         member.name = described.name
         member.address = described.address
         member.supported_level = described.supported_level
@@ -356,7 +356,7 @@ class CatalogMachine:
 
     # --- Read ---
 
-    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | Scan:
+    def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
         """The members and the level, or the users and their roles."""
         result = Result()
         if query.HasField("users"):
@@ -473,7 +473,7 @@ class CatalogMachine:
             if before.get(key) != row:
                 self._overlay.put(key, row)
 
-    def _load(self) -> tuple[MetaRow, int, Roster, Accounts]:
+    def _load(self) -> tuple[MetaRow, int, Roster, AccountTable]:
         """What the rows say."""
         row = self._overlay.get(self._meta_key)
         assert row is not None, "the bootstrap record was written"
@@ -498,7 +498,7 @@ class CatalogMachine:
             roster.reports[report.group] = report
         users = map(User.FromString, self._scan(Table.USER))
         roles = map(Role.FromString, self._scan(Table.ROLE))
-        accounts = Accounts(
+        accounts = AccountTable(
             {user.name: user for user in users}, {role.name: role for role in roles}
         )
         for row in self._scan(Table.AUTH):

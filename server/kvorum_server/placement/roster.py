@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
-from kvorum_server.state_machine import Refused
+from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 INITIAL_LEVEL = 1
@@ -106,7 +106,7 @@ class Roster:
         member = self.named(name)
         if member is None:
             names = ", ".join(sorted({member.name for member in self.members.values()}))
-            raise Refused(f"no member is named {name!r}; the members are {names}")
+            raise CatalogRejection(f"no member is named {name!r}; the members are {names}")
         return member
 
     def _free_number(self) -> int:
@@ -123,11 +123,11 @@ class Roster:
         """A node of this name may join."""
         member = self.named(command.name)
         if member is not None and not member.leaving_since:
-            raise Refused(f"{command.name} is a member already, at {member.address}")
+            raise CatalogRejection(f"{command.name} is a member already, at {member.address}")
         self._check_address(command.address, command.name)
         others = [expected for name, expected in self.expected.items() if name != command.name]
         if len(self.members) + len(others) >= MEMBERS_MAX:
-            raise Refused(f"a cluster has at most {MEMBERS_MAX} members; remove one first")
+            raise CatalogRejection(f"a cluster has at most {MEMBERS_MAX} members; remove one first")
         if not command.learner and not self.is_spread:
             self._check_voters([expected for expected in others if not expected.replaces])
         self.expected[command.name] = ExpectedMember(
@@ -138,7 +138,7 @@ class Roster:
         voters = sum(not member.learner for member in self._staying())
         voters += sum(not one.learner for one in expected)
         if voters >= VOTERS_MAX:
-            raise Refused(
+            raise CatalogRejection(
                 f"a group has at most {VOTERS_MAX} voters, and there are {voters}; "
                 "add it as a learner"
             )
@@ -146,19 +146,23 @@ class Roster:
     def _check_address(self, address: str, name: str) -> None:
         for member in self._staying():
             if member.address == address and member.name != name:
-                raise Refused(f"{address} is the address of {member.name}; give it one of its own")
+                raise CatalogRejection(
+                    f"{address} is the address of {member.name}; give it one of its own"
+                )
         for expected in self.expected.values():
             if expected.address == address and expected.name != name:
-                raise Refused(f"{address} is where {expected.name} is expected")
+                raise CatalogRejection(f"{address} is where {expected.name} is expected")
 
     def replace(self, command: ReplaceMember) -> None:
         """A node of the new name may join and take the places of an old one."""
         old = self._known(command.name)
         if old.leaving_since:
-            raise Refused(f"{command.name} is leaving already; add {command.new_name} instead")
+            raise CatalogRejection(
+                f"{command.name} is leaving already; add {command.new_name} instead"
+            )
         other = self.named(command.new_name)
         if other is not None and other.identity != old.identity and not other.leaving_since:
-            raise Refused(f"{command.new_name} is a member already; choose another name")
+            raise CatalogRejection(f"{command.new_name} is a member already; choose another name")
         if command.address != old.address:
             self._check_address(command.address, command.new_name)
         self.expected[command.new_name] = ExpectedMember(
@@ -173,10 +177,10 @@ class Roster:
         if command.identity in self.members:
             return
         if command.identity in self.removed:
-            raise Refused(f"{command.name} was removed; its identity never comes back")
+            raise CatalogRejection(f"{command.name} was removed; its identity never comes back")
         expected = self.expected.get(command.name)
         if expected is None:
-            raise Refused(f"no node named {command.name} is expected")
+            raise CatalogRejection(f"no node named {command.name} is expected")
         old = self.members.get(expected.replaces)
         if old is not None and old.leaving_since:
             old = None
@@ -224,10 +228,10 @@ class Roster:
         """A learner shall vote."""
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
-            raise Refused(f"{name} has not joined yet; start it first")
+            raise CatalogRejection(f"{name} has not joined yet; start it first")
         member = self._known(name)
         if member.leaving_since:
-            raise Refused(f"{name} is leaving; it cannot be promoted")
+            raise CatalogRejection(f"{name} is leaving; it cannot be promoted")
         if not member.learner:
             return
         if not self.is_spread:
@@ -257,7 +261,7 @@ class Roster:
             voters = [seat.identity for seat in placement.seats if seat.voter]
             moves_away = self.is_spread and placement.group != CATALOG_GROUP
             if voters == [member.identity] and not moves_away:
-                raise Refused(
+                raise CatalogRejection(
                     f"{name} is the only voter of group {placement.group}; add another member first"
                 )
         if self.is_spread and not member.learner:
@@ -269,12 +273,14 @@ class Roster:
         """A member shall hold no partition any more, or may again; it stays a member."""
         member = self._known(command.name)
         if member.leaving_since:
-            raise Refused(f"{command.name} is leaving already")
+            raise CatalogRejection(f"{command.name} is leaving already")
         if command.undo or member.draining:
             member.draining = not command.undo
             return
         if not self.is_spread:
-            raise Refused("every member holds the only partition; remove it, or transfer its lead")
+            raise CatalogRejection(
+                "every member holds the only partition; remove it, or transfer its lead"
+            )
         self._check_room_without(member)
         member.draining = True
 
@@ -290,7 +296,7 @@ class Roster:
             if placement.group != CATALOG_GROUP
         )
         if others < needed:
-            raise Refused(
+            raise CatalogRejection(
                 f"partitions have {needed} replicas, and there would be {others} nodes for them "
                 f"without {member.name}; add another member first, or replace it"
             )
@@ -312,14 +318,14 @@ class Roster:
         """A partition gets other places, unless it has got others meanwhile."""
         placement = self.placements.get(command.group)
         if placement is None or command.group == CATALOG_GROUP:
-            raise Refused(f"there is no partition {command.group}")
+            raise CatalogRejection(f"there is no partition {command.group}")
         if placement.version != command.version:
-            raise Refused(f"the placement of group {command.group} has changed meanwhile")
+            raise CatalogRejection(f"the placement of group {command.group} has changed meanwhile")
         seated = {seat.identity for seat in command.seats}
         if len(seated) < len(command.seats) or not seated <= set(self.members):
-            raise Refused("every seat is another member's")
+            raise CatalogRejection("every seat is another member's")
         if not any(seat.voter for seat in command.seats):
-            raise Refused("somebody has to vote")
+            raise CatalogRejection("somebody has to vote")
         del placement.seats[:]
         placement.seats.extend(command.seats)
         placement.version = version
@@ -328,7 +334,7 @@ class Roster:
         """What the members of a group are now; whoever leaves may have come a step further."""
         known = self.reports.get(report.group)
         if report.group not in self.placements:
-            raise Refused(f"there is no group {report.group}")
+            raise CatalogRejection(f"there is no group {report.group}")
         if known is not None and report.index <= known.index:
             return
         self.reports[report.group] = report

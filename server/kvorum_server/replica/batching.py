@@ -27,7 +27,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
-from kvorum_server.auth.authorizer import Judge
+from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.locks import locked
@@ -130,7 +130,7 @@ def admit(
     level: int,
     log_time: int = 0,
     of_node: bool = False,
-    judge: Judge | None = None,
+    judge: Authorizer | None = None,
 ) -> Admitted:
     """Parses and judges an encoded CommandBatch with one id per submission.
 
@@ -199,7 +199,7 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
     return {index: result for index in positions if submissions[index].HasField("prepare")}
 
 
-def _sign(submissions: Iterable[Submission], judge: Judge | None, level: int) -> bool:
+def _sign(submissions: Iterable[Submission], judge: Authorizer | None, level: int) -> bool:
     """Give each command its user and that user's limits, and remove the leases that the user must
     not renew. Return whether any command was changed.
     """

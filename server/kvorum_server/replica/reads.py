@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import LOCKED, Query, Result
 from kvorum_server.config import Config
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.timing import ERROR
-from kvorum_server.state_machine import Scan
+from kvorum_server.state_machine import RunningScan
 from kvorum_server.types import GroupId
 
 if TYPE_CHECKING:
@@ -35,14 +35,14 @@ Waiting = tuple[int, int, Query, float]
 """Connection, request id, query, and the moment at which it came."""
 
 
-class Reading:
+class PendingRead:
     """A query that may look at the state, and its scan once that is under way."""
 
     __slots__ = ("allowed_at", "arrived_at", "locked_since", "query", "scan")
 
     def __init__(self, query: Query, arrived_at: float, allowed_at: float) -> None:
         self.query = query
-        self.scan: Scan | None = None
+        self.scan: RunningScan | None = None
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
         self.locked_since: int | None = None
@@ -129,7 +129,7 @@ class RoundRobin(Generic[Item]):
                     yield connection, request, item
 
 
-class Readers:
+class ReadQueue:
     """The queries of one replica."""
 
     def __init__(self, config: Config) -> None:
@@ -138,11 +138,11 @@ class Readers:
         self._sealed: dict[int, list[Waiting]] = {}
         self._allowed: deque[tuple[int, list[Waiting]]] = deque()
         self._stale: list[Waiting] = []
-        self._points: RoundRobin[Reading] = RoundRobin()
-        self._ranges: RoundRobin[Reading] = RoundRobin()
+        self._points: RoundRobin[PendingRead] = RoundRobin()
+        self._ranges: RoundRobin[PendingRead] = RoundRobin()
         self._open: dict[int, int] = {}
         """Scans under way, by connection."""
-        self._locked: list[tuple[int, int, Reading]] = []
+        self._locked: list[tuple[int, int, PendingRead]] = []
         """What has met locks, with connection and request id, in the order of arrival."""
         self._locked_at = 0
         """The last entry that was applied then."""
@@ -202,7 +202,7 @@ class Readers:
         if applied != self._locked_at:
             self.look_again()
         if ready or self.has_work:
-            answers = Answers(outbox, replica.group)
+            answers = ReadResponses(outbox, replica.group)
             self._take_in(ready, replica, answers)
             self._answer_points(replica, answers)
             self._advance_ranges(replica, answers)
@@ -215,12 +215,14 @@ class Readers:
         """Whether there is something to read, now or in the next turn."""
         return self._points.is_ready or self._ranges.is_ready
 
-    def _take_in(self, queries: list[Waiting], replica: "Replica", answers: "Answers") -> None:
+    def _take_in(
+        self, queries: list[Waiting], replica: "Replica", answers: "ReadResponses"
+    ) -> None:
         """Queues what may look at the state; single keys are answered at once if nobody waits."""
         budget, points = answers.budget, self._points
         nobody_waits = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
-            reading = Reading(query, arrived_at, answers.moment)
+            reading = PendingRead(query, arrived_at, answers.moment)
             if not query.HasField("get"):
                 self._ranges.put(connection, request, reading)
             elif nobody_waits and budget.reply_bytes > 0:
@@ -228,7 +230,7 @@ class Readers:
             else:
                 points.put(connection, request, reading)
 
-    def _answer_points(self, replica: "Replica", answers: "Answers") -> None:
+    def _answer_points(self, replica: "Replica", answers: "ReadResponses") -> None:
         """Answers what takes one look, up to a limit."""
         budget = answers.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
@@ -239,9 +241,9 @@ class Readers:
         self,
         connection: int,
         request: int,
-        reading: Reading,
+        reading: PendingRead,
         replica: "Replica",
-        answers: "Answers",
+        answers: "ReadResponses",
     ) -> None:
         answers.budget.points -= 1
         outcome = replica.machine.read(reading.query, replica.log_time)
@@ -253,10 +255,10 @@ class Readers:
             self._open[connection] = self._open.get(connection, 0) + 1
             self._ranges.put(connection, request, reading)
 
-    def _advance_ranges(self, replica: "Replica", answers: "Answers") -> None:
+    def _advance_ranges(self, replica: "Replica", answers: "ReadResponses") -> None:
         """Reads a slice of one range after the other, each once, up to so many rows in all."""
         budget = answers.budget
-        unfinished: list[tuple[int, int, Reading]] = []
+        unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
             connection, request, reading = self._ranges.take()
             scan = reading.scan
@@ -312,7 +314,12 @@ class Readers:
             queue.put(connection, request, reading)
 
     def _waits(
-        self, connection: int, request: int, reading: Reading, result: Result, replica: "Replica"
+        self,
+        connection: int,
+        request: int,
+        reading: PendingRead,
+        result: Result,
+        replica: "Replica",
     ) -> bool:
         """Whether a query has met a lock and stays here.
 
@@ -330,7 +337,7 @@ class Readers:
             query.asked_at = result.error.log_time
         self._locked.append((connection, request, reading))
         self._locked_at = replica.applied[0]
-        replica.requests.hurry()
+        replica.requests.flush_postponed()
         return True
 
     # --- Connections ---
@@ -390,7 +397,7 @@ class Readers:
         return asking
 
 
-class Answers:
+class ReadResponses:
     """The answers of one turn, by connection; their bytes are taken from its budget."""
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")
@@ -403,7 +410,7 @@ class Answers:
         self._served = outbox.served
         self._group = group
 
-    def add(self, connection: int, request: int, reading: Reading, result: Result) -> None:
+    def add(self, connection: int, request: int, reading: PendingRead, result: Result) -> None:
         """An answer to a request."""
         encoded = result.SerializeToString()
         if connection > 0:

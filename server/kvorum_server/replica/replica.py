@@ -16,8 +16,8 @@ from kvorum_server.consensus.ready import ProposeRefusal, Ready
 from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
-from kvorum_server.replica.snapshot_transfers import Transfers
-from kvorum_server.replica.state_check import Comparison
+from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
+from kvorum_server.replica.state_check import StateCheck
 from kvorum_server.replica.timing import LogMoments
 from kvorum_server.state_machine import StateMachine, UnknownLevel
 from kvorum_server.storage.record import (
@@ -81,7 +81,7 @@ class Replica:
         machine: StateMachine,
         applied_configuration: tuple[int, Configuration],
         log_start: int,
-        transfers: Transfers,
+        transfers: SnapshotTransfers,
         leader_address: Callable[[], str],
         config: Config,
         skipped: Mapping[int, int],
@@ -95,7 +95,7 @@ class Replica:
         self.transfers = transfers
         self.leader_address = leader_address
         self.requests = Requests(config, lambda lease: self.machine.lease_keys(lease))
-        self.comparison = Comparison(config)
+        self.comparison = StateCheck(config)
         self.log_moments = LogMoments()
         self.applied_configuration_index, self.applied_configuration = applied_configuration
         self.was_removed = False

@@ -25,7 +25,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
-from kvorum_server.auth.authorizer import Judge
+from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRefusal
 from kvorum_server.events import Asked, Proposed
@@ -40,7 +40,7 @@ from kvorum_server.replica.batching import (
     retry_after_ms,
 )
 from kvorum_server.replica.outbox import Outbox
-from kvorum_server.replica.reads import Readers
+from kvorum_server.replica.reads import ReadQueue
 from kvorum_server.types import Entry, EntryKind
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Requests:
     """What the clients of one replica want from it."""
 
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
-        self.readers = Readers(config)
+        self.readers = ReadQueue(config)
         self.stopping = False
         self._config = config
         self._urgent = Batcher(config, lease_keys)
@@ -100,7 +100,7 @@ class Requests:
         replica: "Replica",
         proposed: Proposed,
         level: int,
-        judge: Judge | Error | None,
+        judge: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
         """Commands of a client: refused here, or part of this turn's entries, of this level.
@@ -136,16 +136,16 @@ class Requests:
         if of_node and _only_finishes(admitted):
             self._postponed.append((connection, admitted))
             if replica.consensus.watched or self.readers.meet_locks:
-                self.hurry()
+                self.flush_postponed()
             return
-        self.hurry()
+        self.flush_postponed()
         (self._urgent if proposed.urgent else self._batcher).add(connection, admitted)
 
     def ask(
         self,
         replica: "Replica",
         asked: Asked,
-        judge: Judge | Error | None,
+        judge: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
         """Queries of a client. Linearizable ones wait for a read round, others for the end of this
@@ -208,7 +208,7 @@ class Requests:
             self.conclusions[deferred] = admitted
             self._conclusions_are_due |= is_urgent
 
-    def hurry(self) -> None:
+    def flush_postponed(self) -> None:
         """Transactions end with the next entry, before all else that is in it: it may be that
         somebody waits for their locks.
         """
@@ -224,7 +224,7 @@ class Requests:
     def tick(self) -> None:
         """What has waited for others to share an entry with waits no longer."""
         self._conclusions_are_due = bool(self.conclusions)
-        self.hurry()
+        self.flush_postponed()
 
     def _answer(
         self,

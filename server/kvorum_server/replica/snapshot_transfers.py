@@ -61,7 +61,7 @@ class CatchUp:
         return self.idle_ticks < timeout_ticks
 
 
-class Transfers:
+class SnapshotTransfers:
     """``new_transfer`` and ``new_space`` give numbers that are unique on this node."""
 
     def __init__(

@@ -45,7 +45,7 @@ SOON = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class StateCheckResult:
     """What the leader makes of the hashes at ``index``. ``agreed``: what a quorum has, if any."""
 
     index: int
@@ -63,7 +63,7 @@ class Verdict:
     def describe(self) -> str:
         """One line for people.
 
-        >>> Verdict(7, 0, 0xAB, (3,), ()).describe()
+        >>> StateCheckResult(7, 0, 0xAB, (3,), ()).describe()
         'entry 7: the state of replica 3 is not that of the quorum (00000000000000ab)'
         """
         place = f"entry {self.index}: "
@@ -82,7 +82,7 @@ class Verdict:
 
 def judge(
     configuration: Configuration, index: int, log_time: int, answers: dict[ReplicaId, int]
-) -> Verdict:
+) -> StateCheckResult:
     """Compares the hashes that replicas have at an index.
 
     >>> trio = Configuration.initial((11, 22, 33))
@@ -103,7 +103,9 @@ def judge(
     elif len(holders) > 1:
         differing = answers.keys()
     missing = set(configuration.replicas()) - answers.keys()
-    return Verdict(index, log_time, agreed, tuple(sorted(differing)), tuple(sorted(missing)))
+    return StateCheckResult(
+        index, log_time, agreed, tuple(sorted(differing)), tuple(sorted(missing))
+    )
 
 
 def _names(replicas: tuple[ReplicaId, ...]) -> str:
@@ -111,7 +113,7 @@ def _names(replicas: tuple[ReplicaId, ...]) -> str:
     return f"replica {names}" if len(replicas) == 1 else f"replicas {names}"
 
 
-class Comparison:
+class StateCheck:
     """The rounds of one replica, the one under way and what became of the last.
 
     There is one round at a time in a group:
@@ -145,7 +147,7 @@ class Comparison:
         self._has_changed = False
         self._wanted = False
         self._proposed_ticks = 0
-        self.verdict: Verdict | None = None
+        self.verdict: StateCheckResult | None = None
         """On the leader: of the newest round that is over."""
         self.agreed_at = (0, 0)
         """Index and log time of the newest round in which a quorum agreed, as this leader knows."""

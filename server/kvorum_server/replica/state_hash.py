@@ -9,7 +9,7 @@ states that differ agree by chance once in 2^64.
 from collections.abc import Iterator
 from hashlib import blake2b
 
-from kvorum_server.kv.history import View
+from kvorum_server.kv.history import RowSource
 from kvorum_server.kv.rows import EVENT_KEY, REVISION
 from kvorum_server.storage.engine import SPACE_BYTES, EngineSnapshot
 from kvorum_server.storage.rows import CLEARED, MetaRow, Table, table_end, table_prefix
@@ -37,7 +37,7 @@ def row_hash(key: bytes, value: bytes) -> int:
     return int.from_bytes(hashing.digest(), "big")
 
 
-def _rows_and_gaps(view: View, space: int) -> Iterator[Row | None]:
+def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
     """The shared rows of a space, and None for each row read that is not shared.
 
     Raises NewerFormat or DamagedRows when the meta row cannot be read.
@@ -58,7 +58,7 @@ def _rows_and_gaps(view: View, space: int) -> Iterator[Row | None]:
             yield None if is_old or key == meta_key + CLEARED else (key, value)
 
 
-def shared_rows(view: View, space: int) -> Iterator[Row]:
+def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """The rows that all replicas share at equal applied indexes, keys without the space.
 
     Shared is a row that is a function of the log, present and equal on all replicas that have

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
     DirectoryGone,
     DirectoryUnusable,
@@ -259,7 +259,7 @@ def _opened(
 ) -> tuple[WriteAheadLog, Recovered]:
     try:
         return WriteAheadLog.open(disk, segment_bytes=segment_bytes, new_identity=new_identity)
-    except DiskFull:
+    except NoSpaceLeft:
         raise NoRoom(str(disk.path), disk.free_bytes()) from None
 
 

@@ -9,7 +9,7 @@ failed ``sync`` says nothing about what is on disk and must never be retried: th
 from typing import Protocol
 
 
-class DiskFull(OSError):
+class NoSpaceLeft(OSError):
     """No space left: the caller refuses new work and goes on serving what frees space."""
 
 

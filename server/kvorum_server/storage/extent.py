@@ -11,7 +11,7 @@ from contextlib import closing
 
 from google_crc32c import extend
 
-from kvorum_server.storage.disk import Disk, DiskFile, DiskFull, LogDirectory
+from kvorum_server.storage.disk import Disk, DiskFile, LogDirectory, NoSpaceLeft
 
 EXTENT_FILE = "extent"
 _NOTE = struct.Struct(">QQ")
@@ -43,7 +43,7 @@ class Extent:
         try:
             self._file = self._file or self._open()
             self._file.write(0, note + _checksum(note))
-        except DiskFull:
+        except NoSpaceLeft:
             return False
         self._file.sync()
         return True

@@ -12,7 +12,7 @@ import stat
 import sys
 from pathlib import Path
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
 
 LOCK_NAME = "LOCK"
@@ -111,7 +111,7 @@ class FileDisk:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         if self.free_bytes() < size:
             # Asked first: fallocate would take the last free block of all others before it fails.
-            raise DiskFull(errno.ENOSPC, os.strerror(errno.ENOSPC), name)
+            raise NoSpaceLeft(errno.ENOSPC, os.strerror(errno.ENOSPC), name)
         try:
             descriptor = os.open(self._path_of(name), flags, 0o600)
         except OSError as error:
@@ -261,5 +261,5 @@ def _allocate(descriptor: int, size: int) -> None:
 
 def _translated(error: OSError) -> OSError:
     if error.errno in _FULL:
-        return DiskFull(error.errno, error.strerror, error.filename)
+        return NoSpaceLeft(error.errno, error.strerror, error.filename)
     return error

@@ -9,7 +9,7 @@ This module writes; ``record.py`` says what is written, ``segment.py`` how it lo
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 
-from kvorum_server.storage.disk import Disk, DiskFull
+from kvorum_server.storage.disk import Disk, NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure
 from kvorum_server.storage.extent import Extent
 from kvorum_server.storage.log_state import LiveEntries, LogState
@@ -128,7 +128,7 @@ class WriteAheadLog:
             fresh = found is None
             if found is None:
                 found = _create_log(disk, segment_bytes, new_identity())
-        except DiskFull:
+        except NoSpaceLeft:
             raise
         except OSError as error:
             raise DiskFailure("open", str(error)) from error
@@ -330,7 +330,7 @@ class WriteAheadLog:
         """A segment that an append cannot wait for; DiskFull changes nothing."""
         try:
             return self._allocate(number, size_bytes)
-        except DiskFull:
+        except NoSpaceLeft:
             raise
         except OSError as error:
             self._failed = True
@@ -347,7 +347,7 @@ class WriteAheadLog:
             made = _create_segment(
                 self._disk, number, encode_prefix(number, size_bytes), size_bytes
             )
-        except DiskFull:
+        except NoSpaceLeft:
             # With blocks reserved, the directory may still find no room: leave the name free.
             temporary = segment_name(number) + TEMPORARY_SUFFIX
             if temporary in self._disk.names():
@@ -396,7 +396,7 @@ class WriteAheadLog:
             number = self._segments[-1].number + len(self._spares) + 1
             try:
                 self._spares.append(self._allocate(number, self._segment_bytes))
-            except DiskFull:
+            except NoSpaceLeft:
                 return
 
     def _remove_old_segments(self) -> None:
@@ -436,7 +436,7 @@ class WriteAheadLog:
         logs = read_back(self._disk, holding, groups, self._live, state)
         try:
             self._append([record for group in logs for record in state.again(group, logs[group])])
-        except DiskFull:
+        except NoSpaceLeft:
             self._is_cramped = True
         return not self._is_cramped
 

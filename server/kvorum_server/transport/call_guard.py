@@ -17,7 +17,7 @@ from kvorum_server.auth.permission_checks import judge_capability
 from kvorum_server.auth.permissions import Capability
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.multigroup.access import Access
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 
 class Anybody(enum.Enum):
@@ -65,7 +65,7 @@ class Note(Protocol):
 FOR_EVER_SECONDS = 10 * 365 * 86_400
 """It never leaves the process but for other nodes, and a user's end is its end."""
 
-Refuse: TypeAlias = Callable[[str, Caller], Error | None]
+Refuse: TypeAlias = Callable[[str, RemoteCaller], Error | None]
 """Why somebody may not call a method, or see a path; None: he may."""
 
 
@@ -88,14 +88,14 @@ def taken_by(method: str) -> Capability | Anybody | None:
     return TAKES.get(f"{service}/*", ANY_USER)
 
 
-class Guard:
+class CallGuard:
     """Knows callers by what they have shown; ``note`` writes the audit log."""
 
     def __init__(self, access: Access, note: Note) -> None:
         self._access = access
         self._note = note
 
-    def identity(self, caller: Caller) -> Identity | None:
+    def identity(self, caller: RemoteCaller) -> Identity | None:
         """The user who calls; None: nobody in particular."""
         identity = self._access.identify(caller.names.user, caller.token)
         return None if isinstance(identity, Error) else identity
@@ -111,7 +111,7 @@ class Guard:
         rights = self._access.known_rights(identity)
         return "" if rights is None else judge_capability(rights, capability)
 
-    def note_rejection(self, caller: Caller, method: str, reason: str) -> None:
+    def note_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
         """Write an audit line for a call that was rejected for its connection or certificate."""
         self._note(
             user=caller.names.user,
@@ -122,7 +122,7 @@ class Guard:
             reason=reason,
         )
 
-    def refuse(self, method: str, caller: Caller) -> Error | None:
+    def refuse(self, method: str, caller: RemoteCaller) -> Error | None:
         """Why somebody may not call a method."""
         taken = taken_by(method)
         # A node reads the status of others, also before it joins their cluster.

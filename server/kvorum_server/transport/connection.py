@@ -8,9 +8,13 @@ from typing import Any
 from kvorum_proto.net.certificate_names import names_in
 from kvorum_proto.wire.stream import written
 from kvorum_server.transport.call_guard import Anybody, taken_by
-from kvorum_server.transport.remote_caller import Caller
-from kvorum_server.transport.tls_policy import Admission
-from kvorum_server.transport.unauthenticated import Stranger, Strangers, network_of
+from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import (
+    UnauthenticatedConnection,
+    UnauthenticatedConnections,
+    network_of,
+)
 
 FIRST_WORDS_SECONDS = 5.0
 """For a handshake of TLS, and for the first frame of a stream."""
@@ -29,14 +33,14 @@ class Connection:
         self,
         name: tuple[Any, ...],
         *,
-        strangers: Strangers,
-        admission: Admission,
+        strangers: UnauthenticatedConnections,
+        admission: TlsPolicy,
         drop: Callable[[], object],
         on_end: Callable[["Connection"], object] = lambda _: None,
     ) -> None:
-        self.caller = Caller(written(name))
+        self.caller = RemoteCaller(written(name))
         """Whom its certificate names is known once it is :meth:`reached`."""
-        self._stranger = Stranger(network_of(name[0]), drop)
+        self._stranger = UnauthenticatedConnection(network_of(name[0]), drop)
         self._strangers = strangers
         self._admission = admission
         self._on_end = on_end
@@ -66,7 +70,7 @@ class Connection:
             self._admission.rejected(self.caller, method, flaw)
         return flaw
 
-    def calls(self, token: str) -> Caller:
+    def calls(self, token: str) -> RemoteCaller:
         """Who makes a call that has shown this token."""
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
@@ -143,6 +147,6 @@ class FollowedProtocol(asyncio.Protocol):
             self._protocol.connection_lost(error)
 
 
-def _drop(leaving: list[Stranger]) -> None:
+def _drop(leaving: list[UnauthenticatedConnection]) -> None:
     for stranger in leaving:
         stranger.drop()

@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 STREAM_ERRORS = (StreamBroken, grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
 """What is raised where a stream ends under somebody who reads or writes; all else is a bug."""
@@ -35,7 +35,7 @@ class ServicerContext(Transport, Protocol):
     """A ``GrpcCall`` or a ``FramedCall``."""
 
     @property
-    def caller(self) -> Caller:
+    def caller(self) -> RemoteCaller:
         """Who has made the call."""
         ...
 

@@ -14,7 +14,7 @@ from typing import ClassVar, Generic, TypeVar
 Item = TypeVar("Item")
 
 
-class FrameStream(ABC, Generic[Item]):
+class QueuedStream(ABC, Generic[Item]):
     """The stream, and the queue of what waits to be written to it."""
 
     __slots__ = ("_is_nudged", "_items", "is_closed", "waiting_bytes", "wake")

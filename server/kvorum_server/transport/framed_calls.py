@@ -20,7 +20,7 @@ from kvorum_server.transport.call_guard import Refuse, status_of
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
 from kvorum_server.transport.protocol_detector import Opening
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PEER_SERVICE
 
 Handler: TypeAlias = Callable[[None, ServicerContext], Awaitable[None]]
@@ -34,7 +34,7 @@ class Aborted(Exception):
 class FramedCall:
     """A stream of frames as its handler sees it; the same as a gRPC call."""
 
-    def __init__(self, stream: Stream, caller: Caller, answered: Callable[[], None]) -> None:
+    def __init__(self, stream: Stream, caller: RemoteCaller, answered: Callable[[], None]) -> None:
         self.caller = caller
         self._stream = stream
         self._answered: Callable[[], None] | None = answered

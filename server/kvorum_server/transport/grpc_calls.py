@@ -11,7 +11,7 @@ import grpc.aio
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
 from kvorum_server.transport.call_guard import Refuse, status_of
 from kvorum_server.transport.connection import Connection
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 SERVICE = "kvorum.v1."
 """How our own services begin; their handlers know who calls."""
@@ -26,7 +26,7 @@ AnyContext = Any
 class GrpcCall:
     """A call as our handlers see it; the same as a stream of frames, and a few things more."""
 
-    def __init__(self, context: AnyContext, caller: Caller) -> None:
+    def __init__(self, context: AnyContext, caller: RemoteCaller) -> None:
         self.caller = caller
         self._context = context
         self.read = context.read

@@ -27,8 +27,11 @@ from kvorum_server.transport.framed_calls import FrameServer, Handler
 from kvorum_server.transport.grpc_proxy import GrpcProxy, ProxyConnection
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
 from kvorum_server.transport.socket_directory import SocketDirectory
-from kvorum_server.transport.tls_policy import Admission
-from kvorum_server.transport.unauthenticated import Strangers, files_for_connections
+from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import (
+    UnauthenticatedConnections,
+    files_for_connections,
+)
 
 BACKLOG = 1024
 """Connections that wait in the kernel until they are accepted."""
@@ -75,7 +78,7 @@ class Listener:
         frame_bytes_max: int,
         fail: Callable[[BaseException], None],
         tls: Tls | None = None,
-        admission: Admission | None = None,
+        admission: TlsPolicy | None = None,
         refuse: Refuse = lambda method, caller: None,
     ) -> None:
         self._frames = FrameServer(
@@ -84,13 +87,13 @@ class Listener:
         self._grpc = GrpcProxy(sockets)
         self._http = http
         self._tls = tls
-        self._admission = admission or Admission()
+        self._admission = admission or TlsPolicy()
         self._fail = fail
         self._tasks: set[asyncio.Task[None]] = set()
         self._ends: set[End] = set()
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
-        self._strangers = Strangers(
+        self._strangers = UnauthenticatedConnections(
             files_max=files_for_connections(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         )
 

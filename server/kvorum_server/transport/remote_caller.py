@@ -10,7 +10,7 @@ NO_NAMES = Names()
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class RemoteCaller:
     """What a handler knows of who calls. ``token`` is what it has shown for this call."""
 
     address: str
@@ -30,7 +30,7 @@ class Caller:
     def is_local(self) -> bool:
         """Whether it runs on this machine, so that nobody between can listen.
 
-        >>> Caller("127.0.0.1:5000").is_local, Caller("10.0.0.7:5000").is_local
+        >>> RemoteCaller("127.0.0.1:5000").is_local, RemoteCaller("10.0.0.7:5000").is_local
         (True, False)
         """
         return ip_address(self.host).is_loopback

@@ -1,4 +1,4 @@
-"""Drives a ``FrameStream`` with asyncio until the stream is over.
+"""Drives a ``QueuedStream`` with asyncio until the stream is over.
 
 One task reads and one writes. Where frames travel over a connection of their own both only wait:
 what arrives is taken in at once, what has gathered is written at the end of the loop pass, and at
@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from kvorum_proto.wire.stream import Stream
 from kvorum_server.transport.context import Transport
-from kvorum_server.transport.frame_stream import FrameStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import FramedCall
 
 Direct: TypeAlias = Stream | FramedCall
@@ -27,7 +27,7 @@ class Wakeup:
 
     __slots__ = ("_is_scheduled", "_loop", "_rest", "_stream", "_transport", "_waiting")
 
-    def __init__(self, stream: FrameStream[Any], transport: Direct | None = None) -> None:
+    def __init__(self, stream: QueuedStream[Any], transport: Direct | None = None) -> None:
         self._loop = asyncio.get_running_loop()
         self._stream = stream
         self._transport = transport
@@ -88,7 +88,7 @@ class Wakeup:
 
 
 async def drive(
-    stream: FrameStream[Any],
+    stream: QueuedStream[Any],
     transport: Transport,
     over: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
@@ -114,7 +114,7 @@ async def drive(
     return [error for half in (reader, writer) if (error := _error_of(half)) is not None]
 
 
-async def _read(stream: FrameStream[Any], transport: Transport, direct: Direct | None) -> None:
+async def _read(stream: QueuedStream[Any], transport: Transport, direct: Direct | None) -> None:
     if direct is not None:
         direct.deliver_to(stream.receive)
     while isinstance(data := await transport.read(), bytes):
@@ -122,7 +122,7 @@ async def _read(stream: FrameStream[Any], transport: Transport, direct: Direct |
     stream.receive_end()
 
 
-async def _write(stream: FrameStream[Any], transport: Transport, direct: Direct | None) -> None:
+async def _write(stream: QueuedStream[Any], transport: Transport, direct: Direct | None) -> None:
     wakeup = Wakeup(stream, direct)
     while await wakeup.is_due():
         for frame in wakeup.frames():

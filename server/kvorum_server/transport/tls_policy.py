@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import SanPattern
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 
 PEER_SERVICE = "Peer/"
 """How the methods begin that only nodes call."""
@@ -32,7 +32,7 @@ class PlainHosts:
 
 
 @dataclass(frozen=True, slots=True)
-class Admission:
+class TlsPolicy:
     """What the options for TLS ask of all who call."""
 
     speaks_tls: bool = False
@@ -42,10 +42,10 @@ class Admission:
     user_sans: tuple[SanPattern, ...] = ()
     is_revoked: Callable[[str], bool] = lambda _: False
     """Whether the certificate with this serial number is revoked."""
-    rejected: Callable[[Caller, str, str], object] = lambda caller, method, reason: None
+    rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None
     """Records a rejected call in the audit log."""
 
-    def flaw(self, caller: Caller, method: str) -> str:
+    def flaw(self, caller: RemoteCaller, method: str) -> str:
         """Why a call is refused, in one line; empty when it is not.
 
         ``method`` is one such as ``KV/Session``, or the path of a page.
@@ -64,7 +64,7 @@ class Admission:
             return "this node wants a certificate: give one of its CA, with its key"
         return ""
 
-    def served(self, caller: Caller) -> None:
+    def served(self, caller: RemoteCaller) -> None:
         """A call was not refused."""
         if self.speaks_tls and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.note(caller.host)

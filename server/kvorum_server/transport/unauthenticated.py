@@ -18,7 +18,7 @@ FILES_RESERVED = 400
 
 
 @dataclass(slots=True, eq=False)
-class Stranger:
+class UnauthenticatedConnection:
     """A connection, from the moment on at which it was accepted."""
 
     network: str
@@ -30,7 +30,7 @@ class Stranger:
     files: int = 1
 
 
-class Strangers:
+class UnauthenticatedConnections:
     """The books of all connections from outside. Who has to go is returned, and forgotten here."""
 
     def __init__(
@@ -46,28 +46,32 @@ class Strangers:
         self._settled_files = 0
         self._strangers_max = strangers_max
         self._bytes_max = bytes_max
-        self._networks: dict[str, dict[Stranger, None]] = {}
+        self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
         """The oldest first."""
         self.count = 0
         self.buffered_bytes = 0
         self.files = 0
         """Of all connections, strangers or not."""
 
-    def enter(self, stranger: Stranger) -> list[Stranger]:
+    def enter(self, stranger: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
         """Somebody has connected; who makes room, perhaps the newcomer itself."""
         self._networks.setdefault(stranger.network, {})[stranger] = None
         self.count += 1
         self.files += stranger.files
         return self._make_room()
 
-    def buffer(self, stranger: Stranger, size: int) -> list[Stranger]:
+    def buffer(
+        self, stranger: UnauthenticatedConnection, size: int
+    ) -> list[UnauthenticatedConnection]:
         """So much of its first request is here; who makes room."""
         if self._is_stranger(stranger):
             self.buffered_bytes += size - stranger.buffered_bytes
             stranger.buffered_bytes = size
         return self._make_room()
 
-    def hold(self, stranger: Stranger, files: int) -> list[Stranger]:
+    def hold(
+        self, stranger: UnauthenticatedConnection, files: int
+    ) -> list[UnauthenticatedConnection]:
         """It takes so many files from now on; who makes room."""
         if stranger.files:  # else it has gone
             self.files += files - stranger.files
@@ -76,11 +80,11 @@ class Strangers:
             stranger.files = files
         return self._make_room()
 
-    def may_settle(self, stranger: Stranger) -> bool:
+    def may_settle(self, stranger: UnauthenticatedConnection) -> bool:
         """Return whether a client can settle without taking the files reserved for newcomers."""
         return self._settled_files + stranger.files <= self._client_files_max
 
-    def settle(self, stranger: Stranger) -> None:
+    def settle(self, stranger: UnauthenticatedConnection) -> None:
         """A handler has taken a request of it: it is no stranger any more. Idempotent."""
         group = self._networks.get(stranger.network, {})
         if stranger in group:
@@ -92,17 +96,17 @@ class Strangers:
             self.buffered_bytes -= stranger.buffered_bytes
             stranger.buffered_bytes = 0
 
-    def leave(self, stranger: Stranger) -> None:
+    def leave(self, stranger: UnauthenticatedConnection) -> None:
         """The connection is gone. Idempotent."""
         self.settle(stranger)
         self.files -= stranger.files
         self._settled_files -= stranger.files
         stranger.files = 0
 
-    def _is_stranger(self, stranger: Stranger) -> bool:
+    def _is_stranger(self, stranger: UnauthenticatedConnection) -> bool:
         return stranger in self._networks.get(stranger.network, {})
 
-    def _make_room(self) -> list[Stranger]:
+    def _make_room(self) -> list[UnauthenticatedConnection]:
         leaving = []
         while self.count and (
             self.count > self._strangers_max
@@ -120,7 +124,7 @@ class Strangers:
         return leaving
 
 
-def _buffered_bytes(group: dict[Stranger, None]) -> int:
+def _buffered_bytes(group: dict[UnauthenticatedConnection, None]) -> int:
     return sum(stranger.buffered_bytes for stranger in group)
 
 

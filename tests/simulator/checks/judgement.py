@@ -27,9 +27,9 @@ def replay_all(cluster: Cluster, group: GroupId = KEY_GROUP) -> Replay:
     """The log of a group that everybody has applied, executed once more. Raises Violation."""
     checkers = cluster.checkers
     applied = [
-        node.host.replicas[group].machine.status().applied_index
+        node.manager.replicas[group].machine.status().applied_index
         for node in cluster.holders(group)
-        if node.host is not None
+        if node.manager is not None
     ]
     require(bool(applied), "nobody holds a replica any more")
     # What was acknowledged must be everywhere; what some replica has not applied yet is too new.

@@ -14,7 +14,7 @@ import copy
 from dataclasses import dataclass, field
 from random import Random
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure
 from kvorum_server.storage.record import (
     BootstrapRecord,
@@ -196,7 +196,7 @@ class LogHistory:
         before = self.log.disk_bytes, self.log.durable_end, self.log.segment_names
         try:
             self.log.append(records)
-        except DiskFull:
+        except NoSpaceLeft:
             # The reserve that was there is there still, and so is everything else.
             assert before == (self.log.disk_bytes, self.log.durable_end, self.log.segment_names)
             return

@@ -28,7 +28,7 @@ def check_quiet_time(cluster: Cluster) -> None:
     heartbeat_ms = config.heartbeat_ticks * config.tick_ms
     began = _log_time(before)
     _wait(cluster, HEARTBEATS * heartbeat_ms)
-    if before not in _voters(cluster) or before.host is None:
+    if before not in _voters(cluster) or before.manager is None:
         return  # an operator had removed it, and it has left
     elapsed = _log_time(before) - began
     for _ in range(TRANSFERS_MAX):
@@ -41,7 +41,7 @@ def check_quiet_time(cluster: Cluster) -> None:
                 f"{leader.name} leads {lost} ms behind {before.name}, of {elapsed} ms of silence",
             )
             return
-        if before.host is None:
+        if before.manager is None:
             return
         before.put(TransferAsked(KEY_GROUP, None))
         _wait(cluster, config.election_timeout_ms)
@@ -62,16 +62,16 @@ def _leader(cluster: Cluster) -> Node | None:
     leading = [
         node
         for node in _voters(cluster)
-        if node.host is not None and node.host.replicas[KEY_GROUP].is_leader
+        if node.manager is not None and node.manager.replicas[KEY_GROUP].is_leader
     ]
     return max(leading, key=_replica_term, default=None)
 
 
 def _replica_term(node: Node) -> int:
-    assert node.host is not None
-    return node.host.replicas[KEY_GROUP].consensus.term
+    assert node.manager is not None
+    return node.manager.replicas[KEY_GROUP].consensus.term
 
 
 def _log_time(node: Node) -> int:
-    assert node.host is not None
-    return node.host.replicas[KEY_GROUP].log_time
+    assert node.manager is not None
+    return node.manager.replicas[KEY_GROUP].log_time

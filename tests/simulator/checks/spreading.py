@@ -43,7 +43,7 @@ def missing_to_be_even(cluster: Cluster) -> str:
         if held != wanted:
             return f"group {group} is held by {sorted(held)} and not by {sorted(wanted)}"
         leader = cluster.node_of(roster.preferred_leader(group))
-        if leader.host is None or not leader.host.replicas[group].is_leader:
+        if leader.manager is None or not leader.manager.replicas[group].is_leader:
             return f"group {group} is not led by {leader.name}"
     return _unevenness(roster, cluster)
 

@@ -11,7 +11,7 @@ from tests.unit.host_setup import CONFIG, GROUP, Machine, alone, get, put, trio
 
 
 def check(machine: Machine, config: Config) -> None:
-    check_limits("n1", machine.host.replicas[GROUP], config)
+    check_limits("n1", machine.manager.replicas[GROUP], config)
 
 
 def busy() -> Machine:
@@ -46,7 +46,7 @@ def test_a_log_that_is_not_cut() -> None:
 
 
 def test_every_queue_has_a_name_and_a_limit() -> None:
-    found = {name: limit for name, _, limit in queues(alone().host.replicas[GROUP], CONFIG)}
+    found = {name: limit for name, _, limit in queues(alone().manager.replicas[GROUP], CONFIG)}
     assert set(found) == {
         "pending commands",
         "waiting queries",

@@ -26,7 +26,7 @@ class UpkeepCheck:
     def check(self):
         for node in self._cluster.members:
             for group in self._cluster.key_groups:
-                replica = node.host.replicas.get(group)
+                replica = node.manager.replicas.get(group)
                 if replica is not None and replica.is_leader:
                     self._check_leases(node, replica)
                     self._check_transaction_records(node, replica)

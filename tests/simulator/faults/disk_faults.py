@@ -17,7 +17,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.wal import Position
 from tests.simulator.faults.rhythm import Rhythm
 from tests.simulator.world.cluster import Cluster
@@ -102,7 +102,7 @@ class DiskFaults:
         node = self._victim(self._cluster.machines)
         error = OSError(errno.EIO, "input/output error")
         if self._rhythm.chance(self._options.full_errors):
-            error = DiskFull(errno.ENOSPC, "no space left")
+            error = NoSpaceLeft(errno.ENOSPC, "no space left")
         node.ambush = Ambush(self._generator.randrange(STEPS_MAX), error)
 
     def _stick(self) -> None:
@@ -117,8 +117,8 @@ class DiskFaults:
         return [
             node
             for node in self._cluster.members
-            if node.host is not None
-            and node.host.has_bootstrapped
+            if node.manager is not None
+            and node.manager.has_bootstrapped
             and not node.is_spoiled
             and self._cluster.bears_the_loss_of(node)
         ]
@@ -170,16 +170,16 @@ class DiskFaults:
 
     def _back_up(self) -> None:
         """Somebody copies the disk of a machine, and sometimes files of the engine only."""
-        running = [node for node in self._cluster.members if node.host is not None]
+        running = [node for node in self._cluster.members if node.manager is not None]
         if not running:
             return
         node = self._generator.choice(running)
-        assert node.host is not None
+        assert node.manager is not None
         node.engine.remember()
         if not node.is_spoiled:
             self._seed += 1
             self._backups[node.number] = Backup(
-                node.host.boot,
+                node.manager.boot,
                 node.log_end,
                 node.disk.copy(random.Random(self._seed)),
                 node.engine.copy(random.Random(self._seed)),
@@ -216,7 +216,7 @@ class DiskFaults:
     def _is_known_better(self, node: Node) -> bool:
         """Whether all peers know of more than the copy of the node has."""
         backup = self._backups.get(node.number)
-        if backup is None or node.host is None or not node.host.has_bootstrapped:
+        if backup is None or node.manager is None or not node.manager.has_bootstrapped:
             return False
         peers = [peer for peer in self._cluster.members if peer is not node]
         return bool(peers) and all(

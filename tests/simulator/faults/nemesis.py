@@ -154,7 +154,7 @@ class Nemesis:
         joined yet knows nobody, and a stuck disk keeps it from joining; one that is paused says
         nothing.
         """
-        known = {} if node.host is None or node.paused else node.host.directory.addresses()
+        known = {} if node.manager is None or node.paused else node.manager.directory.addresses()
         return any(one.identity in known for one in self._core)
 
     def _members_changed(self) -> None:
@@ -210,7 +210,7 @@ class Nemesis:
 
     def _victim(self, nodes: Sequence[Node]) -> Node:
         """One of the nodes, every other time one that leads."""
-        leaders = [node for node in nodes if node.host is not None and node.host.leads]
+        leaders = [node for node in nodes if node.manager is not None and node.manager.leads]
         return self._generator.choice(leaders if leaders and self._rhythm.chance(0.6) else nodes)
 
     # --- Processes ---

@@ -118,7 +118,7 @@ class Operator:
 
     def tell(self, submission: Submission) -> bool:
         """Gives a command to whoever leads the catalog; to anybody, if nobody seems to."""
-        running = [node for node in self._cluster.members if node.host is not None]
+        running = [node for node in self._cluster.members if node.manager is not None]
         leading = [node for node in running if _leads_catalog(node)]
         if not running:
             return False
@@ -173,7 +173,9 @@ class Operator:
 
     def _victim(self, members: list[MemberInfo]) -> MemberInfo:
         nodes = self._cluster.node_of
-        leading = [one for one in members if (host := nodes(one.identity).host) and host.leads]
+        leading = [
+            one for one in members if (manager := nodes(one.identity).manager) and manager.leads
+        ]
         return self._generator.choice(leading if leading and self._rhythm.chance(0.5) else members)
 
     def _new_name(self) -> str:
@@ -258,5 +260,5 @@ class Operator:
 
 
 def _leads_catalog(node: Node) -> bool:
-    replica = None if node.host is None else node.host.replicas.get(CATALOG_GROUP)
+    replica = None if node.manager is None else node.manager.replicas.get(CATALOG_GROUP)
     return replica is not None and replica.is_leader

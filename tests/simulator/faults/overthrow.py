@@ -41,7 +41,7 @@ class Overthrow:
     def _new_leader(self) -> int:
         """The number of a node that leads in a later term than all before, 0 if there is none."""
         for node in self._cluster.nodes:
-            replicas = {} if node.host is None else node.host.replicas
+            replicas = {} if node.manager is None else node.manager.replicas
             for group in self._cluster.key_groups:
                 replica = replicas.get(group)
                 if replica is None or not replica.is_leader:

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum._io.caller import Caller
 from kvorum._io.environment import Environment
-from kvorum._kv.guard import Guard, Loss
+from kvorum._kv.guard import Loss, LossGuard
 from kvorum._kv.renewal import RENEWALS_PER_TTL, KeptAliveLease
 from kvorum._recipes.contender import Contender
 from kvorum._recipes.lock import Lock
@@ -71,7 +71,7 @@ def sleep_with_the_machine(patch: pytest.MonkeyPatch) -> None:
 
 def lose_in_silence(patch: pytest.MonkeyPatch) -> None:
     """The library knows that a lock is lost, and does not tell who works under it."""
-    patch.setattr(Guard, "lose", lambda self, reason: None)
+    patch.setattr(LossGuard, "lose", lambda self, reason: None)
     patch.setattr(Loss, "is_set", lambda self: False)
 
 

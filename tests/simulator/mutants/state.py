@@ -15,7 +15,7 @@ from kvorum_server.events import Effects
 from kvorum_server.kv.request_ids import RequestIds
 from kvorum_server.kv.session import STALE, Session, SessionTable
 from kvorum_server.multigroup.checkpoints import Checkpoints
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node import limits
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
@@ -74,15 +74,15 @@ def cut_before_the_flush(patch: pytest.MonkeyPatch) -> None:
     def after_flush(self: Checkpoints, action: Callable[[Outbox], None]) -> None:
         asked.append(action)
 
-    def effects(self: Host, outbox: Outbox) -> Effects:
+    def effects(self: ReplicaManager, outbox: Outbox) -> Effects:
         while asked:
             asked.pop()(outbox)
         return original(self, outbox)
 
     asked: list[Callable[[Outbox], None]] = []
-    original = Host._effects
+    original = ReplicaManager._effects
     patch.setattr(Checkpoints, "after_flush", after_flush)
-    patch.setattr(Host, "_effects", effects)
+    patch.setattr(ReplicaManager, "_effects", effects)
 
 
 def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:

@@ -28,7 +28,7 @@ from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.refusal import Refusal
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.transaction import Transactions
-from kvorum_server.kv.txn import Transaction as Txn
+from kvorum_server.kv.txn import TxnExecution as Txn
 
 
 def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:

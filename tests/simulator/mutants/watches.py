@@ -10,8 +10,8 @@ import pytest
 
 from kvorum_server.kv.changes import Change, Changes, Position
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import Watches, WatchGroup
-from kvorum_server.multigroup.watch_manager import Watching
+from kvorum_server.kv.watch import GroupWatches, WatchGroup
+from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import GroupId
 
@@ -31,10 +31,10 @@ def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
 
 def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
     """Who has caught up in a turn is told the events of that turn once more in the next one."""
-    original = Watches._run
+    original = GroupWatches._run
 
     def run(
-        self: Watches, watch_group: WatchGroup, changes: Changes, effort: int, floor: int
+        self: GroupWatches, watch_group: WatchGroup, changes: Changes, effort: int, floor: int
     ) -> int:
         was_live = watch_group.position == changes._recent_from
         left = original(self, watch_group, changes, effort, floor)
@@ -45,14 +45,14 @@ def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
             self._add(joined)
         return left
 
-    patch.setattr(Watches, "_run", run)
+    patch.setattr(GroupWatches, "_run", run)
 
 
 def tell_what_is_only_in_the_log(patch: pytest.MonkeyPatch) -> None:
     """Watches are told of an entry when it is in the log, be it committed or not."""
-    original = Watching._changes
+    original = WatchManager._changes
 
-    def changes_ahead(self: Watching, group: GroupId) -> Changes | None:
+    def changes_ahead(self: WatchManager, group: GroupId) -> Changes | None:
         known = original(self, group)
         if known is None:
             return None
@@ -64,4 +64,4 @@ def tell_what_is_only_in_the_log(patch: pytest.MonkeyPatch) -> None:
             ahead.apply(entry)
         return Changes(ahead._versions, known._history, overlay)  # type: ignore[arg-type]
 
-    patch.setattr(Watching, "_changes", changes_ahead)
+    patch.setattr(WatchManager, "_changes", changes_ahead)

@@ -181,8 +181,8 @@ class Recorder:
 
     def has_caught_up(self, node: Node) -> bool:
         """Whether a node has acknowledged everything to the leader."""
-        assert self.story.leader.host is not None
-        status = self.story.leader.host.replicas[KEYS].consensus.status()
+        assert self.story.leader.manager is not None
+        status = self.story.leader.manager.replicas[KEYS].consensus.status()
         return min(status.matched.values()) == status.last_index
 
     def names(self, leader: Node) -> list[str]:
@@ -253,9 +253,9 @@ def a_leader_cut_off(protocol: str) -> list[str]:
 def _follows(story: Story, old: Node) -> bool:
     """Whether somebody else leads and has committed an entry of its own."""
     leader = story.leader if story.has_leader else old
-    if leader is old or leader.host is None:
+    if leader is old or leader.manager is None:
         return False
-    status = leader.host.replicas[KEYS].consensus.status()
+    status = leader.manager.replicas[KEYS].consensus.status()
     return status.commit == status.last_index
 
 

@@ -74,7 +74,9 @@ class ProcessCluster:
         led = {
             group
             for node in self.cluster.members
-            for group, replica in (node.host.replicas if node.host is not None else {}).items()
+            for group, replica in (
+                node.manager.replicas if node.manager is not None else {}
+            ).items()
             if replica.is_leader
         }
         return led.issuperset(self.cluster.key_groups)
@@ -119,8 +121,8 @@ class ProcessCluster:
     def rows(self, group: GroupId, table: Table) -> list[tuple[bytes, bytes]]:
         """What a replica of a group has in a table, by the keys of the table."""
         node = self.cluster.holders(group)[0]
-        assert node.host is not None
-        space = node.host.replicas[group].space
+        assert node.manager is not None
+        space = node.manager.replicas[group].space
         start = table_prefix(space, table)
         return [
             (key[len(start) :], row)

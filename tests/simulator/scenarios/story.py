@@ -90,7 +90,9 @@ class Story:
         return [
             node
             for node in self.nodes
-            if node.host and KEYS in node.host.replicas and node.host.replicas[KEYS].is_leader
+            if node.manager
+            and KEYS in node.manager.replicas
+            and node.manager.replicas[KEYS].is_leader
         ]
 
     @property
@@ -106,17 +108,17 @@ class Story:
     @property
     def follower(self) -> Node:
         """A node that works and does not lead any group."""
-        return next(node for node in self.nodes if node.host and not node.host.leads)
+        return next(node for node in self.nodes if node.manager and not node.manager.leads)
 
     def term(self, node: Node) -> int:
         """The term of a node in the clients' group."""
-        assert node.host is not None
-        return node.host.replicas[KEYS].consensus.term
+        assert node.manager is not None
+        return node.manager.replicas[KEYS].consensus.term
 
     def applied(self, node: Node) -> int:
         """How far a node has applied the log of the clients' group."""
-        assert node.host is not None
-        return node.host.replicas[KEYS].machine.status().applied_index
+        assert node.manager is not None
+        return node.manager.replicas[KEYS].machine.status().applied_index
 
     def told(self, words: str) -> bool:
         """Whether the timeline has a line with these words."""

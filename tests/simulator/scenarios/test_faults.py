@@ -14,9 +14,9 @@ import pytest
 from kvorum_proto import command_pb2
 from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Proposed, Ticked
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.bootstrap import make_bootstrap
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.wal import WriteAheadLog
 from tests.simulator.options import draw_options, without_faults
@@ -48,7 +48,7 @@ class LonelyNode:
         self.wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=CONFIG.segment_bytes, new_identity=lambda: IDENTITY
         )
-        self.host = Host(
+        self.manager = ReplicaManager(
             config=CONFIG, engine=self.engine, recovered=recovered, randomness=random.Random(1)
         )
         self.durable: list[Event] = []
@@ -59,13 +59,13 @@ class LonelyNode:
 
     def turn(self, *events: Event) -> Effects:
         """One turn, and its write made durable."""
-        effects = self.host.turn(self.now, [*self.durable, *events])
+        effects = self.manager.turn(self.now, [*self.durable, *events])
         self.durable = []
         if effects.append is not None:
             self.wal.append(effects.append.records)
             self.wal.sync()
             self.durable = [Appended(effects.append.number)]
-        self.host.check_invariants()
+        self.manager.check_invariants()
         return effects
 
     def tick_until_it_may_lead(self) -> None:
@@ -99,22 +99,22 @@ def test_log_time_goes_on_where_the_log_ended_and_not_where_the_state_did() -> N
     node.turn(Bootstrapped(bootstrap))
     node.tick_until_it_may_lead()
     node.turn()
-    assert node.host.replicas[GROUP].is_leader
+    assert node.manager.replicas[GROUP].is_leader
     for _ in range(5):
         node.now += 400
         node.turn(node.put(b"before"))
-    before = node.host.replicas[GROUP].machine.status().log_time
+    before = node.manager.replicas[GROUP].machine.status().log_time
     assert before > 0
 
     node.lose_the_state()
     node.start()
-    assert node.host.replicas[GROUP].machine.status().log_time == 0
+    assert node.manager.replicas[GROUP].machine.status().log_time == 0
     node.tick_until_it_may_lead()
     node.turn(node.put(b"after"))
-    assert node.host.replicas[GROUP].is_leader
+    assert node.manager.replicas[GROUP].is_leader
     for _ in range(3):
         node.turn(Ticked(2**40))
-    assert node.host.replicas[GROUP].machine.status().log_time >= before
+    assert node.manager.replicas[GROUP].machine.status().log_time >= before
 
 
 # --- Links ---
@@ -219,7 +219,7 @@ def test_a_disk_that_is_full_in_the_middle_of_an_append_is_waited_for() -> None:
     """The next segment cannot be made: nothing has changed, and the write is tried again."""
     story = Story()
     victim = story.leader
-    full = DiskFull(errno.ENOSPC, "no space left")
+    full = NoSpaceLeft(errno.ENOSPC, "no space left")
     refused: list[str] = []
 
     def interrupt(name: str) -> None:

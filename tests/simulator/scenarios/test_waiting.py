@@ -85,8 +85,8 @@ def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
     streams = kv._caller.connections.watches._streams.values()
     (serving,) = {cluster.endpoints[one.link.address] for one in streams if one.feeds}
     node = next(node for node in cluster.members if node.number == serving)
-    assert node.host is not None
-    if any(replica.is_leader for replica in node.host.replicas.values()):
+    assert node.manager is not None
+    if any(replica.is_leader for replica in node.manager.replicas.values()):
         return False
     cluster.network.split([serving], {one.number for one in cluster.members} - {serving})
     return True

@@ -13,7 +13,7 @@ from kvorum_proto.net.certificate_names import Names
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.node.node_core import NodeCore
-from kvorum_server.transport.remote_caller import Caller
+from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.scheduler import Action, Scheduler
 from tests.simulator.world.streams import Stream, StreamFrame, refuse
@@ -27,7 +27,7 @@ USER = Identity(1, "everybody")
 Place = tuple[int, int]
 """A client's endpoint, and the number of its stream; 0: bare frames."""
 
-SIMULATED = Caller("127.0.0.1:1", names=Names(user=USER.name))
+SIMULATED = RemoteCaller("127.0.0.1:1", names=Names(user=USER.name))
 """Whoever calls, should somebody ask."""
 
 

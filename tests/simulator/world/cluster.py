@@ -294,9 +294,9 @@ class Cluster:
     def roster(self) -> Roster | None:
         """The tables of the catalog as its most advanced replica has them."""
         catalogs = [
-            node.host.directory.catalog
+            node.manager.directory.catalog
             for node in self.members
-            if node.host is not None and node.host.directory.catalog is not None
+            if node.manager is not None and node.manager.directory.catalog is not None
         ]
         newest = max(catalogs, key=lambda one: one.status().applied_index, default=None)
         return None if newest is None else newest.roster
@@ -386,9 +386,9 @@ class Cluster:
     def started(self, node: Node) -> None:
         """See ``Observer``."""
         assert node.recovered is not None
-        assert node.host is not None
+        assert node.manager is not None
         self._compared = {at: place for at, place in self._compared.items() if at[0] != node.number}
-        for group, replica in node.host.replicas.items():
+        for group, replica in node.manager.replicas.items():
             # What it had not synced is lost, and may have been a configuration.
             self._configurations[node.number, group] = replica.consensus.configuration
         if not node.is_copy:
@@ -399,7 +399,7 @@ class Cluster:
         self.turns += 1
         if node.is_copy:
             return
-        assert node.host is not None
+        assert node.manager is not None
         if effects.append is not None:
             self.checkers.appended(node.identity, effects.append.records)
             self._world.appended(KEY_GROUP, effects.append.records)
@@ -409,18 +409,18 @@ class Cluster:
         if node.stopping and self.options.graceful == 1:
             _check_handover(node, effects)
         if self.turns % (INVARIANTS_EVERY * self.check_interval_factor) == 0:
-            node.host.check_invariants()
+            node.manager.check_invariants()
         for transition in effects.transitions:
             # The product compares states, too, and may only find what a fault has put there.
             if transition.name in ("states differ", "state lost"):
                 known = transition.group in self.harmed
                 require(known, f"{node.name}: {transition.name} {transition.details}")
-        if node.host.has_bootstrapped and not node.has_joined:
+        if node.manager.has_bootstrapped and not node.has_joined:
             node.has_joined = True
             self.on_members()
-        for group, replica in node.host.replicas.items():
+        for group, replica in node.manager.replicas.items():
             if self.turns % LIMITS_EVERY == 0:
-                check_limits(node.name, replica, node.host.config)
+                check_limits(node.name, replica, node.manager.config)
             status = replica.consensus.status()
             self._configurations[node.number, group] = status.configuration
             if replica.consensus.rebuilding:
@@ -439,7 +439,7 @@ class Cluster:
 
     def compare_rows(self, node: Node, group: GroupId) -> None:
         """Compares the rows that replicas share with those of others at the same applied index."""
-        replica = None if node.host is None else node.host.replicas.get(group)
+        replica = None if node.manager is None else node.manager.replicas.get(group)
         if replica is None or replica.consensus.rebuilding or node.engine.is_rotten:
             return
         if (node.number, group) in self.rotten:
@@ -452,9 +452,9 @@ class Cluster:
 
     def rot(self, node: Node, group: GroupId) -> None:
         """A row that nobody wrote appears among the present ones of a replica."""
-        assert node.host is not None
+        assert node.manager is not None
         self.trace.note(node.name, f"group {group}: a row has changed by itself")
-        start = table_prefix(node.host.replicas[group].space, Table.CURRENT)
+        start = table_prefix(node.manager.replicas[group].space, Table.CURRENT)
         node.engine.write({start + escape(GHOST): b"rot"})
         self.rotten.add((node.number, group))
         self.harmed.add(group)
@@ -496,12 +496,12 @@ class Cluster:
     def is_whole(self) -> bool:
         """Whether all members are up, and hear a leader of each group."""
         return all(
-            node.host is not None
+            node.manager is not None
             and not node.stopping
             and set(self.groups)
             == {
                 group
-                for group, replica in node.host.replicas.items()
+                for group, replica in node.manager.replicas.items()
                 if replica.consensus.leader is not None
             }
             for node in self.members
@@ -522,7 +522,7 @@ class Cluster:
             for node in nodes:
                 if not configuration.replica_of(node.identity):
                     continue
-                replica = None if node.host is None else node.host.replicas.get(group)
+                replica = None if node.manager is None else node.manager.replicas.get(group)
                 if replica is None or replica.consensus.rebuilding:
                     return f"{node.name} has no whole replica of group {group}"
                 status = replica.machine.status()
@@ -535,7 +535,9 @@ class Cluster:
 
     def newest_configuration(self, group: GroupId, nodes: Iterable[Node]) -> Configuration | None:
         """The members of a group, as the replica of these nodes has them that applied most."""
-        replicas = [node.host.replicas[group] for node in nodes if node.holds(group) and node.host]
+        replicas = [
+            node.manager.replicas[group] for node in nodes if node.holds(group) and node.manager
+        ]
         newest = max(replicas, key=lambda one: one.applied_configuration_index, default=None)
         return None if newest is None else newest.applied_configuration
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from random import Random
 
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 
 Interrupt = Callable[[str], None]
 """Asked with the name of an operation that is about to happen; raises what is to happen instead."""
@@ -161,7 +161,7 @@ class SimulatedDisk:
             raise FileExistsError(errno.EEXIST, "the file exists", name)
         self.interrupt("create")
         if self.free_bytes() < size:
-            raise DiskFull(errno.ENOSPC, "simulated full disk", name)
+            raise NoSpaceLeft(errno.ENOSPC, "simulated full disk", name)
         node = _Node(bytearray(size))
         node.unsynced.append((0, bytes(size)))
         self._change(_NameChange(name, node))

@@ -18,12 +18,12 @@ from dataclasses import replace
 
 from kvorum_server.config import Config
 from kvorum_server.events import Bootstrapped, Event, Received
-from kvorum_server.multigroup.replica_manager import Host
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.state_opening import is_state_damage
 from kvorum_server.peers.peer_streams import PeerStream
-from kvorum_server.storage.disk import DiskFull
+from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import NoRoom, StorageError
 from kvorum_server.storage.lost_state import without_states
 from kvorum_server.storage.recovery import Recovered
@@ -85,7 +85,7 @@ class Node:
         self.slowness = 1.0
         """How many times longer than usual a turn takes."""
         self.config: Config = world.options.config_of(name)
-        self.host: Host | None = None
+        self.manager: ReplicaManager | None = None
         self.recovered: Recovered | None = None
         self.life = 0
         self.paused = False
@@ -113,11 +113,11 @@ class Node:
     @property
     def alive(self) -> bool:
         """Whether a process runs, be it paused."""
-        return self.host is not None
+        return self.manager is not None
 
     def start(self) -> None:
         """A process starts on what the disk holds."""
-        assert self.host is None
+        assert self.manager is None
         assert not self.lost
         self.life += 1
         self._guard(self._start)
@@ -135,10 +135,10 @@ class Node:
                 segment_bytes=self.config.segment_bytes,
                 new_identity=lambda: self.identity,
             )
-        except DiskFull:
+        except NoSpaceLeft:
             raise NoRoom(self.name, self.disk.free_bytes()) from None
         require(not is_damaged, f"{self.name} has started with a damaged log and did not notice")
-        self.host = self._make_host(recovered)
+        self.manager = self._make_host(recovered)
         config = replace(
             self.config,
             name=self.name,
@@ -150,14 +150,14 @@ class Node:
         )
         member = LocalMember(
             config=config,
-            host=self.host,
+            manager=self.manager,
             wal=wal,
             recovered_end=recovered.end,
             random_bits=self._random_bits,
         )
         self.core = NodeCore(
             config=config,
-            host=self.host,
+            manager=self.manager,
             engine=self.engine,
             disk=self.disk,
             wal=wal,
@@ -192,25 +192,25 @@ class Node:
         self.core.post(Bootstrapped(self.world.bootstrap))
 
     def _begin(self) -> None:
-        if self.is_initial and self.core.host.bootstrap is None:
+        if self.is_initial and self.core.manager.bootstrap is None:
             self.later(MILLISECOND, self._begin)
             return
         self.core.start(self.clock())
 
-    def _make_host(self, recovered: Recovered) -> Host:
+    def _make_host(self, recovered: Recovered) -> ReplicaManager:
         """A Host on the state that there is, or on none if that one is damaged."""
         self._rebuilds = any(one.state_lost for one in recovered.replicas.values())
         randomness = random.Random(f"{self.world.seed} host {self.number} life {self.life}")
         if not self._condemned:
             try:
-                host = Host(
+                manager = ReplicaManager(
                     config=self.config,
                     engine=self.engine,
                     recovered=recovered,
                     randomness=randomness,
                 )
                 self.state_is_lost = False
-                return host
+                return manager
             except StorageError as damage:
                 self._condemn(damage)
         self.world.count("states set aside and rebuilt")
@@ -218,7 +218,7 @@ class Node:
         self._condemned = False
         self.state_is_lost = self._rebuilds = True
         self.engine = SimulatedEngine(random.Random(f"{self.world.seed} {self.name} {self.life}"))
-        return Host(
+        return ReplicaManager(
             config=self.config,
             engine=self.engine,
             recovered=without_states(recovered),
@@ -252,23 +252,23 @@ class Node:
 
     def holds(self, group: GroupId) -> bool:
         """Whether a process runs that has a replica of this group."""
-        return self.host is not None and group in self.host.replicas
+        return self.manager is not None and group in self.manager.replicas
 
     @property
     def is_rebuilding(self) -> bool:
         """Whether a state is not complete again; of a machine that is down, whether it may be."""
-        if self.host is None:
+        if self.manager is None:
             return self._rebuilds
-        return any(one.consensus.rebuilding for one in self.host.replicas.values())
+        return any(one.consensus.rebuilding for one in self.manager.replicas.values())
 
     def crash(self, *, power_loss: bool) -> None:
         """The process dies, or the whole machine."""
-        assert self.host is not None
+        assert self.manager is not None
         self.world.trace.note(self.name, "power loss" if power_loss else "crash")
         self._end(power_loss=power_loss)
 
     def _end(self, *, power_loss: bool) -> None:
-        self.host = None
+        self.manager = None
         self.life += 1
         self.paused = self.stopping = False
         self.ambush = None
@@ -407,7 +407,7 @@ class Node:
         """See ``Driver``."""
         self.world.observer.dials(self, address)
 
-    def sent_away(self, reason: str) -> None:
+    def expelled(self, reason: str) -> None:
         """See ``Driver``."""
 
         def end() -> None:

@@ -17,7 +17,13 @@ from dataclasses import dataclass, field
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
 from kvorum_server.peers.peer_frames import ENVELOPE_BYTES, envelope_bytes
-from kvorum_server.peers.peer_streams import REFUSED, Dialling, PeerStream, RefusedByPeer, Verdict
+from kvorum_server.peers.peer_streams import (
+    REFUSED,
+    Dialling,
+    PeerStream,
+    RefusedByPeer,
+    StreamDecision,
+)
 from kvorum_server.types import Contact, Envelope
 from tests.simulator.checks.checkers import require
 from tests.simulator.options import Options
@@ -160,7 +166,7 @@ class PeerLinks:
             end.dialling.ended(0)
             self._rest(end.node, end.dialling)
 
-    def _check(self, node: Node, peer: Node, verdict: Verdict) -> None:
+    def _check(self, node: Node, peer: Node, verdict: StreamDecision) -> None:
         """A node has judged a peer."""
         if verdict.status != REFUSED and not verdict.last_frame:
             return
@@ -174,7 +180,7 @@ class PeerLinks:
 
     # --- A link that stands ---
 
-    def _begin(self, link: Link, end: End, verdict: Verdict) -> None:
+    def _begin(self, link: Link, end: End, verdict: StreamDecision) -> None:
         other = link.other(end).node
         require(not other.is_copy, f"{end.node.name} lets an old copy of {other.name} in")
         stream = end.stream = end.node.core.peers.begin(verdict.peer)
