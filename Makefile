@@ -150,7 +150,7 @@ check: $(INSTALLED) proto-check ## Judge format, lint, types, imports and genera
 fix: $(INSTALLED) ## Rewrite what a machine can: format, imports, lint, tables of the docs
 	@$(BIN)/ruff check --fix --quiet . || true
 	@$(BIN)/ruff format --quiet .
-	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/test_docs.py tests/unit/test_reliability_docs.py
+	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py
 
 .PHONY: proto
 proto: $(PROTO_READY) ## Generate the protobuf modules from proto/kvorum_proto/*.proto

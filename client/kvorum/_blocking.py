@@ -4,7 +4,7 @@
 Each asynchronous object has one implementation. Its *twin* for threads is a list of the same names;
 a method of it hands the coroutine of its namesake to the client's loop (``_io.loop_thread``) and
 waits. The type of the twin follows from that of the original, parameters included.
-``tests/unit/test_blocking.py`` finds what is missing.
+``tests/unit/client/test_blocking.py`` finds what is missing.
 
 A parameter that takes such an object is typed ``Lease | Blocking[Lease]`` and read with
 :func:`asynchronous`. A function given as an argument runs in the thread that waits.

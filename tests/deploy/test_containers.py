@@ -18,7 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.options import load
 from tests.deploy.tools import DEPLOY
 from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
-from tests.unit.test_docs import ROOT
+from tests.unit.project.test_docs import ROOT
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 

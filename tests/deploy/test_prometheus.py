@@ -21,7 +21,7 @@ from kvorum_server.http.metrics import Metrics
 from tests.deploy.tools import DEPLOY, need, run
 from tests.kit.cluster import eventually, free_ports
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
-from tests.unit.test_docs import ROOT, anchors
+from tests.unit.project.test_docs import ROOT, anchors
 
 CONFIG, RULES, RULES_TEST = (
     DEPLOY / "prometheus" / name

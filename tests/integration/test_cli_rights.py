@@ -12,7 +12,7 @@ import pytest
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
 from tests.kit.guarded import CAPABILITIES, PASSWORD, GuardedCluster
-from tests.unit.test_cli_docs import verbs
+from tests.unit.cli.test_cli_docs import verbs
 
 TXN = b"when\nabsent other\nthen\nput x 1\n"
 

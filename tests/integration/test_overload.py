@@ -16,7 +16,7 @@ import pytest
 from kvorum import AsyncClient, KvorumError
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, Proposal, ServerFrame
 from tests.kit.cluster import Cluster, NodeProcess, eventually, running_cluster
-from tests.unit.host_setup import encoded, put
+from tests.unit.server.multigroup.manager_setup import encoded, put
 
 pytestmark = pytest.mark.timeout(120)
 

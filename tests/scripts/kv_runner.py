@@ -48,7 +48,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.storage.rows import Table
-from tests.unit.kv_harness import Harness
+from tests.unit.server.kv.kv_harness import Harness
 
 CONFIG = Config(
     range_keys_max=4,

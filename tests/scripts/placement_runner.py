@@ -15,7 +15,7 @@ is shown with that one alone.
 from collections.abc import Iterable
 
 from kvorum_server.types import GroupId, NodeId
-from tests.unit.planner_setup import PlannedCluster
+from tests.unit.server.placement.planner_setup import PlannedCluster
 
 
 class PlacementRunner:

@@ -7,7 +7,7 @@ import pytest
 from kvorum_server.config import Config
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.limits import check_limits, queues
-from tests.unit.host_setup import CONFIG, GROUP, Machine, alone, get, put, trio
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, alone, get, put, trio
 
 
 def check(machine: Machine, config: Config) -> None:

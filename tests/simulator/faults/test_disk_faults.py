@@ -8,7 +8,7 @@ import pytest
 
 from tests.simulator.world.damage import flip_log, places_below_claim
 from tests.simulator.world.disk import Killed, SimulatedDisk, SimulatedFile
-from tests.unit.wal_setup import log_of_one_group
+from tests.unit.server.storage.wal_setup import log_of_one_group
 
 BROKEN = OSError(errno.EIO, "input/output error")
 

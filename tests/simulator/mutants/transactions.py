@@ -2,7 +2,7 @@
 
 As in ``consensus.py``: each function breaks the product in one place for as long as its
 patch lasts, and its docstring says the mistake in one sentence. Those of the commit protocols are
-in ``tests/unit/commit_mistakes.py``, where thousands of orders can be tried.
+in ``tests/unit/server/kv/commit_mistakes.py``, where thousands of orders can be tried.
 """
 
 from collections.abc import Sequence

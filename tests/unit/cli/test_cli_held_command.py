@@ -1,0 +1,294 @@
+"""A command that runs while something is held: its end, by whatever hand, is the end of all of it.
+
+Everything happens to real processes (``held_program``); there is no cluster.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.guarded import launcher, watchdog
+from kvorum_cli.guarded.held_command import Schedule, find_program
+
+TIMEOUT_SECONDS = 30.0
+LONG = "1000"
+"""A ttl whose end no test sees."""
+NEVER = "/never/lost"
+SLEEPER = "sleep 1000 & echo $!; echo $$; wait"
+"""A command with a child; prints the process ids of both."""
+
+
+def program(*command: str, ttl: str = LONG, loss: str = NEVER) -> list[str]:
+    return [sys.executable, "-m", "tests.unit.cli.held_program", ttl, loss, "--", *command]
+
+
+@contextmanager
+def running(
+    *command: str, ttl: str = LONG, loss: str = NEVER
+) -> Iterator[tuple[subprocess.Popen[str], int]]:
+    """The program and its process id, once it is about to run the command."""
+    process = subprocess.Popen(
+        program(*command, ttl=ttl, loss=loss),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+    assert process.stderr is not None
+    try:
+        yield process, int(process.stderr.readline())
+    finally:
+        process.kill()
+        process.communicate(timeout=TIMEOUT_SECONDS)
+
+
+def shell(script: str, *, ttl: str = LONG, loss: str = NEVER) -> subprocess.CompletedProcess[str]:
+    """A script of the shell from its beginning to its end."""
+    return subprocess.run(
+        program("sh", "-c", script, ttl=ttl, loss=loss),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=TIMEOUT_SECONDS,
+    )
+
+
+def read_pids(process: subprocess.Popen[str], count: int = 2) -> list[int]:
+    """Process ids that a command has printed, one a line."""
+    assert process.stdout is not None
+    return [int(process.stdout.readline()) for _ in range(count)]
+
+
+def expect_gone(pids: list[int]) -> None:
+    """Returns when none of the processes runs; fails when one does not end."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while alive := [pid for pid in pids if is_running(pid)]:
+        assert time.monotonic() < deadline, f"{alive} still run"
+
+
+def is_running(pid: int) -> bool:
+    """Whether there is such a process that still does something (the dead may wait for burial)."""
+    state = subprocess.run(
+        ["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False
+    )
+    return bool(state.stdout) and not state.stdout.startswith("Z")
+
+
+# --- How it ends ---
+
+
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        ("exit 0", 0),
+        ("exit 3", 3),
+        ("exit 255", 255),
+        ("kill -TERM $$", 143),
+        ("kill -KILL $$", 137),
+        ("kill -INT $$", 130),
+    ],
+)
+def test_the_exit_code_is_that_of_the_command(script: str, code: int) -> None:
+    done = shell(script)
+    assert done.returncode == code
+    assert done.stderr.splitlines()[1:] == ["given back"]
+
+
+def test_the_command_has_our_streams_and_more_variables() -> None:
+    with running("sh", "-c", "cat; echo token $TOKEN; echo oops >&2") as (process, _):
+        assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\ngiven back\n")
+
+
+def test_a_program_that_is_not_there_or_is_none(tmp_path: Path) -> None:
+    text = tmp_path / "text"
+    text.write_text("echo $0 $1\n")
+    with pytest.raises(Stop, match=r"there is no program 'a && b'.* sh -c 'a && b'") as missing:
+        find_program("a && b")
+    with pytest.raises(Stop, match="'chmod \\+x' makes it one") as refused:
+        find_program(str(text))
+    with pytest.raises(Stop, match="it is a directory"):
+        find_program(str(tmp_path))
+    assert (missing.value.code, refused.value.code) == (Exit.NO_PROGRAM, Exit.CANNOT_RUN)
+    text.chmod(0o755)
+    done = shell(f"exec {' '.join(program(str(text), 'a'))}")
+    assert done.stdout == f"{text} a\n", "a script without a first line runs as in a shell"
+    text.write_text("#!/nowhere\n")
+    done = shell(f"exec {' '.join(program(str(text)))}")
+    assert done.returncode == launcher.CANNOT_RUN == Exit.CANNOT_RUN
+    assert f"kvorum: cannot run {text}: No such file or directory\n" in done.stderr
+
+
+def test_nothing_that_the_command_started_stays_behind() -> None:
+    with running("sh", "-c", "sleep 1000 & echo $!; trap '' TERM; sleep 1000 & echo $!") as started:
+        process, _ = started
+        left = read_pids(process)
+        assert process.wait(TIMEOUT_SECONDS) == 0
+    expect_gone(left)
+
+
+BUSY = 'sh -c "echo \\$\\$; while :; do sleep 0.01; done"'
+"""A job that says its process id."""
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"timeout 1000 {BUSY} & sleep 0.1",
+        f"(timeout 1000 {BUSY} &) ; sleep 0.1",
+        f"timeout 1000 {BUSY}; echo over",
+    ],
+)
+def test_a_job_with_a_process_group_of_its_own_has_ended_before_we_give_back(script: str) -> None:
+    with running("sh", "-c", script) as (process, pid):
+        left = read_pids(process, 1)
+        if script.endswith("over"):
+            os.kill(pid, signal.SIGTERM)
+        assert process.stderr is not None
+        assert process.stderr.readline() == "given back\n"
+        assert not any(map(is_running, left))
+
+
+def test_a_daemon_is_left_alone() -> None:
+    """Whoever starts a cluster or a service under a lock means it to stay."""
+    with running("sh", "-c", f"setsid {BUSY} & sleep 0.1") as (process, _):
+        (daemon,) = read_pids(process, 1)
+        try:
+            assert process.wait(TIMEOUT_SECONDS) == 0
+            assert is_running(daemon)
+        finally:
+            os.kill(daemon, signal.SIGKILL)
+
+
+# --- Signals ---
+
+
+@pytest.mark.parametrize("name", ["INT", "TERM", "HUP", "QUIT", "USR1", "USR2"])
+def test_signals_are_passed_on(name: str) -> None:
+    script = f"trap 'echo {name}; exit 9' {name}; echo ready; while true; do sleep 0.01; done"
+    with running("sh", "-c", script) as (process, pid):
+        assert process.stdout is not None
+        assert process.stdout.readline() == "ready\n"
+        os.kill(pid, signal.Signals[f"SIG{name}"])
+        assert process.stdout.readline() == f"{name}\n"
+        assert process.wait(TIMEOUT_SECONDS) == 9
+
+
+def test_a_signal_that_we_were_started_to_ignore_stays_ignored() -> None:
+    script = f"trap '' HUP; exec {' '.join(program('sh', '-c', 'kill -HUP $$ $PPID; echo here'))}"
+    done = subprocess.run(
+        ["sh", "-c", script.replace("kill", "'kill").replace("here", "here'")],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.stdout == "here\n"
+
+
+def test_whoever_started_us_may_have_ignored_its_children() -> None:
+    command = " ".join(program("true"))
+    done = subprocess.run(
+        ["sh", "-c", f"trap '' CHLD; exec {command}"], timeout=TIMEOUT_SECONDS, check=False
+    )
+    assert done.returncode == 0
+
+
+def test_who_is_told_to_end_while_waiting_leaves_the_line() -> None:
+    with running("true", loss="taken") as (process, pid):
+        os.kill(pid, signal.SIGTERM)
+        assert process.wait(TIMEOUT_SECONDS) == 128 + signal.SIGTERM
+
+
+# --- Loss ---
+
+
+def test_when_it_is_nearly_lost_the_command_is_told_and_may_end_by_itself(tmp_path: Path) -> None:
+    loss = tmp_path / "loss"
+    script = f"trap 'echo told; exit 0' TERM; touch {loss}; while true; do sleep 0.01; done"
+    done = shell(script, ttl="2", loss=str(loss))
+    assert done.returncode == Exit.LOST
+    assert done.stdout == "told\n"
+    assert "the place could not be renewed: the command is stopped\n" in done.stderr
+
+
+@pytest.mark.parametrize("ttl", [0.001, 0.1, 1, 2, 10, 20, 30, 55, 70, 100, 600, 3600, 86_400])
+def test_with_every_ttl_the_command_is_told_before_it_is_killed(ttl: float) -> None:
+    schedule, drift = Schedule.of(ttl), ttl / 1000
+    for renewed_ago in (ttl * step / 51 for step in range(18)):
+        remaining = ttl - renewed_ago
+        while pause := schedule.pause(remaining):
+            remaining -= pause
+        assert remaining == pytest.approx(min(ttl / 4, 5) + drift)
+    assert drift < schedule.kill_at <= 1 + drift
+    assert schedule.tell_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
+
+
+def test_the_command_is_told_at_the_end_of_a_long_ttl(tmp_path: Path) -> None:
+    loss, renewed = tmp_path / "loss", tmp_path / "renewed"
+    script = "trap 'echo told; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
+    with running("sh", "-c", script, ttl="600", loss=str(loss)) as (process, _):
+        assert process.stdout is not None
+        assert process.stdout.readline() == "ready\n"
+        long_ago = time.time() - 593
+        renewed.touch()
+        os.utime(renewed, (long_ago, long_ago))
+        renewed.rename(loss)
+        output, notes = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert (process.returncode, output) == (Exit.LOST, "told\n")
+    assert "the place could not be renewed: the command is stopped\n" in notes
+
+
+def test_who_does_not_listen_is_killed_when_the_time_is_over(tmp_path: Path) -> None:
+    loss = tmp_path / "loss"
+    script = f"trap '' TERM; touch {loss}; while true; do date +%s; sleep 0.01; done"
+    done = shell(script, ttl="2", loss=str(loss))
+    assert done.returncode == Exit.LOST
+    last = int(done.stdout.splitlines()[-1])
+    assert last < loss.stat().st_mtime + watchdog.GRACE_SECONDS, "the ttl counts, if it is shorter"
+
+
+# --- Cruelty ---
+
+
+def test_when_we_are_killed_the_command_is_not_left_alone() -> None:
+    with running("sh", "-c", SLEEPER) as (process, _):
+        left = read_pids(process)
+        process.kill()
+        expect_gone(left)
+
+
+def test_when_we_stand_still_the_command_is_killed_in_time() -> None:
+    with running("sh", "-c", f"trap '' TERM; {SLEEPER}", ttl="3") as (process, pid):
+        left = read_pids(process)
+        os.kill(pid, signal.SIGSTOP)
+        expect_gone(left)
+        os.kill(pid, signal.SIGCONT)
+        assert process.wait(TIMEOUT_SECONDS) == 128 + signal.SIGKILL
+
+
+def test_a_warden_that_was_killed_has_a_successor() -> None:
+    with running("sh", "-c", SLEEPER, ttl="3") as (process, pid):
+        left = read_pids(process)
+        (first,) = wardens_of(pid)
+        os.kill(first, signal.SIGKILL)
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while wardens_of(pid) in ([], [first]):
+            assert time.monotonic() < deadline, "no new watchdog came"
+        process.kill()
+        expect_gone(left)
+
+
+def wardens_of(pid: int) -> list[int]:
+    """The process ids of the wardens that a process has started."""
+    listed = subprocess.run(
+        ["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], capture_output=True, text=True, check=True
+    )
+    rows = [line.split(None, 2) for line in listed.stdout.splitlines()]
+    return [int(row[0]) for row in rows if row[1] == str(pid) and watchdog.__file__ in row[2]]

@@ -1,0 +1,87 @@
+"""Who holds what, as a view, a table, JSON and a picture."""
+
+import re
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import pytest
+
+from kvorum import Partition, PeerStatus
+from kvorum_cli.commands.ring import json_ring, ring_parts
+from kvorum_cli.views.ring_picture import draw
+from kvorum_cli.views.ring_view import NodeShare, RingView
+from kvorum_cli.views.table import console, print_renderables
+from kvorum_proto.wire.tokens import TokenRange
+from tests.unit.cli.test_cli_table import CATALOG, DATA, NODE
+
+
+def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:
+    """Each partition lies on two neighbours, of which the first leads."""
+    members = tuple(
+        PeerStatus(number, f"n{number}", f"127.0.0.1:{number}", connected=True, zone=zone)
+        for number in range(nodes)
+    )
+    table = []
+    for number in range(partitions):
+        tokens = TokenRange.of_partition(number, partitions)
+        replicas = tuple(members[(number + place) % nodes].address for place in (0, 1))
+        table.append(Partition(number + 1, tokens.first, tokens.last, replicas[0], replicas))
+    old = replace(NODE, members=members, groups=(CATALOG,))
+    new = replace(old, groups=(replace(CATALOG, applied=5),), partitions=tuple(table))
+    return RingView.of([old, new])
+
+
+def test_what_each_node_has_of_the_whole() -> None:
+    view = view_of(4)
+    assert view.nodes[0] == NodeShare("n0", "", 1, replicas=3, leaders=2, keys=0.75)
+    assert view.summary == (
+        "4 partitions with 2 replicas each; a node holds 2 to 3 and leads 1 to 2"
+    )
+    assert view.partitions[3].tokens == "c000-ffff"
+
+
+def test_who_leads_is_what_the_leader_says() -> None:
+    status = replace(NODE, groups=(CATALOG, replace(DATA, leader="n7")))
+    assert RingView.of([status]).partitions[0].leader == "n7"
+
+
+def test_zones_and_weights_are_shown_where_there_are_any(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    target = console(None)
+    print_renderables(target, *ring_parts(target, view_of(3)))
+    plain = capsys.readouterr().out.splitlines()
+    assert plain[1].split() == ["NODE", "REPLICAS", "LEADERS", "KEYS"]
+    assert plain[7].split() == ["1", "0000-5555", "n0", "n0", "n1"]
+    print_renderables(target, *ring_parts(target, view_of(3, zone="east")))
+    assert capsys.readouterr().out.splitlines()[2].split() == ["n0", "2", "1", "67%", "east"]
+
+
+def test_the_ring_for_programs() -> None:
+    answer = json_ring(view_of(2))
+    assert answer["partitions"] == [
+        {
+            "group": group,
+            "token_first": first,
+            "token_last": last,
+            "leader": leader,
+            "replicas": [leader, other],
+        }
+        for group, first, last, leader, other in (
+            (1, "0" * 16, "7" + "f" * 15, "n0", "n1"),
+            (2, "8" + "0" * 15, "f" * 16, "n1", "n2"),
+        )
+    ]
+
+
+@pytest.mark.parametrize("partitions", [1, 16, 64, 1024])
+def test_the_picture_has_an_arc_for_each_replica(partitions: int) -> None:
+    picture = ElementTree.fromstring(draw(view_of(partitions)))
+    paths = list(picture.iter("{http://www.w3.org/2000/svg}path"))
+    assert len(paths) == 2 * partitions
+    for path in paths:
+        x, y = map(float, re.findall(r"[\d.]+", path.attrib["d"])[:2])
+        assert 0 < x < float(picture.attrib["width"])
+        assert 0 < y < float(picture.attrib["height"])
+    words = [one.text for one in picture.iter("{http://www.w3.org/2000/svg}title")]
+    assert "partition 1: leader n0, replicas n0 n1" in words

@@ -1,0 +1,177 @@
+"""The terminal of a command that runs while something is held: as if we were not there.
+
+An interactive shell in a pseudo-terminal is typed at, as people do.
+"""
+
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum_cli.guarded.terminal import Terminal
+from kvorum_cli.guarded.watchdog import groups_below
+
+PATIENCE_SECONDS = 30.0
+PROMPT = "ready> "
+HELD = f"{sys.executable} -m tests.unit.cli.held_program 1000 never --"
+"""Runs a command while something is held."""
+BRIEFLY_HELD = f"{sys.executable} -m tests.unit.cli.held_program 2 never --"
+
+
+class Shell:
+    """An interactive shell with job control."""
+
+    def __init__(self) -> None:
+        self._keyboard, self._screen = os.openpty()
+        name = os.ttyname(self._screen)
+        # The first terminal that the leader of a session opens is that of the session.
+        self._process = subprocess.Popen(
+            ["sh", "-c", f"exec sh -i <{name} >{name} 2>&1"],
+            start_new_session=True,
+            env={**os.environ, "PS1": PROMPT, "ENV": ""},
+        )
+        self._shown = ""
+        self.expect(PROMPT)
+
+    def type(self, text: str) -> None:
+        """Types a line, or a key with Ctrl when it is one character."""
+        os.write(self._keyboard, text.encode() + (b"\n" if len(text) != 1 else b""))
+
+    def expect(self, pattern: str) -> str:
+        """Everything that appears up to a match; what came before is forgotten."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while not (match := re.search(pattern, self._shown)):
+            assert time.monotonic() < deadline, f"no {pattern!r} in {self._shown!r}"
+            if select.select([self._keyboard], [], [], 0.1)[0]:
+                self._shown += os.read(self._keyboard, 4096).decode(errors="replace")
+        shown, self._shown = self._shown[: match.end()], self._shown[match.end() :]
+        return shown
+
+    def close(self) -> None:
+        """Hangs up; idempotent."""
+        if self._process.poll() is None:
+            self._process.kill()
+            self._process.wait(PATIENCE_SECONDS)
+            os.close(self._keyboard)
+            os.close(self._screen)
+
+
+@pytest.fixture
+def shell() -> Iterator[Shell]:
+    shell = Shell()
+    try:
+        yield shell
+    finally:
+        shell.close()
+
+
+CTRL_C, CTRL_Z = "\x03", "\x1a"
+
+
+def test_the_command_can_ask_and_the_shell_gets_the_terminal_back(shell: Shell) -> None:
+    shell.type(f"{HELD} sh -c 'echo name?; read name; echo hello $name'")
+    shell.expect(r"name\?\r\n")
+    shell.type("ada")
+    shell.expect("hello ada")
+    shell.expect("given back")
+    shell.expect(PROMPT)
+    shell.type("echo code $?")
+    shell.expect("code 0")
+
+
+def test_ctrl_c_is_for_the_command(shell: Shell) -> None:
+    shell.type(
+        f"""{HELD} sh -c 'trap "echo ouch; exit 4" INT; echo go; while :; do sleep 0.01; done'"""
+    )
+    shell.expect(r"go\r\n")
+    shell.type(CTRL_C)
+    shell.expect("ouch")
+    shell.expect("given back")
+    shell.expect(PROMPT)
+    shell.type("echo code $?")
+    shell.expect("code 4")
+
+
+def test_ctrl_z_suspends_all_and_fg_goes_on(shell: Shell) -> None:
+    shell.type(f"{HELD} sh -c 'echo begun; read line; echo got $line'")
+    shell.expect(r"begun\r\n")
+    shell.type(CTRL_Z)
+    shell.expect("kvorum: suspended: the place is lost within 1000 s")
+    shell.expect("Stopped")
+    shell.expect(PROMPT)
+    shell.type("echo still $((40 + 2))")
+    shell.expect("still 42")
+    shell.type("fg")
+    shell.expect("held_program")
+    shell.type("this")
+    shell.expect("got this")
+    shell.expect("given back")
+    shell.expect(PROMPT)
+
+
+def test_who_is_suspended_for_too_long_has_lost_it(shell: Shell) -> None:
+    shell.type(f"{BRIEFLY_HELD} sh -c 'echo pid $$.; read line'")
+    pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
+    shell.type(CTRL_Z)
+    shell.expect("Stopped")
+    shell.type(f"while kill -0 {pid} 2>&-; do :; done; echo it is gone")
+    shell.expect("gone\r\n")
+
+
+def test_the_jobs_of_a_shell_that_is_held_end_with_it(shell: Shell) -> None:
+    shell.type(f"{HELD} sh -i")
+    holder = int(re.findall(r"(\d+)\r\n", shell.expect(r"\d+\r\n"))[-1])
+    shell.expect(PROMPT)
+    shell.type("trap '' TERM; sleep 1000 & echo job $! of $$.")
+    told = shell.expect(r"job \d+ of \d+\.")
+    job, inner = map(int, re.findall(r"job (\d+) of (\d+)\.", told)[0])
+    assert os.getpgid(job) == job, "a job has a group of its own"
+    assert groups_below(inner) == {inner, job}
+    os.kill(holder, signal.SIGKILL)
+    shell.expect("Killed")
+    shell.type(f"while kill -0 {job} 2>&-; do :; done; echo it is gone")
+    shell.expect("gone\r\n")
+
+
+def test_a_terminal_may_go_away_before_the_command_ends(shell: Shell, tmp_path: Path) -> None:
+    gate, done = tmp_path / "gate", tmp_path / "done"
+    script = f"echo begun; while [ ! -e {gate} ]; do sleep 0.01; done"
+    shell.type(f"(trap '' HUP; {HELD} sh -c '{script}' 2>/dev/null; echo $? >{done}) &")
+    shell.expect(r"begun\r\n")
+    shell.close()
+    gate.touch()
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not (done.exists() and done.read_text()):
+        assert time.monotonic() < deadline, "it waits for a terminal that is gone"
+    assert done.read_text() == "0\n"
+
+
+def test_in_a_pipeline_another_program_may_have_the_terminal(shell: Shell) -> None:
+    reader = "sh -c 'cat; read line </dev/tty; echo read $line'"
+    shell.type(f"{HELD} echo data | {reader}")
+    shell.expect(r"data\r\n")
+    shell.type("typed")
+    shell.expect("read typed")
+    shell.expect(PROMPT)
+    shell.type(f"echo data | {HELD} sh -c 'cat; read line </dev/tty; echo read $line'")
+    shell.expect(r"data\r\n")
+    shell.type("again")
+    shell.expect("read again")
+
+
+def test_without_a_terminal_there_is_nothing_to_lend() -> None:
+    code = (
+        "from kvorum_cli.guarded.terminal import Terminal\n"
+        "with Terminal() as terminal: print(terminal.lend(1), terminal.take_back(1))"
+    )
+    command = [sys.executable, "-c", code]
+    assert subprocess.check_output(command, start_new_session=True) == b"False False\n"
+    with Terminal() as terminal:
+        assert not terminal.has(0), "nobody is group 0"

@@ -1,0 +1,220 @@
+"""Who gets the reads that any replica may answer, with the test as cluster, network and clock."""
+
+from collections import Counter
+
+import pytest
+
+from kvorum._core.balancing import Balancing, fair_share
+from kvorum._core.link import SILENCE_SECONDS
+from kvorum._core.node_health import (
+    EJECTION_SECONDS_MAX,
+    EJECTION_SECONDS_MIN,
+    FORGIVEN_SECONDS,
+    NodeHealth,
+)
+from kvorum._core.retry_queue import RetryQueue
+from kvorum_proto import command_pb2 as wire
+from tests.unit.client.dispatcher_setup import NODES, Request, Setup, refusal
+
+FOUND = wire.Result(get=wire.GetResult())
+
+
+def connected(balancing: Balancing) -> Setup:
+    """A client that has a stream to every node."""
+    setup = Setup(balancing=balancing, holders=NODES)
+    outcome = setup.get(stale=True)
+    while not outcome.done() or setup.dialled:
+        for request in setup.flush():
+            setup.answer(request, FOUND)
+        for address in setup.dialled:
+            setup.open(address)
+        setup.dialled.clear()
+    assert len(setup.links) == len(NODES)
+    return setup
+
+
+def read(setup: Setup, count: int = 1) -> list[Request]:
+    """So many reads together, sent and not answered."""
+    for _ in range(count):
+        setup.get(stale=True)
+    return setup.flush()
+
+
+def read_one_by_one(setup: Setup, count: int) -> Counter[str]:
+    """Reads, each after the answer of the last; who has answered them."""
+    served: Counter[str] = Counter()
+    for _ in range(count):
+        for request in read(setup):
+            setup.answer(request, FOUND)
+            served[request.address] += 1
+    return served
+
+
+def places(requests: list[Request]) -> Counter[str]:
+    """How many requests each node has."""
+    return Counter(request.address for request in requests)
+
+
+def test_one_node_serves_a_client_that_does_not_balance() -> None:
+    setup = Setup(holders=NODES)
+    setup.get(stale=True)
+    (first,) = setup.connect()
+    setup.answer(first, FOUND)
+    assert read_one_by_one(setup, 9) == {first.address: 9}
+    assert list(setup.links) == [first.address]
+
+
+@pytest.mark.parametrize("balancing", ["round_robin", "least_loaded"])
+def test_reads_are_spread_evenly_one_by_one_and_together(balancing: Balancing) -> None:
+    setup = connected(balancing)
+    assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
+    together = read(setup, 300)
+    assert places(together) == dict.fromkeys(NODES, 100)
+    for request in together:
+        setup.answer(request, FOUND)
+    assert setup.dispatcher.wake_at() is None
+
+
+@pytest.mark.parametrize("balancing", ["round_robin", "least_loaded"])
+@pytest.mark.parametrize("size", [2, 4, 5])
+def test_what_cannot_be_divided_evenly_is_made_up_for_the_next_time(
+    balancing: Balancing, size: int
+) -> None:
+    setup = connected(balancing)
+    served: Counter[str] = Counter()
+    for _ in range(3):
+        together = read(setup, size)
+        served += places(together)
+        for request in together:
+            setup.answer(request, FOUND)
+    assert served == dict.fromkeys(NODES, size)
+
+
+def test_what_needs_the_leader_still_goes_to_the_leader() -> None:
+    setup = connected("round_robin")
+    for _ in range(5):
+        setup.get()
+        (request,) = setup.flush()
+        assert request.address == setup.leader
+        setup.answer(request, FOUND)
+
+
+@pytest.mark.parametrize(("balancing", "share"), [("least_loaded", 6), ("round_robin", 10)])
+def test_who_owes_more_answers_gets_less_when_load_decides(
+    balancing: Balancing, share: int
+) -> None:
+    setup = connected(balancing)
+    for request in read(setup, 18):
+        if request.address != "n1:1":
+            setup.answer(request, FOUND)
+    assert places(read(setup, 30))["n1:1"] == share
+
+
+def test_a_share_makes_loads_equal() -> None:
+    assert fair_share(6, [2, 2, 10]) == 3
+    assert fair_share(30, [0, 0, 6]) == 12
+    assert fair_share(1, [5]) == 1
+
+
+# --- Trouble ---
+
+
+def test_a_node_that_breaks_is_ejected_probed_and_taken_back() -> None:
+    setup = connected("round_robin")
+    waiting = read(setup, 3)
+    setup.break_link("n2:1")
+    (again,) = setup.flush()
+    assert again.address != "n2:1", "what it owed goes elsewhere at once"
+    for request in (*waiting, again):
+        if request.address != "n2:1":
+            setup.answer(request, FOUND)
+    assert read_one_by_one(setup, 10) == {"n1:1": 5, "n3:1": 5}
+    assert setup.dialled == [], "it has a moment"
+    setup.now += EJECTION_SECONDS_MIN
+    for request in read(setup):
+        setup.answer(request, FOUND)
+    assert setup.dialled == ["n2:1"]
+    setup.open("n2:1")
+    probe, twin = read(setup)
+    assert (probe.address, twin.message) == ("n2:1", probe.message), "no caller waits for it alone"
+    more = read(setup, 10)
+    assert "n2:1" not in places(more), "one probe at a time"
+    for request in (probe, twin, *more):
+        setup.answer(request, FOUND)
+    assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
+
+
+def test_a_silent_node_costs_its_callers_half_a_second_once() -> None:
+    setup = connected("round_robin")
+    outcome = setup.get(stale=True)
+    (request,) = setup.flush()
+    (again,) = setup.pass_time(SILENCE_SECONDS + 0.1)
+    assert again.address != request.address
+    setup.answer(again, FOUND)
+    assert outcome.done()
+    assert request.address not in read_one_by_one(setup, 10)
+    setup.now += EJECTION_SECONDS_MIN
+    requests = read(setup)
+    assert places(requests)[request.address] == 1, "a probe"
+    assert len(requests) == 2
+    setup.answer(requests[1], FOUND)
+    assert request.address not in read_one_by_one(setup, 10)
+    setup.answer(requests[0], FOUND)
+    assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3), "it has spoken"
+
+
+@pytest.mark.parametrize("code", [wire.TOO_STALE, wire.UNAVAILABLE, wire.WRONG_GROUP])
+def test_a_replica_that_refuses_is_passed_over_for_its_group(code: wire.ErrorCode) -> None:
+    setup = connected("round_robin")
+    outcome = setup.get(stale=True)
+    (request,) = setup.flush()
+    setup.answer(request, refusal(code))
+    (again,) = setup.flush() or setup.pass_time(0.05)
+    assert again.address != request.address
+    setup.answer(again, FOUND)
+    assert outcome.done()
+    assert request.address not in read_one_by_one(setup, 10)
+    other = setup.dispatcher.route(7, any_replica=True)
+    assert not other.refusals, "it may serve other groups"
+
+
+def test_when_nobody_is_in_good_standing_reads_go_on() -> None:
+    setup = connected("least_loaded")
+    for address in NODES:
+        setup.break_link(address)
+    outcome = setup.get(stale=True)
+    setup.pass_time(0.1)
+    setup.open(setup.dialled[0])
+    (request,) = setup.flush()
+    setup.answer(request, FOUND)
+    assert outcome.done()
+
+
+def test_an_ejection_is_twice_as_long_each_time_and_forgiven_in_the_end() -> None:
+    standing, now, pauses = NodeHealth(), 100.0, []
+    for _ in range(8):
+        standing.eject(now)
+        begin = now
+        while not standing.may_be_probed(now):
+            standing.eject(now)
+            now += 0.125
+        pauses.append(now - begin)
+        standing.restore(now)
+        assert standing.is_good
+    assert pauses[:3] == [EJECTION_SECONDS_MIN, 2 * EJECTION_SECONDS_MIN, 4 * EJECTION_SECONDS_MIN]
+    assert pauses[-1] == EJECTION_SECONDS_MAX
+    standing.eject(now + FORGIVEN_SECONDS + 1)
+    assert standing.may_be_probed(now + FORGIVEN_SECONDS + 1 + EJECTION_SECONDS_MIN)
+
+
+def test_calls_rest_in_turn_and_those_that_are_settled_do_not_come_back() -> None:
+    setup, retries = Setup(), RetryQueue(lambda: 0.5)
+    assert retries.next_at() == float("inf")
+    outcomes = [setup.get(str(number)) for number in range(3)]
+    calls = list(setup.dispatcher.route(1).queries)
+    for call, pause_ms in zip(calls, (300, 100, 200), strict=True):
+        retries.add(call, wire.Error(code=wire.BUSY, retry_after_ms=pause_ms), 10.0)
+    outcomes[2].set_result(None)
+    assert retries.next_at() == pytest.approx(10.15)
+    assert list(retries.due(10.2)) == [calls[1]]
+    assert list(retries.due(11.0)) == [calls[0]]

@@ -1,0 +1,211 @@
+"""Items in memory that follow a watch, on a node of a few lines."""
+
+import asyncio
+
+import pytest
+
+from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
+from kvorum._errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidRequest,
+    PermissionDenied,
+    Unauthenticated,
+)
+from kvorum._io.environment import Environment
+from kvorum._recipes.view import BlockingView, View
+from kvorum_proto import command_pb2 as wire
+from tests.unit.client.client_watch_node import REVISION, Node, node_and_client, until
+from tests.unit.client.client_watch_setup import event
+
+
+def item(key: str, value: str = "v") -> wire.Item:
+    """What is there when a view begins."""
+    return event(2, key, value).item
+
+
+def values(view: View | BlockingView) -> dict[str, str]:
+    """What a view shows."""
+    return {key.decode(): found.value.decode() for key, found in view.items()}
+
+
+async def test_a_view_shows_what_is_there_and_what_happens() -> None:
+    async with node_and_client() as (node, kv):
+        node.items = [item("a"), item("b")]
+        async with kv.view(prefix="") as view:
+            assert values(view) == {"a": "v", "b": "v"}
+            assert repr(view) == f"<View of 2 items at revision {REVISION}>"
+            await until(lambda: node.watches)
+            for key in view:
+                node.tell(event(11, "a", ""), event(12, "c", "new"))
+                await view.wait_for(12)
+                assert key in (b"a", b"b"), "who iterates is not disturbed"
+                break
+            assert values(view) == {"b": "v", "c": "new"}
+            assert view["c"] is view[b"c"]
+            assert view.get(b"a") is None
+            assert b"a" not in view
+            assert view.revision == 12
+            assert view.stale_for < 5.0
+        await until(lambda: not node.watches)
+        assert len(view) == 2, "what was there stays"
+        with pytest.raises(ClientClosed, match="do not change any more"):
+            await view.wait_for(13)
+
+
+async def test_waiting_for_what_is_not_there_yet() -> None:
+    async with node_and_client() as (node, kv), kv.view(prefix="k") as view:
+        await until(lambda: node.watches)
+        await view.wait_for()
+        with pytest.raises(DeadlineExceeded, match=r"is at revision 10 after 0\.05 s"):
+            await view.wait_for(11, timeout=0.05)
+        waiting = asyncio.ensure_future(view.wait_for(11))
+        node.tell(event(11))
+        await waiting
+        assert b"k" in view
+
+
+async def test_revisions_of_several_partitions_cannot_be_waited_for() -> None:
+    async with node_and_client(partitions=2) as (_, kv), kv.view() as view:
+        await view.wait_for()
+        with pytest.raises(InvalidRequest, match="leave out the revision"):
+            await view.wait_for(11)
+
+
+async def test_changes_that_come_together_are_one() -> None:
+    async with node_and_client() as (node, kv):
+        seen: list[dict[str, str]] = []
+
+        async def follow(view: View) -> None:
+            async for _ in view.changes():
+                seen.append(values(view))
+
+        async with kv.view(prefix="k") as view:
+            following = asyncio.ensure_future(follow(view))
+            await until(lambda: node.watches and seen)
+            node.tell(event(11, "k1"), event(12, "k2"), event(13, "k1", ""))
+            await view.wait_for(13)
+            node.tell(event(14, "k2", ""))
+            await view.wait_for(14)
+        await following
+        assert seen[0] == {}
+        assert {"k2": "v"} in seen
+        assert seen[-1] == {}
+
+
+async def test_a_view_that_missed_something_reads_everything_again() -> None:
+    async with node_and_client() as (node, kv):
+        node.items = [item("a"), item("b")]
+        async with kv.view() as view:
+            await until(lambda: node.watches)
+            node.items, node.revision = [item("b", "new")], 500
+            node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
+            assert len(view) == 2
+            await until(lambda: view.reloads)
+            assert values(view) == {"b": "new"}
+            assert view.revision == 500
+            await until(lambda: node.begins == [11, 501])
+            node.tell(event(501, "c"))
+            await view.wait_for(501)
+            assert len(view) == 2
+
+
+async def test_a_view_that_reads_again_outlasts_a_transaction_whose_client_has_died() -> None:
+    async with node_and_client() as (node, kv):
+        node.items = [item("a")]
+        async with kv.view(timeout=0.05) as view:
+            await until(lambda: node.watches)
+            node.items, node.revision, node.is_locked = [item("b")], 500, True
+            node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
+            await asyncio.sleep(0.2)
+            assert values(view) == {"a": "v"}, "it shows what it had"
+            node.is_locked = False
+            await until(lambda: view.reloads)
+            assert values(view) == {"b": "v"}
+            await view.wait_for()
+
+
+async def test_the_end_of_the_client_is_told_to_who_waits() -> None:
+    async with node_and_client() as (node, kv), kv.view() as view:
+        changes = view.changes()
+        await anext(changes)
+        following = asyncio.ensure_future(anext(changes))
+        await until(lambda: node.watches)
+        await kv.close()
+        with pytest.raises(ClientClosed):
+            await following
+        with pytest.raises(ClientClosed):
+            await view.wait_for(12)
+        assert values(view) == {}, "it can still be looked at"
+
+
+@pytest.mark.parametrize(
+    ("code", "kind"),
+    [(wire.PERMISSION_DENIED, PermissionDenied), (wire.UNAUTHENTICATED, Unauthenticated)],
+)
+async def test_a_view_that_is_refused_shows_no_old_items(
+    code: wire.ErrorCode, kind: type[Exception]
+) -> None:
+    async with node_and_client() as (node, kv):
+        node.items = [item("a")]
+        async with kv.view() as view:
+            changes = view.changes()
+            await anext(changes)
+            await until(lambda: node.watches)
+            node.login_error = "not you"
+            node.end(wire.Error(code=code, message="not you"))
+            with pytest.raises(kind):
+                await anext(changes)
+            for look in (len, list, values, lambda one: one.get("a")):
+                with pytest.raises(kind, match="not you"):
+                    look(view)
+            assert repr(view).startswith("<View of 1 items")
+        assert values(view) == {"a": "v"}
+
+
+async def test_view_ended_as_unauthenticated_resumes_on_a_new_stream() -> None:
+    async with node_and_client() as (node, kv), kv.view() as view:
+        await until(lambda: node.watches)
+        node.end(wire.Error(code=wire.UNAUTHENTICATED, message="log in again"))
+        await until(lambda: len(node.begins) == 2)
+        assert node.begins[0] == node.begins[1]
+        assert values(view) == {}
+
+
+async def test_a_client_that_ends_while_a_view_reads_again() -> None:
+    async with node_and_client() as (node, kv), kv.view() as view:
+        await until(lambda: node.watches)
+        node.is_mute = True
+        node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
+        waiting = asyncio.ensure_future(view.wait_for(12))
+        await until(lambda: node.questions > 1)
+        await kv.close()
+        with pytest.raises(ClientClosed):
+            await waiting
+
+
+def test_a_blocking_view_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node()
+    node.items = [item("a")]
+    monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
+    with Client("n1:7400") as kv, kv.view() as view:
+        assert isinstance(view, BlockingView)
+        assert values(view) == {"a": "v"}
+        assert next(view.changes()) == view.revision == REVISION
+        kv._thread.run(lambda: until(lambda: node.watches))
+        kv._thread.post(lambda: node.tell(event(11, "b")))
+        view.wait_for(11)
+        assert (len(view), view.reloads) == (2, 0)
+        keys = view.keys()
+        kv._thread.post(lambda: node.tell(event(12, "a", "")))
+        view.wait_for(12)
+        assert [view[key].value for key in keys] == [b"v", b"v"], "they are of one moment"
+        assert dict(view) == dict(view.items())
+        assert list(view) == list(view.keys()) == [b"b"]
+        assert [found.value for found in view.values()] == [b"v"]
+        refusal = wire.Error(code=wire.PERMISSION_DENIED, message="not you")
+        kv._thread.post(lambda: node.end(refusal))
+        for look in (lambda: list(view.changes()), view.keys, view.items, view.values):
+            with pytest.raises(PermissionDenied):
+                look()

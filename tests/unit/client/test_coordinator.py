@@ -1,0 +1,261 @@
+"""The coordinator of a commit and the state machines of two groups; all else is up to the test."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvorum import (
+    Conflict,
+    DeadlineExceeded,
+    InvalidRequest,
+    KvorumError,
+    Locked,
+    TransactionAborted,
+    Unavailable,
+    UnknownOutcome,
+)
+from kvorum._errors import from_wire
+from kvorum._transactions.coordinator import (
+    Coordinator,
+    MaybePrepared,
+    Phase,
+    identity_of,
+    primary_of,
+)
+from kvorum_proto.command_pb2 import (
+    ABORTED,
+    PENDING,
+    KeyRead,
+    Operation,
+    Put,
+    Query,
+    Recover,
+    Result,
+    Submission,
+    TransactionId,
+    TransactionOutcome,
+    TransactionPart,
+    TransactionsQuery,
+)
+from kvorum_proto.wire.transaction_ids import text_of
+from kvorum_server.config import Config
+from kvorum_server.kv.decisions import FORGET_STEP_MS
+from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.test_transaction import puts, run_errands
+
+PRIMARY, OTHER = 1, 2
+IDENTITY = TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
+LOST = UnknownOutcome("the stream broke")
+CONFIG = Config(transaction_ms_max=10_000)
+
+
+class Groups:
+    """The groups that a coordinator speaks with, and the way there."""
+
+    def __init__(self) -> None:
+        self.groups = {group: Harness(CONFIG, group=group) for group in (PRIMARY, OTHER)}
+        self.parts = {PRIMARY: puts(a="1"), OTHER: puts(b="2")}
+        self.coordinator = Coordinator(IDENTITY, self.parts)
+
+    def send(self, group: int, message: Submission) -> "TransactionOutcome | KvorumError":
+        """A message arrives, and so does its answer."""
+        return answer_of(self.groups[group].do(message))
+
+    def round(self) -> None:
+        """Everybody gets what the coordinator sends, and answers."""
+        messages = self.coordinator.messages()
+        self.coordinator.answered({group: self.send(group, messages[group]) for group in messages})
+
+    def values(self) -> list[bytes | None]:
+        """What the keys hold after the groups have spoken with each other."""
+        run_errands(self.groups[PRIMARY], self.groups[OTHER], 0)
+        return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
+
+    def send_last_message(self) -> None:
+        """The primary hears that the transaction was given up."""
+        last_message = self.coordinator.last_message()
+        assert last_message is not None
+        self.send(PRIMARY, last_message)
+
+    def is_free(self) -> bool:
+        """Whether nobody holds a lock."""
+        query = Query(transactions=TransactionsQuery())
+        answers = [harness.read(query).transactions for harness in self.groups.values()]
+        return not any(one.locks for answer in answers for one in answer.transactions)
+
+
+def answer_of(result: Result) -> "TransactionOutcome | KvorumError":
+    if result.HasField("error"):
+        return from_wire(result.error)
+    if result.HasField("recover"):
+        return result.recover.outcome
+    return result.decide.outcome if result.HasField("decide") else PENDING
+
+
+@pytest.fixture
+def groups() -> Iterator[Groups]:
+    groups = Groups()
+    yield groups
+    assert groups.is_free(), "nothing is left behind"
+
+
+def test_two_rounds_commit(groups: Groups) -> None:
+    assert list(groups.coordinator.messages()) == [OTHER]
+    groups.round()
+    assert list(groups.coordinator.messages()) == [PRIMARY]
+    groups.round()
+    assert groups.coordinator.messages() == {}
+    assert groups.coordinator.last_message() is None
+    assert groups.values() == [b"1", b"2"]
+
+
+def test_one_group_needs_one_round() -> None:
+    primary = Harness(CONFIG)
+    coordinator = Coordinator(IDENTITY, {PRIMARY: puts(a="1")})
+    ((group, decide),) = coordinator.messages().items()
+    coordinator.answered({group: answer_of(primary.do(decide))})
+    assert coordinator.phase is Phase.OVER
+    assert primary.get(b"a") == b"1"
+
+
+def test_a_refusal_of_the_primary_is_the_end_everywhere(groups: Groups) -> None:
+    groups.parts[PRIMARY].reads.append(KeyRead(key=b"a", mod_revision=9))
+    groups.round()
+    with pytest.raises(Conflict):
+        groups.round()
+    assert groups.coordinator.last_message() is None, "the primary knows"
+    assert groups.values() == [None, None]
+
+
+def test_who_refuses_to_prepare_holds_nothing(groups: Groups) -> None:
+    groups.parts[OTHER].reads.append(KeyRead(key=b"b", mod_revision=9))
+    with pytest.raises(Conflict):
+        groups.round()
+    assert groups.coordinator.last_message() is None
+    assert groups.values() == [None, None]
+
+
+def test_who_may_have_prepared_is_told_to_let_go(groups: Groups) -> None:
+    ((group, prepare),) = groups.coordinator.messages().items()
+    groups.send(group, prepare)
+    with pytest.raises(DeadlineExceeded, match="nothing was written"):
+        groups.coordinator.answered({group: LOST})
+    groups.send_last_message()
+    assert groups.values() == [None, None]
+
+
+@pytest.mark.parametrize("arrived", [False, True])
+def test_cancelled_while_it_decides_it_is_never_half_done(groups: Groups, arrived: bool) -> None:
+    groups.round()
+    ((group, decide),) = groups.coordinator.messages().items()
+    if arrived:
+        groups.send(group, decide)
+    groups.send_last_message()
+    groups.send(group, decide)
+    assert groups.values() == ([b"1", b"2"] if arrived else [None, None])
+
+
+@pytest.mark.parametrize("arrived", [False, True])
+def test_a_lost_decision_is_settled(groups: Groups, arrived: bool) -> None:
+    groups.round()
+    ((group, decide),) = groups.coordinator.messages().items()
+    if arrived:
+        groups.send(group, decide)
+    groups.coordinator.answered({group: LOST})
+    groups.round()
+    if not arrived:
+        with pytest.raises(TransactionAborted):
+            groups.round()
+    assert groups.values() == ([b"1", b"2"] if arrived else [None, None])
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("arrived", [False, True])
+def test_a_decision_may_be_settled_too_late_to_know(
+    groups: Groups, arrived: bool, level: int
+) -> None:
+    """A machine that was suspended sends its decision again when the first may be forgotten."""
+    groups.round()
+    ((group, decide),) = groups.coordinator.messages().items()
+    if arrived:
+        groups.send(group, decide)
+        run_errands(groups.groups[PRIMARY], groups.groups[OTHER], 0)
+    primary = groups.groups[PRIMARY]
+    primary.level = level
+    primary.stamp = IDENTITY.not_after + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
+    forget = primary.machine.maintenance(primary.stamp)
+    assert bool(forget) == arrived
+    if forget:
+        primary.apply(*forget)
+    groups.coordinator.answered({group: LOST})
+    if level == 1:
+        groups.round()  # It says "aborted", as it has to.
+    with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
+        groups.round()
+    run_errands(groups.groups[OTHER], primary, groups.groups[OTHER].stamp + 1000)
+
+
+def test_without_an_answer_or_time_the_outcome_is_unknown(groups: Groups) -> None:
+    assert isinstance(groups.coordinator.late(), DeadlineExceeded)
+    groups.round()
+    groups.coordinator.answered({PRIMARY: LOST})
+    late = groups.coordinator.late()
+    assert isinstance(late, UnknownOutcome)
+    assert late.transaction == text_of(IDENTITY)
+    with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
+        groups.coordinator.answered({PRIMARY: Unavailable("nobody leads")})
+    groups.send_last_message()
+    assert groups.values() == [None, None]
+
+
+def test_an_abort_is_recorded_however_long_the_transaction_would_have_had() -> None:
+    groups = Groups()
+    far = TransactionId(number=b"f" * 16, primary=PRIMARY, not_after=CONFIG.transaction_ms_max * 9)
+    groups.coordinator = Coordinator(far, groups.parts)
+    groups.round()
+    with pytest.raises(InvalidRequest, match="transaction_ms_max"):
+        groups.round()
+    groups.send_last_message()
+    assert groups.values() == [None, None]
+    assert groups.is_free()
+    recovered = groups.groups[PRIMARY].do(Submission(recover=Recover(transaction=far)))
+    assert recovered.recover.outcome == ABORTED
+
+
+def test_the_first_to_refuse_ends_the_round() -> None:
+    parts = {PRIMARY: puts(a="1"), OTHER: puts(b="2"), 3: puts(c="3")}
+    coordinator = Coordinator(IDENTITY, parts)
+    with pytest.raises(Locked):
+        coordinator.answered({OTHER: Locked("somebody else")})
+    last_message = coordinator.last_message()
+    assert last_message is not None
+    assert list(last_message.decide.participants) == [3], "whose answer nobody has waited for"
+
+
+def test_the_primary_is_written_and_read_most() -> None:
+    read = [KeyRead(key=b"k%d" % number) for number in range(3)]
+    write = Operation(put=Put(key=b"w"))
+    parts = {
+        1: TransactionPart(reads=read),
+        2: TransactionPart(writes=[write]),
+        3: TransactionPart(reads=read[:1], writes=[write]),
+        4: TransactionPart(reads=read[:1], writes=[write]),
+    }
+    assert primary_of(parts) == 3
+
+
+def test_an_id_survives_being_written_down() -> None:
+    assert identity_of(text_of(IDENTITY)) == IDENTITY
+    for text in ("", "t", "00-1-2", "-1--2", f"{text_of(IDENTITY)}-1"):
+        with pytest.raises(InvalidRequest, match="not the id"):
+            identity_of(text)
+
+
+def test_abort_reaches_group_whose_retried_prepare_was_rejected_as_locked():
+    groups = Groups()
+    groups.send(OTHER, groups.coordinator.messages()[OTHER])  # the response is lost
+    with pytest.raises(Locked):
+        groups.coordinator.answered({OTHER: MaybePrepared("a reader is waiting")})
+    groups.send_last_message()
+    assert groups.values() == [None, None]
+    assert groups.is_free()

@@ -1,0 +1,131 @@
+"""Where requests go when only some of the nodes hold the group, and when it moves."""
+
+from kvorum._core.call import Outcome, QueryCall
+from kvorum._core.directory import LOST_STEPS
+from kvorum._core.results import GET
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import ClientFrame, Partition, PartitionTable, ServerHello
+from tests.unit.client import client_watch_setup
+from tests.unit.client.dispatcher_setup import Request, Setup, refusal
+
+FOUND = wire.Result(get=wire.GetResult())
+
+
+def met(*holders: str) -> Setup:
+    """A client that n1 has told who holds the group; nobody knows who leads it."""
+    setup = Setup(sessions=False, leader="", holders=holders)
+    contact = QueryCall(setup.dispatcher.contact, wire.Query(), GET, Outcome(), setup.now + 1, 1)
+    setup.dispatcher.submit(contact)
+    setup.flush()
+    setup.open(setup.dialled.pop())
+    assert contact.promise.done()
+    return setup
+
+
+def next_asked(setup: Setup) -> Request:
+    """The next request, and who gets it; whoever is dialled says hello."""
+    requests = setup.flush()
+    for _ in range(100):
+        if requests:
+            return requests[0]
+        while setup.dialled:
+            setup.open(setup.dialled.pop())
+        requests = setup.pass_time(0.001)
+    raise AssertionError("nobody is asked")
+
+
+def test_the_first_request_goes_to_the_node_that_should_lead() -> None:
+    setup = met("n3:1", "n2:1")
+    outcome = setup.get()
+    request = next_asked(setup)
+    assert request.address == "n3:1"
+    setup.answer(request, FOUND)
+    assert outcome.done()
+
+
+def test_a_search_asks_only_those_who_hold_the_group_until_it_is_lost() -> None:
+    setup = met("n3:1", "n2:1")
+    setup.get(timeout=60)
+    asked: list[str] = []
+    while len(asked) < LOST_STEPS + 4:
+        request = next_asked(setup)
+        asked.append(request.address)
+        setup.answer(request, refusal(wire.NOT_LEADER))
+    assert set(asked[:LOST_STEPS]) == {"n2:1", "n3:1"}
+    assert "n1:1" in asked[LOST_STEPS:], "the table may be wrong"
+
+
+def test_a_group_that_has_moved_is_found_by_the_hint_of_a_node_that_held_it() -> None:
+    setup = met("n2:1")
+    outcome = setup.get()
+    request = next_asked(setup)
+    setup.answer(request, refusal(wire.WRONG_GROUP, leader="n4:1"))
+    assert setup.flush() == []
+    assert setup.dialled == ["n4:1"], "an address that nobody had named before"
+    request = next_asked(setup)
+    setup.answer(request, FOUND)
+    assert outcome.done()
+
+
+def test_who_holds_the_group_no_more_is_not_asked_again() -> None:
+    setup = met("n2:1", "n3:1")
+    setup.get()
+    setup.answer(next_asked(setup), refusal(wire.WRONG_GROUP))
+    for _ in range(3):
+        request = next_asked(setup)
+        assert request.address == "n3:1"
+        setup.answer(request, refusal(wire.NOT_LEADER))
+
+
+def test_the_newest_table_counts_whichever_node_it_is_from() -> None:
+    setup = met("n2:1")
+    setup.catalog_index, setup.holders = 7, ("n3:1",)
+    setup.tell("n1:1")
+    setup.catalog_index, setup.holders = 6, ("n2:1",)
+    setup.tell("n1:1")
+    setup.get()
+    assert next_asked(setup).address == "n3:1"
+
+
+def test_stale_reads_are_for_nodes_that_hold_the_group() -> None:
+    setup = met("n2:1", "n3:1")
+    outcome = setup.get(stale=True)
+    request = next_asked(setup)
+    assert request.address == "n2:1"
+    setup.answer(request, refusal(wire.TOO_STALE))
+    request = next_asked(setup)
+    assert request.address == "n3:1"
+    setup.answer(request, refusal(wire.TOO_STALE))
+    request = next_asked(setup)
+    assert request.address == "n2:1", "n1 holds nothing"
+    setup.answer(request, FOUND)
+    assert outcome.done()
+
+
+def test_requests_to_groups_of_one_node_share_a_frame() -> None:
+    setup = met("n1:1")
+    for group in range(1, 9):
+        query = wire.Query()
+        query.get.key = b"k"
+        route = setup.dispatcher.route(group)
+        route.aim(setup.links["n1:1"], setup.now, trusted=True)
+        setup.dispatcher.submit(QueryCall(route, query, GET, Outcome(), setup.now + 5, 5))
+    ((link, data),) = setup.dispatcher.flush(setup.now)
+    assert link.address == "n1:1"
+    frame = ClientFrame.FromString(data)
+    assert [inquiry.group for inquiry in frame.inquiries] == list(range(1, 9))
+    numbers = [number for inquiry in frame.inquiries for number in inquiry.ids]
+    assert len(set(numbers)) == 8, "each request has a number of its own"
+
+
+def test_watches_are_served_by_nodes_that_hold_the_group() -> None:
+    setup = client_watch_setup.Setup()
+    held = Partition(group=client_watch_setup.GROUP, replicas=["n3:1"])
+    hello = ServerHello(table=PartitionTable(partitions=[held], catalog_index=1))
+    setup.dispatcher.directory.learn(hello)
+    reader = setup.watch()
+    setup.converse()
+    assert setup.carriers(reader) == ["n3:1"], "others have lower ranks"
+    setup.break_stream("n3:1")
+    setup.converse()
+    assert setup.carriers(reader) == ["n1:1"], "the table may be old"

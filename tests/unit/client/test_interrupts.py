@@ -1,0 +1,312 @@
+"""The blocking client under signal handlers: whatever they raise or call, wherever they strike.
+
+Nothing stays taken, nothing that was asked for is lost, and no thread waits for ever. ``Room``
+stands for locks, jobs, leases and all that is taken and given back.
+"""
+
+import asyncio
+import gc
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import chain
+from typing import Any, Self
+
+import pytest
+
+from kvorum import Client, ClientClosed
+from kvorum._blocking import BlockingContext, blocking, giving, iterating, taking
+from kvorum._client import AsyncClient
+from kvorum._io.environment import Environment
+from tests.kit.cluster import NOBODY
+from tests.unit.client.client_watch_node import Node, until
+from tests.unit.client.client_watch_setup import event as put
+from tests.unit.client.interrupts import each_interrupt
+
+BEFORE_GIVING = "giving.<locals>.call"
+"""The first instruction of what gives something back: Python has not begun it yet."""
+
+
+class Room:
+    """It counts who is inside."""
+
+    def __init__(self) -> None:
+        self.inside = 0
+
+    async def __aenter__(self) -> Self:
+        await self.enter()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.leave()
+
+    async def enter(self) -> None:
+        """A method that takes something."""
+        await asyncio.sleep(0)
+        self.inside += 1
+
+    async def leave(self) -> None:
+        """A method that gives it back."""
+        await asyncio.sleep(0)
+        self.inside -= 1
+
+    async def ask(self, function: Any) -> int:
+        """A method that takes a function."""
+        answer = function()
+        return int(await answer)
+
+    async def numbers(self) -> AsyncIterator[int]:
+        """A method that answers an iterator."""
+        for number in range(4):
+            await asyncio.sleep(0)
+            yield number
+
+
+class BlockingRoom(BlockingContext[Room]):
+    """See Room."""
+
+    enter = taking(Room.enter, Room.leave)
+    leave = giving(Room.leave)
+    ask = blocking(Room.ask)
+    numbers = iterating(Room.numbers)
+
+
+@pytest.fixture
+def client() -> Iterator[Client]:
+    """A client that never meets a cluster."""
+    with Client(NOBODY) as client:
+        yield client
+
+
+@pytest.fixture
+def room(client: Client) -> BlockingRoom:
+    return BlockingRoom(Room(), client._thread)
+
+
+# --- Handlers that raise ---
+
+
+def test_who_enters_has_left(room: BlockingRoom) -> None:
+    def story() -> None:
+        with room:
+            assert room._original.inside == 1
+
+    for place in each_interrupt(story):
+        assert room._original.inside == 0, place
+
+
+def test_what_was_not_answered_is_not_taken(room: BlockingRoom) -> None:
+    for place in each_interrupt(room.enter):
+        assert room._original.inside == 0, place
+    assert room._original.inside == 1, "the last story had no interrupt"
+
+
+def test_giving_back_is_waited_for(room: BlockingRoom) -> None:
+    places = each_interrupt(room.leave)
+    assert next(places).startswith(BEFORE_GIVING)
+    for place in places:
+        assert room._original.inside == -1, place
+        room._original.inside = 0
+
+
+def test_an_iterator_loses_nothing(room: BlockingRoom) -> None:
+    numbers = room.numbers()
+    found: list[int] = []
+
+    def story() -> None:
+        for number in numbers:
+            found.append(number)
+
+    for place in each_interrupt(story):
+        found += numbers
+        assert found == [0, 1, 2, 3], place
+        found.clear()
+        numbers = room.numbers()
+
+
+def test_a_function_of_the_user_ends_with_the_call(room: BlockingRoom) -> None:
+    for _ in each_interrupt(lambda: room.ask(lambda: 42)):
+        assert not room._thread.calls
+    assert room.ask(lambda: 42) == 42
+
+
+def test_a_watch_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node()
+    monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
+    with Client("n1:7400") as kv, kv.watch("k") as watch:
+        kv._thread.run(lambda: until(lambda: node.watches))
+        told, read = 10, [10]
+
+        def tell() -> None:
+            nonlocal told
+            told += 2
+            news = put(told - 1), put(told)
+            kv._thread.post(lambda: node.tell(*news))
+
+        def story() -> None:
+            while read[-1] < told:
+                event = watch.next() if told % 4 else next(watch)
+                assert event is not None
+                read.append(event.revision)
+
+        tell()
+        for place in each_interrupt(story):
+            story()
+            assert read == list(range(10, told + 1)), place
+            tell()
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+def test_a_second_signal_ends_the_wait_and_not_the_giving_back(room: BlockingRoom) -> None:
+    """Unless both strike at its first instructions: Python has begun nothing then."""
+
+    def story() -> None:
+        with room:
+            pass
+
+    async def settled() -> None:
+        await until(lambda: len(room._thread.calls) == 1)  # this one
+
+    for place in each_interrupt(story, twice=True):
+        room._thread.run(settled)
+        if room._original.inside and place.startswith(BEFORE_GIVING):
+            room.leave()
+        assert room._original.inside == 0, place
+
+
+def test_no_function_begins_when_its_time_is_over(room: BlockingRoom) -> None:
+    is_over = False
+
+    def handler() -> None:
+        nonlocal is_over
+        is_over = True
+        raise TimeoutError
+
+    def function() -> int:
+        assert not is_over
+        return 42
+
+    for _ in each_interrupt(lambda: room.ask(function), handler):
+        is_over = False
+
+
+def test_what_was_taken_at_the_last_moment_is_given_back_once(room: BlockingRoom) -> None:
+    async def enter() -> None:
+        await room._original.enter()
+        asyncio.get_running_loop().call_soon(call.abandon)  # before the loop tells of the end
+
+    async def settled() -> None:
+        await until(lambda: len(room._thread.calls) == 1)  # this one
+
+    call = room._thread.call(enter, room._original.leave)
+    room._thread.wait(call)
+    room._thread.run(settled)
+    assert call.is_settled
+    assert room._original.inside == 0
+
+
+# --- Handlers that use the client ---
+
+
+def test_a_handler_may_use_the_client_that_it_interrupts(room: BlockingRoom) -> None:
+    def story() -> None:
+        with room:
+            assert list(room.numbers()) == [0, 1, 2, 3]
+
+    def handler() -> None:
+        with room:
+            assert room.ask(lambda: 42) == 42
+
+    for place in each_interrupt(story, handler):
+        assert room._original.inside == 0, place
+
+
+def test_a_handler_may_close_the_client_that_it_interrupts() -> None:
+    clients: list[Client] = []
+
+    def story() -> None:
+        clients.append(Client(NOBODY))
+        with suppress(ClientClosed), clients[-1] as kv:
+            BlockingRoom(Room(), kv._thread).ask(lambda: 42)
+
+    def handler() -> None:
+        for kv in clients[-1:]:
+            kv.close()
+
+    for _ in each_interrupt(story, handler):
+        clients[-1].close()
+    assert len(clients) > 50
+
+
+# --- Other ends ---
+
+
+def test_what_is_collected_in_the_thread_of_the_client_is_given_back(room: BlockingRoom) -> None:
+    room.enter()
+    room._thread.post(room.leave)
+    room._thread.run(lambda: until(lambda: not room._original.inside))
+    assert not room._thread.calls
+
+
+def test_a_program_ends_although_something_is_held() -> None:
+    """Python closes what is left when no other thread runs any more."""
+    program = """
+from kvorum import Client
+from tests.unit.client.test_interrupts import BlockingRoom, Room
+kv = Client("n1:1")
+def numbers():
+    with BlockingRoom(Room(), kv._thread):
+        yield from range(10)
+held = numbers()
+print(next(held))
+"""
+    ended = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True
+    )
+    assert (ended.stdout, ended.stderr) == ("0\n", "")
+
+
+def test_the_error_of_a_body_outlives_the_client(client: Client, room: BlockingRoom) -> None:
+    def fail() -> None:
+        with room:
+            client.close()
+            raise ValueError("of the body")
+
+    with pytest.raises(ValueError, match="of the body"):
+        fail()
+    with pytest.raises(ClientClosed) as first:
+        room.enter()
+    with pytest.raises(ClientClosed) as second:
+        room.enter()
+    assert first.value is not second.value, "each has a traceback of its own"
+
+
+def test_threads_may_share_an_iterator(room: BlockingRoom) -> None:
+    with ThreadPoolExecutor(4) as pool:
+        for _ in range(50):
+            found = pool.map(list, [room.numbers()] * 4)  # type: ignore[var-annotated]
+            assert sorted(chain.from_iterable(found)) == [0, 1, 2, 3]
+
+
+def test_nobody_is_told_of_an_error_that_nobody_waits_for(room: BlockingRoom) -> None:
+    told: list[object] = []
+
+    async def listen() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+
+    async def fail() -> None:
+        try:
+            await asyncio.sleep(0)
+        finally:
+            raise ValueError
+
+    def story() -> None:
+        with suppress(ValueError):
+            room._thread.run(fail)
+
+    room._thread.run(listen)
+    for _ in each_interrupt(story):
+        gc.collect()
+    assert not told

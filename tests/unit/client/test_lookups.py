@@ -1,0 +1,114 @@
+"""A client whose endpoints are names, on a real loop and real sockets, with the test as DNS."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+import pytest
+
+from kvorum import AsyncClient, Client, Unavailable
+from kvorum._io.channel import LookUp
+from kvorum._io.environment import Environment
+from kvorum._io.lookups import Lookups
+from kvorum_proto.net.endpoints import Answer, DnsName, Record
+from tests.kit.cluster import NOBODY
+from tests.unit.client.test_pump import Node, serving
+
+
+class Dns:
+    """Knows one name."""
+
+    def __init__(self, *addresses: str) -> None:
+        self.addresses = addresses
+        self.asked: list[DnsName] = []
+        self.is_slow = False
+
+    async def look_up(self, name: DnsName) -> Answer:
+        """Answers, or never does."""
+        self.asked.append(name)
+        if self.is_slow:
+            await asyncio.get_running_loop().create_future()
+        if not self.addresses:
+            return Answer(trouble="does not exist")
+        return Answer(tuple(map(Record, self.addresses)), 30.0)
+
+
+def client_with(look_up: LookUp) -> type[AsyncClient]:
+    """A client whose DNS is this one."""
+
+    class NamingClient(AsyncClient):
+        _environment = Environment(look_up=look_up)
+
+    return NamingClient
+
+
+@contextlib.asynccontextmanager
+async def node_and_address() -> AsyncIterator[tuple[Node, str]]:
+    """A node that serves, and its address."""
+    node = Node()
+    async with serving(node) as address:
+        yield node, address
+
+
+async def test_a_client_that_knows_only_a_name_asks_once_and_goes_on() -> None:
+    async with node_and_address() as (_, address):
+        dns = Dns(address)
+        async with client_with(dns.look_up)("srv:///_kvorum._tcp.kvorum.test", timeout=10) as kv:
+            assert not dns.asked, "nothing is asked before the first call"
+            await asyncio.gather(*(kv.put(f"k{number}", "v") for number in range(10)))
+            assert await kv.endpoints() == (address,)
+        assert dns.asked == [DnsName("srv", "_kvorum._tcp.kvorum.test")]
+
+
+async def test_a_node_that_fails_has_dns_asked_again() -> None:
+    async with node_and_address() as (_, address):
+        dns = Dns(NOBODY)
+        async with client_with(dns.look_up)("dns:///kvorum.test:1", timeout=10) as kv:
+            pending = asyncio.ensure_future(kv.get("k"))
+            while len(dns.asked) < 2:
+                await asyncio.sleep(0)
+            dns.addresses = (address,)
+            assert await pending is None
+
+
+async def test_a_name_that_dns_does_not_know_is_said_in_one_line() -> None:
+    async with client_with(Dns().look_up)("srv:///nowhere.test", timeout=0.2) as kv:
+        with pytest.raises(Unavailable) as caught:
+            await kv.get("k")
+        assert str(caught.value) == (
+            "no endpoint could serve get within 0.2 s: srv:///nowhere.test does not exist"
+        )
+        for question in (kv.endpoints(), kv.cluster_status()):
+            with pytest.raises(Unavailable, match=r"srv:///nowhere\.test does not exist"):
+                await question
+
+
+async def test_closing_does_not_wait_for_dns() -> None:
+    dns = Dns()
+    dns.is_slow = True
+    async with client_with(dns.look_up)("dns:///kvorum.test:1", timeout=0.1) as kv:
+        with pytest.raises(Unavailable, match="was not looked up"):
+            await kv.get("k")
+    left = [task.get_name() for task in asyncio.all_tasks()]
+    assert not [name for name in left if name.startswith("kvorum")]
+
+
+async def test_a_stopped_client_looks_up_nothing() -> None:
+    dns = Dns("n1:1")
+    async with client_with(dns.look_up)("dns:///kvorum.test:1") as kv:
+        directory = kv._caller.dispatcher.directory
+        lookups = Lookups(directory, dns.look_up, lambda: None)
+        assert lookups.stop() == []
+        await lookups.settle()
+        assert not dns.asked
+
+
+async def test_a_blocking_client_has_names_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with node_and_address() as (_, address):
+        monkeypatch.setattr(AsyncClient, "_environment", Environment(look_up=Dns(address).look_up))
+
+        def use() -> None:
+            with Client("dns:///kvorum.test:1", timeout=10, balancing="round_robin") as kv:
+                assert kv.get("k", max_staleness=0) is None
+
+        await asyncio.to_thread(use)

@@ -1,0 +1,60 @@
+"""Which partition has a key, as the client library tells it."""
+
+import pytest
+
+from kvorum import AsyncClient, InvalidRequest, Partition
+from kvorum._cluster.partitions import partition_of
+from tests.unit.client.client_watch_node import node_and_client
+
+HALF = 1 << 63
+
+
+async def test_every_key_has_its_partition() -> None:
+    async with node_and_client(partitions=2) as (node, kv):
+        for number, partition in enumerate(node.hello.table.partitions):
+            partition.replicas.extend(["n1:7400", f"n{number + 2}:7400"])
+        lower, upper = await kv.partitions()
+        assert lower == Partition(1, 0, HALF - 1, "n1:7400", ("n1:7400", "n2:7400"))
+        assert (upper.token_first, upper.token_last) == (HALF, 2 * HALF - 1)
+        assert await kv.partition_of("plain") == lower
+        assert await kv.partition_of("greeting") == upper
+        assert await kv.partition_of("any/{greeting}") == upper
+
+
+@pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
+async def test_only_partitions_are_compacted(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+            await kv.compact(1, group=group)
+
+
+@pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
+async def test_only_partitions_are_asked_for_an_outcome(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=r"no partition|not the id of a transaction"):
+            await kv.transaction_outcome(f"{'00' * 16}-{group}-1700")
+
+
+@pytest.mark.parametrize("group", [-1, 99, 1 << 32])
+async def test_no_leader_is_looked_for_of_a_group_that_there_is_not(group: int) -> None:
+    async with node_and_client(partitions=2) as (_, kv):
+        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+            await kv.transfer_leadership(group)
+
+
+async def test_the_name_of_a_member_is_text() -> None:
+    async with node_and_client() as (_, kv):
+        for call in (
+            kv.add_member("\udcff", "n4:7400"),
+            kv.replace_member("n1", new_name="\udcff", address="n4:7400"),
+            kv.promote_member("\udcff"),
+            kv.remove_member("\udcff"),
+            kv.drain_member("\udcff"),
+            kv.transfer_leadership(1, "\udcff"),
+        ):
+            with pytest.raises(InvalidRequest, match="the name of the member has bytes"):
+                await call
+
+
+def test_the_method_of_the_client_is_that_of_the_module() -> None:
+    assert AsyncClient.partition_of is partition_of

@@ -1,0 +1,399 @@
+"""The clients over real sockets, against a node of a few lines that this test scripts.
+
+What a cluster does with requests is tested with real nodes elsewhere; here it is the wire:
+streams that open, break, stay silent or speak nonsense, callers that go away, loops, threads and
+forks.
+"""
+
+import asyncio
+import contextlib
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable
+
+import pytest
+
+from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
+from kvorum._core.link import Link
+from kvorum._errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidRequest,
+    Unavailable,
+    UnknownOutcome,
+    WrongCluster,
+    WrongLoop,
+)
+from kvorum._io.caller import Caller
+from kvorum._io.channel import request
+from kvorum._io.connections import Connections
+from kvorum._io.environment import Environment
+from kvorum._io.pump import HEAD_START_CALLS, OUTBOX_BYTES_MAX, FrameQueue
+from kvorum._operations import Get, Put, RecipeKey
+from kvorum._types import PutResult
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
+from kvorum_server.transport.context import ServicerContext
+from tests.kit.cluster import NOBODY
+from tests.unit.client.dispatcher_setup import GROUP, SESSION, Setup, done
+from tests.unit.server.transport.listener_setup import listening
+
+
+class Node:
+    """A node that greets, opens sessions, and answers every other request with ``result``."""
+
+    def __init__(self) -> None:
+        self.result: wire.Result | None = done()
+        self.frames: list[ClientFrame] = []
+        self.streams = 0
+        self.cluster = b"c"
+        self.first: bytes | None = None
+        self.cut = asyncio.Event()
+
+    async def session(self, _: object, context: ServicerContext) -> None:
+        """Handler of KV.Session."""
+        self.streams += 1
+        reading = asyncio.ensure_future(self._read(context))
+        cutting = asyncio.ensure_future(self.cut.wait())
+        await asyncio.wait((reading, cutting), return_when=asyncio.FIRST_COMPLETED)
+        reading.cancel()
+        cutting.cancel()
+        with contextlib.suppress(StreamBroken, asyncio.CancelledError):
+            await reading
+        self.cut.clear()
+
+    async def _read(self, context: ServicerContext) -> None:
+        assert isinstance(await context.read(), bytes)
+        setup = Setup(leader="")
+        hello = ServerFrame(hello=setup.hello(self.cluster))
+        hello.hello.ClearField("addresses")
+        await context.write(self.first if self.first is not None else hello.SerializeToString())
+        while isinstance(data := await context.read(), bytes):
+            frame = ClientFrame.FromString(data)
+            self.frames.append(frame)
+            await context.write(self._answers(frame).SerializeToString())
+
+    def _answers(self, frame: ClientFrame) -> ServerFrame:
+        replies = Replies(group=GROUP)
+        for proposal in frame.proposals:
+            batch = wire.CommandBatch.FromString(proposal.commands)
+            for number, submission in zip(proposal.ids, batch.submissions, strict=True):
+                command = submission.WhichOneof("command")
+                if command == "session_open":
+                    result: wire.Result | None = SESSION
+                elif command == "session_close":
+                    result = wire.Result(session_close=wire.SessionCloseResult())
+                else:
+                    result = self.result
+                if result is not None:
+                    replies.ids.append(number)
+                    replies.results.append(result)
+        for inquiry in frame.inquiries:
+            for number in inquiry.ids if self.result is not None else ():
+                replies.ids.append(number)
+                replies.results.append(wire.Result(get=wire.GetResult(revision=1)))
+        return ServerFrame(replies=[replies])
+
+
+def serving(node: Node) -> contextlib.AbstractAsyncContextManager[str]:
+    """The node on a port of its own; its address."""
+    return listening({"KV/Session": node.session})
+
+
+@contextlib.asynccontextmanager
+async def node_and_client(*, sessions: bool = True) -> AsyncIterator[tuple[Node, AsyncClient]]:
+    """A node, and a client of it."""
+    node = Node()
+    async with (
+        serving(node) as address,
+        AsyncClient(address, timeout=10.0, sessions=sessions) as kv,
+    ):
+        yield node, kv
+
+
+def requests_in(frame: ClientFrame) -> int:
+    """How many requests a node received with a frame."""
+    commands = sum(len(proposal.ids) for proposal in frame.proposals)
+    return commands + sum(len(inquiry.ids) for inquiry in frame.inquiries)
+
+
+async def test_of_very_many_calls_the_first_go_ahead_and_the_rest_together() -> None:
+    keys = [f"k{number}" for number in range(4 * HEAD_START_CALLS)]
+    async with node_and_client(sessions=False) as (node, kv):
+        await kv.put("first", "1")
+        node.frames.clear()
+        await asyncio.gather(*(kv.put(key, "v") for key in keys))
+        await kv.get_many(keys)
+        assert list(map(requests_in, node.frames)) == [HEAD_START_CALLS, 3 * HEAD_START_CALLS] * 2
+
+
+async def test_a_hundred_calls_are_one_frame() -> None:
+    async with node_and_client() as (node, kv):
+        await kv.put("first", "1")
+        node.frames.clear()
+        results = await asyncio.gather(*(kv.put(f"k{number}", "v") for number in range(100)))
+        assert results == [PutResult(2)] * 100
+        assert len(node.frames) == 1
+        node.frames.clear()
+        assert len(await kv.put_many({f"k{number}": "v" for number in range(100)})) == 100
+        assert len(await kv.get_many(["a", "b"])) == 2
+        assert len(node.frames) == 2
+
+
+async def test_who_was_busy_for_a_minute_gets_the_answers_all_the_same(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A program that starts very many calls, or computes, does not run its loop meanwhile."""
+
+    async with node_and_client() as (node, kv):
+        await kv.put("first", "1")
+        loop = asyncio.get_running_loop()
+        time = loop.time
+        call = asyncio.ensure_future(kv.put("k", "v"))
+        loop.call_soon(lambda: monkeypatch.setattr(loop, "time", lambda: time() + 60.0))
+        assert await call == PutResult(2)
+        node.result = None
+        silent = asyncio.ensure_future(kv.put("k", "v"))
+        while len(node.frames) < 3:
+            await asyncio.sleep(0)
+        monkeypatch.setattr(loop, "time", lambda: time() + 120.0)
+        node.result = done()
+        assert await silent == PutResult(2), "the node is asked again"
+
+
+async def test_reserved_keys_are_refused_by_every_method_but_not_to_recipes() -> None:
+    async with node_and_client() as (node, kv):
+
+        def calls(key: bytes) -> list[Awaitable[object]]:
+            return [
+                kv.put(key, "v"),
+                kv.put_many({key: "v"}),
+                kv.delete(key),
+                kv.increment(key),
+                kv.compare_and_set(key, "v", expected=None),
+                kv.txn(when=[kv.version("a") == 0], then=[Put("a", "v"), Get(key)]),
+                kv.get(key),
+                kv.get_many([key]),
+                kv.count(prefix=key),
+                kv.delete_range(start=key),
+            ]
+
+        await kv.put("first", "1")
+        node.frames.clear()
+        for call in calls(b"\x00lock"):
+            with pytest.raises(InvalidRequest, match="reserved"):
+                await call
+        assert not node.frames, "nothing was sent"
+        node.result = None
+        tasks = [asyncio.ensure_future(call) for call in calls(RecipeKey(b"\x00lock"))]
+        while sum(map(requests_in, node.frames)) < len(tasks):
+            await asyncio.sleep(0)
+        for task in tasks:
+            task.cancel()
+
+
+async def test_a_broken_stream_is_opened_again_and_the_call_repeated() -> None:
+    async with node_and_client() as (node, kv):
+        await kv.put("first", "1")
+        node.result = None
+        pending = asyncio.ensure_future(kv.put("second", "2"))
+        while len(node.frames) < 3:
+            await asyncio.sleep(0)
+        node.result = done(9)
+        node.cut.set()
+        assert await pending == PutResult(9)
+        assert node.streams == 2
+        assert node.frames[2].proposals[0].commands == node.frames[3].proposals[0].commands
+
+
+async def test_without_sessions_a_broken_stream_is_an_unknown_outcome() -> None:
+    async with node_and_client(sessions=False) as (node, kv):
+        node.result = None
+        pending = asyncio.ensure_future(kv.put("k", "v"))
+        while not node.frames:
+            await asyncio.sleep(0)
+        node.cut.set()
+        with pytest.raises(UnknownOutcome, match="no session"):
+            await pending
+
+
+async def test_a_cancelled_call_leaves_nothing_behind() -> None:
+    async with node_and_client() as (node, kv):
+        await kv.put("first", "1")
+        node.result = None
+        pending = asyncio.ensure_future(kv.put("second", "2"))
+        while len(node.frames) < 3:
+            await asyncio.sleep(0)
+        pending.cancel()
+        await asyncio.wait([pending])
+        assert pending.cancelled()
+        node.result = done()
+        await kv.put("third", "3")
+        batch = wire.CommandBatch.FromString(node.frames[-1].proposals[0].commands)
+        assert batch.submissions[0].acknowledged_below == batch.submissions[0].sequence
+
+
+async def test_closing_says_goodbye_and_ends_what_is_pending() -> None:
+    async with node_and_client() as (node, kv):
+        await kv.put("first", "1")
+        node.result = None
+        pending = asyncio.ensure_future(kv.put("second", "2"))
+        while len(node.frames) < 3:
+            await asyncio.sleep(0)
+        await kv.close()
+        with pytest.raises(UnknownOutcome, match="closed"):
+            await pending
+        batch = wire.CommandBatch.FromString(node.frames[-1].proposals[0].commands)
+        assert batch.submissions[0].session_close.session == 77
+        with pytest.raises(ClientClosed, match="make a new one"):
+            await kv.get("k")
+        await kv.close()
+
+
+async def test_nobody_there_is_said_in_one_line_within_the_timeout() -> None:
+    other = NOBODY.replace("127.0.0.1", "127.0.0.2")
+    async with AsyncClient([NOBODY, other], timeout=0.5) as kv:
+        with pytest.raises(Unavailable) as caught:
+            await kv.get("k")
+    message = str(caught.value)
+    assert "no endpoint could serve get within 0.5 s" in message
+    assert message.endswith(f"{NOBODY}, {other} connection refused")
+    assert "\n" not in message
+
+
+async def test_a_closed_client_opens_no_more_streams() -> None:
+    for milliseconds in range(1, 61):  # a stream may break at any moment of the closing
+        async with AsyncClient(NOBODY, timeout=milliseconds / 1000) as kv:
+            with pytest.raises(Unavailable):
+                await kv.get("a")
+        await asyncio.sleep(0)
+        left = [task.get_name() for task in asyncio.all_tasks()]
+        assert not [name for name in left if name.startswith("kvorum")]
+
+
+def test_a_port_that_never_answers_is_unavailable() -> None:
+    async def run(address: str) -> None:
+        async with AsyncClient(address, timeout=0.3) as kv:
+            with pytest.raises(Unavailable, match="has not answered"):
+                await kv.get("k")
+
+    with socket.create_server(("127.0.0.1", 0)) as nobody_accepts:
+        asyncio.run(run(f"127.0.0.1:{nobody_accepts.getsockname()[1]}"))
+
+
+@pytest.mark.parametrize("first", [b"\xff\xff", b""], ids=["garbage", "no hello"])
+async def test_a_node_of_another_protocol_is_unavailable(first: bytes) -> None:
+    async with node_and_client() as (node, kv):
+        node.first = first
+        with pytest.raises(Unavailable, match="does not speak this client's protocol"):
+            await kv.get("k", timeout=0.3)
+
+
+async def test_another_cluster_is_refused_before_the_deadline() -> None:
+    node = Node()
+    async with serving(node) as address:
+        async with AsyncClient(address, timeout=60.0, cluster_id=b"mine".hex()) as kv:
+            with pytest.raises(WrongCluster, match="belongs to cluster 63"):
+                await kv.put("k", "v")
+        assert not node.frames, "no request has left"
+
+
+async def test_a_read_that_is_never_answered_ends_at_its_deadline() -> None:
+    async with node_and_client() as (node, kv):
+        await kv.get("k")
+        node.result = None
+        with pytest.raises(UnknownOutcome):
+            await kv.put("k", "v", timeout=0.2)
+        with pytest.raises(DeadlineExceeded):
+            await kv.get("k", timeout=0.2)
+
+
+def test_a_client_belongs_to_one_loop_until_that_is_closed() -> None:
+    kv = AsyncClient(NOBODY)
+    with asyncio.Runner() as first, asyncio.Runner() as second:
+        for _ in range(2):
+            with pytest.raises(Unavailable):
+                first.run(kv.put("k", "v", timeout=0.1))
+            for call in (kv.get("k"), anext(kv.watch("k", from_revision=1)), kv.close()):
+                with pytest.raises(WrongLoop, match="another event loop") as caught:
+                    second.run(call)
+                assert isinstance(caught.value, RuntimeError)
+    with pytest.raises(Unavailable):
+        asyncio.run(kv.put("k", "v", timeout=0.1))
+
+
+async def test_a_blocking_client_works_from_a_thread_of_its_own() -> None:
+    def use(address: str) -> None:
+        with Client(address) as kv:
+            assert kv.put("k", "v") == PutResult(2)
+            assert kv.get("k") is None
+            with pytest.raises(TypeError):
+                kv.put("k", 1)  # type: ignore[arg-type]
+        with pytest.raises(ClientClosed):
+            kv.get("k")
+        kv.close()
+
+    async with serving(Node()) as address:
+        await asyncio.to_thread(use, address)
+
+
+def test_a_forked_child_is_told_that_the_client_stayed_in_the_parent() -> None:
+    script = """
+import os, kvorum
+kv = kvorum.Client("n1:1")
+child = os.fork()
+if child:
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+try:
+    kv.get("k")
+except kvorum.ClientClosed as error:
+    os._exit(7 if "fork" in str(error) else 1)
+os._exit(1)
+"""
+    assert subprocess.run([sys.executable, "-c", script], timeout=60, check=False).returncode == 7
+
+
+def test_options_that_cannot_be_are_refused() -> None:
+    with pytest.raises(InvalidRequest, match="timeout"):
+        AsyncClient(timeout=0)
+    with pytest.raises(InvalidRequest, match="has no port"):
+        AsyncClient("localhost")
+    with pytest.raises(InvalidRequest, match="name at least one"):
+        AsyncClient([])
+    with pytest.raises(InvalidRequest, match="'round_robin'"):
+        AsyncClient(balancing="random")  # type: ignore[arg-type]
+
+
+def test_connections_that_were_inherited_through_a_fork_are_of_no_use() -> None:
+    caller = Caller(
+        ["n1:1"],
+        timeout=1.0,
+        cluster_id=b"",
+        sessions=True,
+        balancing="sticky",
+        environment=Environment(),
+    )
+    connections: Connections = caller.connections
+    assert connections.unusable is None
+    connections.become_inherited()
+    assert "before a fork" in str(connections.unusable)
+
+
+def test_a_question_to_nobody_says_why() -> None:
+    with pytest.raises(StreamBroken, match="connection refused"):
+        asyncio.run(request(dial, NOBODY, "Cluster/Status", b"", 1.0))
+
+
+async def test_a_link_is_congested_until_its_frames_are_written() -> None:
+    link = Link("n1:1")
+    outbox = FrameQueue(link)
+    outbox.put(b"x" * (OUTBOX_BYTES_MAX + 1))
+    assert link.congested
+    assert not outbox.relieved()
+    assert len(await outbox.get()) == OUTBOX_BYTES_MAX + 1
+    assert outbox.relieved()
+    assert not link.congested
+    assert OUTBOX_BYTES_MAX < MESSAGE_BYTES_MAX

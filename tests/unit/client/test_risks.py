@@ -1,0 +1,104 @@
+"""What will hurt a cluster that is well: limits, slow disks, clocks, and no backup."""
+
+from dataclasses import replace
+
+from kvorum import Activity, ClusterStatus, NodeStatus
+from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
+from tests.unit.client.test_problems import group, node
+
+NOW = 1_000_000_000.0
+
+
+def sound(identity: int, **fields: object) -> NodeStatus:
+    groups = (group(0, "leader"), replace(group(1, "leader"), backup_at=NOW - DAY_SECONDS))
+    status = replace(
+        node(identity), groups=groups, election_timeout_ms=500, open_files=40,
+        open_files_max=65_536, compiled=True, wall_time=NOW,
+    )  # fmt: skip
+    return replace(status, **fields)  # type: ignore[arg-type]
+
+
+def told(*nodes: NodeStatus) -> list[str]:
+    found = risks_of(ClusterStatus(nodes, ()), NOW)
+    assert all(problem.remedy for problem in found)
+    return [f"{problem.severity}: {problem.text}" for problem in found]
+
+
+def test_a_sound_cluster_has_no_risks_and_an_old_release_is_not_judged() -> None:
+    assert told(sound(1), sound(2)) == []
+    assert told(sound(1), replace(node(2), election_timeout_ms=0)) == []
+
+
+def test_a_slow_disk_few_files_and_an_interpreted_core() -> None:
+    activity = (Activity(1.0, 5.0, 1, 0, 1.0, 1.0, slow_sync_ms=80.0),)
+    found = told(sound(1, activity=activity, open_files_max=1024, compiled=False, clock_steps=2))
+    assert found == [
+        "warning: the disk of n1 took 80 ms to make writes durable; after 500 ms of silence a "
+        "leader is replaced",
+        "warning: n1 may have only 1,024 files and connections open",
+        "note: the core of n1 is interpreted and takes more processor time",
+        "note: the clock of n1 was set 2 times while it ran",
+    ]
+    assert told(sound(1, open_files=900, open_files_max=1000))[0].startswith("critical: n1 has 900")
+
+
+def test_certificates_that_end() -> None:
+    days = {"certificate_ends": NOW + 31 * DAY_SECONDS, "ca_ends": NOW + 3000 * DAY_SECONDS}
+    assert told(sound(1, **days)) == []
+    days["certificate_ends"] -= 11 * DAY_SECONDS
+    assert told(sound(1, **days)) == ["warning: the certificate of n1 expires in 20 days"]
+    days["ca_ends"] = NOW - 1
+    assert told(sound(1, **days))[1] == (
+        "critical: the CA of n1 has expired: nobody who checks it connects any more"
+    )
+
+
+def test_24_hour_certificate_is_reported_only_when_renewal_is_overdue() -> None:
+    def with_hours_left(hours: int) -> list[str]:
+        ends = NOW + hours * 3600
+        return told(sound(1, certificate_begins=ends - DAY_SECONDS, certificate_ends=ends))
+
+    assert with_hours_left(24) == with_hours_left(7) == []
+    assert with_hours_left(5) == ["warning: the certificate of n1 expires in 5 hours"]
+    assert with_hours_left(-1)[0].startswith("critical: the certificate of n1 has expired")
+
+
+def test_plaintext_is_reported_only_with_tls_or_auth() -> None:
+    tls = {"certificate_ends": NOW + 90 * DAY_SECONDS}
+    assert told(sound(1, accepts_plaintext=True)) == []
+    assert told(sound(1, **tls), sound(2, accepts_plaintext=True, **tls)) == [
+        "warning: n2 accepts plaintext connections, which need no certificate"
+    ]
+    (found,) = told(sound(1, accepts_plaintext=True, auth_enabled=True))
+    assert found.startswith("critical: auth is enabled, but n1 has no TLS")
+
+
+def test_single_administrator_is_reported_once_when_auth_is_enabled() -> None:
+    def told_with(**fields: object) -> list[str]:
+        fields["certificate_ends"] = NOW + 90 * DAY_SECONDS
+        return told(sound(1, **fields), sound(2, **fields))
+
+    assert told_with(administrators=1) == told_with(administrators=2, auth_enabled=True) == []
+    (found,) = told_with(administrators=1, auth_enabled=True)
+    assert found.startswith("note: the cluster has a single administrator")
+
+
+def test_clocks_that_are_apart() -> None:
+    assert told(sound(1), sound(2, wall_time=NOW + 60)) == [
+        "warning: the clocks of n1 and n2 are 60 s apart"
+    ]
+
+
+def test_the_oldest_partition_counts_for_the_last_backup() -> None:
+    never = replace(group(2, "leader"), backup_at=0.0)
+    old = replace(group(2, "leader"), backup_at=NOW - (BACKUP_DAYS_MAX + 2) * DAY_SECONDS)
+    fresh = sound(1).groups
+    assert told(sound(1, groups=(*fresh, never))) == [
+        "warning: no node remembers a complete backup"
+    ]
+    assert told(sound(1, groups=(*fresh, old))) == [
+        "warning: the last complete backup is 9 days old"
+    ]
+    assert (
+        told(sound(1, groups=(*fresh, old)), sound(2, groups=(replace(old, backup_at=NOW),))) == []
+    )

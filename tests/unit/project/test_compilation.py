@@ -1,0 +1,103 @@
+"""What becomes of a wheel where the node cannot be compiled, or shall not be.
+
+The wheels are built by the real back end; ``make oldest`` and ``make wheels`` compile one.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvorum_server.compilation import compilation_warning, is_compiled
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def build(directory: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Builds a wheel into ``directory``."""
+    kept = {
+        name: value for name, value in os.environ.items() if name not in ("CC", "KVORUM_COMPILE")
+    }
+    command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(directory)]
+    return subprocess.run(
+        command, cwd=ROOT, env=kept | variables, capture_output=True, text=True, check=False
+    )
+
+
+def program(place: Path, text: str) -> str:
+    place.write_text(f"#!/bin/sh\n{text}\n")
+    place.chmod(0o755)
+    return str(place)
+
+
+def is_pure(directory: Path) -> bool:
+    (wheel,) = directory.glob("*.whl")
+    return wheel.name.endswith("-py3-none-any.whl")
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("exit 3", "exit code 3"),
+        # As where the headers are not installed: the compiler is not told of their folder.
+        (
+            'for word; do shift; case $word in -I*) ;; *) set -- "$@" "$word" ;; esac; done\n'
+            'exec cc "$@"',
+            "Python.h" if shutil.which("cc") else "exit code 127",
+        ),
+    ],
+)
+def test_without_compiler_or_headers_the_wheel_is_pure_and_says_why(
+    script: str, reason: str, tmp_path: Path
+) -> None:
+    done = build(tmp_path, CC=program(tmp_path / "compiler", script))
+    assert done.returncode == 0, done.stderr
+    assert is_pure(tmp_path)
+    (line,) = (line for line in done.stderr.splitlines() if "not compiled" in line)
+    assert reason in line
+
+
+def test_a_missing_compiler_is_named(tmp_path: Path) -> None:
+    done = build(tmp_path, CC="no-such-compiler")
+    assert is_pure(tmp_path)
+    assert "no C compiler" in done.stderr
+    assert "no-such-compiler" in done.stderr
+
+
+def test_a_broken_mypyc_leaves_the_wheel_pure(tmp_path: Path) -> None:
+    broken = tmp_path / "broken/mypyc"
+    broken.mkdir(parents=True)
+    (broken / "__init__.py").write_text("")
+    (broken / "build.py").write_text("raise SystemExit('out of order')")
+    done = build(tmp_path, CC="true", PYTHONPATH=str(broken.parent))
+    assert is_pure(tmp_path)
+    assert "mypyc failed with: out of order" in done.stderr
+
+
+def test_a_release_build_fails_where_it_cannot_compile(tmp_path: Path) -> None:
+    done = build(tmp_path, CC=shutil.which("false") or "", KVORUM_COMPILE="required")
+    assert done.returncode != 0
+    assert "KVORUM_COMPILE=required, but" in done.stderr
+    assert not list(tmp_path.glob("*.whl"))
+
+
+def test_compiling_can_be_left_out(tmp_path: Path) -> None:
+    done = build(tmp_path, KVORUM_COMPILE="0")
+    assert is_pure(tmp_path)
+    assert "Compiling" not in done.stderr
+    assert "not compiled" not in done.stderr
+
+
+def test_a_misspelt_wish_is_refused(tmp_path: Path) -> None:
+    done = build(tmp_path, KVORUM_COMPILE="require")
+    assert done.returncode != 0
+    assert "KVORUM_COMPILE is 'require'; it must be 0, 1 or required" in done.stderr
+
+
+def test_only_an_interpreted_node_warns() -> None:
+    assert compilation_warning(compiled=True) == ""
+    assert "KVORUM_COMPILE=required" in compilation_warning(compiled=False)
+    assert bool(compilation_warning()) != is_compiled()

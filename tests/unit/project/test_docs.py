@@ -1,0 +1,170 @@
+"""The documents say what the code does: tables against code, links against files.
+
+``UPDATE_GOLDEN=1`` rewrites the option table of ``docs/operate/configuration.md``; ``make fix``
+does that.
+"""
+
+import dataclasses
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvorum
+from kvorum_server.config import Config
+from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
+from kvorum_server.options import CLIENT_VARIABLES, GROUPS, amount_of, default_of
+from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
+from kvorum_server.transport.call_guard import TAKES, Anybody
+from kvorum_server.types import Configuration
+
+ROOT = Path(__file__).resolve().parents[3]
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+
+TOPS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
+
+TABLE_START = "<!-- Made from server/kvorum_server/config.py by `make fix`. -->\n"
+TABLE_END = "<!-- End of what is made. -->\n"
+
+
+def read(path: str | Path) -> str:
+    return (ROOT / path).read_text(encoding="utf-8")
+
+
+def option_tables() -> Iterator[str]:
+    for option in dataclasses.fields(Config):
+        if option.name in GROUPS:
+            yield f"\n### {GROUPS[option.name]}\n\n| option | default | meaning |\n|---|---|---|\n"
+        shown = f"`{default_of(option.name)}`" if default_of(option.name) else "none"
+        meaning = str(option.metadata["help"])
+        least = option.metadata["minimum"]
+        if least is not None and least > 1:
+            meaning += f" At least {amount_of(option.name, least)}."
+        if option.name in CLUSTER_SETTINGS:
+            meaning += " **Fixed for the life of the cluster.**"
+        yield f"| `{option.name}` | {shown} | {meaning} |\n"
+
+
+def test_the_option_table_is_what_the_config_says() -> None:
+    path = "docs/operate/configuration.md"
+    before, start, rest = read(path).partition(TABLE_START)
+    _, end, after = rest.partition(TABLE_END)
+    assert start, "the mark where the table starts is gone"
+    assert end, "the mark where the table ends is gone"
+    expected = before + start + "".join(option_tables()) + "\n" + end + after
+    if os.environ.get("UPDATE_GOLDEN") == "1":
+        (ROOT / path).write_text(expected, encoding="utf-8")
+    assert read(path) == expected, "run `make fix`"
+
+
+def test_what_is_said_of_write_quorums_is_true() -> None:
+    _, mark, rest = read("docs/reference/consensus.md").partition("<!-- quorums:")
+    assert mark
+    rows = re.findall(r"^\| (\d) \| (\d)( \(majority\))? \| (.+) \|$", rest, re.MULTILINE)
+    assert len(rows) == 7
+    for nodes, chosen, is_majority, figures in rows:
+        group = Configuration.initial(tuple(range(1, int(nodes) + 1)), write_quorum=int(chosen))
+        writers = write_quorum(group, int(nodes))
+        electors = election_quorum(group, int(nodes))
+        kept, writes, elections = writers - 1, int(nodes) - writers, int(nodes) - electors
+        assert figures == f"{electors} | {kept} | {writes} | {elections}"
+        assert bool(is_majority) == (writers == majority(int(nodes)))
+
+
+def test_the_table_of_who_may_call_what_is_the_one_that_nodes_go_by() -> None:
+    section = read("docs/operate/security.md").partition("### Who may call what")[2]
+    words = {
+        "any user": None,
+        "nobody in particular": Anybody.AT_ALL,
+        "the certificate of a node": Anybody.WITH_NODE_CERTIFICATE,
+    }
+    told: dict[str, object] = {}
+    for calls, taken in re.findall(
+        r"^\| (`.*?) \| (.*?) \|$", section.partition("\n### ")[0], re.M
+    ):
+        word = re.split("; ", taken)[0].strip("`")
+        told.update(dict.fromkeys(re.findall(r"`(.*?)`", calls), words.get(word, word)))
+    # `tests/integration/test_cli_rights.py` runs the rows that name commands.
+    assert {call: one for call, one in told.items() if not call.startswith("kvorum ")} == TAKES
+
+
+def test_the_variables_of_the_client_are_explained() -> None:
+    text = read("docs/operate/configuration.md")
+    assert all(f"`{variable}`" in text for variable in CLIENT_VARIABLES)
+
+
+def test_every_error_of_the_client_is_explained() -> None:
+    public = {name: getattr(kvorum, name) for name in kvorum.__all__}
+    errors = {
+        name
+        for name, value in public.items()
+        if isinstance(value, type) and issubclass(value, kvorum.KvorumError)
+    }
+    rows = re.findall(r"^\| `(\w+)` \|", read("docs/reference/errors.md"), re.MULTILINE)
+    assert sorted(rows) == sorted(errors - {"KvorumError"})
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_links_lead_somewhere(document: Path) -> None:
+    text = re.sub(r"```.*?```", "", document.read_text(encoding="utf-8"), flags=re.DOTALL)
+    for target in re.findall(r"\]\(([^)\s]+)\)", text):
+        if re.match(r"https?:", target):
+            continue
+        name, _, anchor = target.partition("#")
+        file = document.parent / name if name else document
+        assert file.exists(), f"{document.name} links to {target}, which is not there"
+        if anchor and file.suffix == ".md":
+            assert anchor in anchors(file), f"{document.name} links to {target}: no such heading"
+
+
+def anchors(document: Path) -> set[str]:
+    """The anchors that a page gives its headings: lower case, dashes for spaces, letters only."""
+    headings = re.findall(r"^#+ (.+)$", document.read_text(encoding="utf-8"), re.MULTILINE)
+    return {
+        re.sub(r"[^\w\- ]", "", heading).strip().lower().replace(" ", "-") for heading in headings
+    }
+
+
+def test_paths_in_documents_exist() -> None:
+    named = re.compile(r"`((?:client|server|cli|deploy|proto|tests|docs|requirements)/[\w./-]+\w)`")
+    for document in DOCUMENTS:
+        for path in named.findall(document.read_text(encoding="utf-8")):
+            assert (ROOT / path).exists(), f"{document.relative_to(ROOT)} names {path}"
+
+
+def test_modules_that_developers_are_sent_to_exist() -> None:
+    """Pages for developers name a module by its path within its package."""
+    pages = [*(ROOT / "docs/develop").glob("*.md"), *ROOT.glob("CONTRIBUTING.md")]
+    for page in pages:
+        for name in re.findall(r"`([\w./]+\.py)`", page.read_text(encoding="utf-8")):
+            assert any((ROOT / top / name).exists() for top in TOPS), f"{page.name} names {name}"
+
+
+def test_the_changelog_keeps_its_form() -> None:
+    text = read("CHANGELOG.md")
+    version = re.search(r'__version__ = "(.+)"', read("client/kvorum/_version.py"))
+    assert version is not None
+    releases = re.findall(r"^## \[(.+?)\]", text, re.MULTILINE)
+    assert releases[0] == "Unreleased"
+    numbers = [tuple(map(int, name.split("."))) for name in (version[1], *releases[1:])]
+    assert numbers == sorted(numbers, reverse=True), "the version is the newest release or later"
+    kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
+    assert kinds <= {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
+
+
+def test_every_make_target_is_listed_by_help() -> None:
+    text = read("Makefile")
+    targets = set(re.findall(r"^\.PHONY: (\S+)$", text, re.MULTILINE))
+    explained = set(re.findall(r"^([a-z-]+):.*## \S", text, re.MULTILINE))
+    assert targets == explained
+    assert {"up", "test", "check", "fix"} <= targets
+
+
+@pytest.mark.parametrize(("given", "asked"), [("CONSENSUS=paxos", " --consensus paxos"), ("", "")])
+def test_make_up_passes_the_protocol_on(given: str, asked: str) -> None:
+    command = ["make", "--no-print-directory", "--dry-run", "up", *filter(None, [given])]
+    shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert shown.splitlines()[-1].strip() == f".venv/bin/kvorum up{asked}"

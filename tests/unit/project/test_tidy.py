@@ -1,0 +1,398 @@
+"""The house rules that a machine can judge, over the source text of the project.
+
+Each rule is a function from one parsed file, or from all of them, to complaints; a complaint says
+where it is, what is wrong and what to do about it. The first test runs every rule over the tree.
+The second shows every rule something that it must refuse, because a rule that cannot object guards
+nothing.
+
+What other tools judge is not repeated here: layout and style (ruff), types (mypy), which module may
+import which (import-linter).
+"""
+
+import ast
+import gc
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache, cached_property
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
+PRODUCT = ("client", "server", "cli", "proto")
+
+FUNCTION_LINES_MAX = 60
+
+ENTRY_POINTS = {
+    "kvorum",
+    "kvorum_cli.main",
+    "kvorum_server.__main__",
+    "kvorum_server.native_value",
+    "kvorum_server.storage.memory",
+}
+"""Modules that others import or start: users, pip's scripts, compiled code, the simulator."""
+
+RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
+"""Modules whose tests start them instead of importing them."""
+
+MAY_SKIP = {
+    "tests/chaos/permission.py",
+    "tests/deploy/tools.py",
+    "tests/integration/browser.py",
+    "tests/integration/dig.py",
+    "tests/integration/http2_proxy.py",
+    "tests/integration/node_js.py",
+    "tests/integration/released.py",
+}
+"""The files that may skip a test, each for one reason: a machine that forbids network namespaces,
+one without Chromium, `dig`, nghttpx, Node.js, Prometheus, systemd or `kubectl`, and a clone without
+the commit of the release before.
+"""
+
+HOMES: dict[str, tuple[str, ...]] = {
+    "aiohttp": ("kvorum_server.http",),
+    "click": ("kvorum_cli",),
+    "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
+    "dns": ("kvorum_proto.net.lookup", "kvorum_server.discovery"),
+    "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
+    "grpc": (
+        "kvorum_proto.wire.grpc_stream",
+        "kvorum_server.transport",
+        "kvorum_server.clients",
+        "kvorum_server.peers",
+        "kvorum_server.node.routes",
+        "kvorum_server.gateway.refusals",
+    ),
+    "grpc_health": ("kvorum_server.node.routes",),
+    "grpc_reflection": ("kvorum_server.node.routes",),
+    "prometheus_client": ("kvorum_server.http.metrics",),
+    "rich": ("kvorum_cli",),
+    "rocksdict": ("kvorum_server.storage.cursor", "kvorum_server.storage.rocksdb"),
+    "structlog": ("kvorum_server.node.logs",),
+    "uvloop": ("kvorum_server.__main__", "kvorum_cli.commands.load"),
+}
+"""Where each dependency lives: it can be replaced there, and is missed nowhere else."""
+
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+@dataclass(frozen=True)
+class Source:
+    """One Python file of the project; ``path`` is relative to the root."""
+
+    path: Path
+    text: str
+    tree: ast.Module = field(repr=False)
+
+    @classmethod
+    def of(cls, path: str | Path, text: str) -> "Source":
+        return cls(Path(path), text, ast.parse(text, str(path)))
+
+    @property
+    def is_product(self) -> bool:
+        return self.path.parts[0] in PRODUCT
+
+    @property
+    def is_test(self) -> bool:
+        return self.path.parts[0] in ("tests", "bench")
+
+    @cached_property
+    def lines(self) -> list[str]:
+        return self.text.splitlines()
+
+    @cached_property
+    def nodes(self) -> list[ast.AST]:
+        """All of the tree: every rule goes through them."""
+        return list(ast.walk(self.tree))
+
+    @property
+    def functions(self) -> list[Function]:
+        return [node for node in self.nodes if isinstance(node, Function)]
+
+    @property
+    def module(self) -> str:
+        parts = self.path.with_suffix("").parts[1 if self.is_product else 0 :]
+        return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
+
+    @property
+    def package(self) -> str:
+        return self.module if self.path.name == "__init__.py" else self.module.rpartition(".")[0]
+
+    def imports(self) -> set[str]:
+        """Every module named by an import; for ``from a import b`` both ``a`` and ``a.b``."""
+        names: set[str] = set()
+        for node in self.nodes:
+            if isinstance(node, ast.Import):
+                names |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                base = node.module or ""
+                if node.level:
+                    above = self.package.split(".")[: 1 - node.level or None]
+                    base = ".".join([*above, base] if base else above)
+                names |= {base} | {f"{base}.{alias.name}" for alias in node.names}
+        return names
+
+    def at(self, node: ast.AST | int, complaint: str) -> str:
+        line = node if isinstance(node, int) else getattr(node, "lineno", 1)
+        return f"{self.path}:{line}: {complaint}"
+
+
+Rule = Callable[[Source], Iterator[str]]
+TreeRule = Callable[[Sequence[Source]], Iterator[str]]
+
+
+def dotted(node: ast.AST) -> str:
+    """``time.sleep`` for the expression of that spelling; empty for others."""
+    return ast.unparse(node) if isinstance(node, ast.Name | ast.Attribute) else ""
+
+
+# --- Rules about one file ---
+
+
+def functions_are_short(source: Source) -> Iterator[str]:
+    for function in source.functions:
+        length = (function.end_lineno or function.lineno) - function.lineno + 1
+        if length > FUNCTION_LINES_MAX:
+            yield source.at(
+                function,
+                f"{function.name} has {length} lines, at most {FUNCTION_LINES_MAX}: "
+                "keep the branches here and move straight lines into functions",
+            )
+
+
+def nothing_is_left_to_do(source: Source) -> Iterator[str]:
+    for number, line in enumerate(source.lines, 1):
+        if re.search(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", line):
+            yield source.at(
+                number, "a note of unfinished work: do it, or say what is left out and why"
+            )
+
+
+def module_says_what_it_is(source: Source) -> Iterator[str]:
+    if source.tree.body and not ast.get_docstring(source.tree):
+        yield source.at(1, "a module begins with a sentence on what it is")
+
+
+def exceptions_are_named(source: Source) -> Iterator[str]:
+    for node in source.nodes:
+        if not isinstance(node, ast.ExceptHandler):
+            continue
+        caught = dotted(node.type) if node.type else "everything"
+        goes_on = not isinstance(node.body[-1], ast.Raise)
+        comment = source.lines[node.lineno - 1].partition("#")[2]
+        reason = re.sub(r"noqa: BLE001[ -]*", "", comment).strip()
+        if caught in {"everything", "Exception", "BaseException"} and goes_on and not reason:
+            yield source.at(
+                node,
+                f"catches {caught} and goes on: name the exceptions, end with a raise, "
+                "or say in a comment on this line where the failure goes",
+            )
+
+
+def nothing_sleeps(source: Source) -> Iterator[str]:
+    if source.path.parts[0] == "bench":
+        return  # measures, judges nothing, and may pace itself
+    for node in source.nodes:
+        if isinstance(node, ast.Call) and dotted(node.func) in {"time.sleep", "sleep"}:
+            yield source.at(node, "sleeps: wait for the event itself, with a deadline")
+
+
+def nothing_is_a_stub(source: Source) -> Iterator[str]:
+    contracts = [
+        node
+        for node in source.nodes
+        if isinstance(node, ast.ClassDef) and any("Protocol" in ast.unparse(b) for b in node.bases)
+    ]
+    promised = {id(function) for contract in contracts for function in ast.walk(contract)}
+    for function in source.functions:
+        rest = function.body[1:] if ast.get_docstring(function) else function.body
+        overloaded = any(dotted(d).endswith("overload") for d in function.decorator_list)
+        if id(function) not in promised and not overloaded and rest and all(map(is_nothing, rest)):
+            yield source.at(
+                function,
+                f"{function.name} is a stub: write it, or leave a docstring that says why not",
+            )
+
+
+def is_nothing(statement: ast.stmt) -> bool:
+    match statement:
+        case ast.Pass() | ast.Expr(value=ast.Constant()):
+            return True
+        case ast.Raise(exc=ast.Name(id=name) | ast.Call(func=ast.Name(id=name))):
+            return name == "NotImplementedError"
+    return False
+
+
+def nothing_is_mocked(source: Source) -> Iterator[str]:
+    for name in sorted(source.imports()):
+        if source.is_test and name.split(".")[-1] in {"mock", "pytest_mock", "Mock", "patch"}:
+            yield source.at(
+                1, f"imports {name}: test our own code through the seam production uses"
+            )
+
+
+def no_test_is_skipped(source: Source) -> Iterator[str]:
+    if not source.is_test or source.path.as_posix() in MAY_SKIP:
+        return
+    for node in source.nodes:
+        name = dotted(node).removeprefix("pytest.").removeprefix("mark.")
+        if isinstance(node, ast.Attribute) and name in {"skip", "xfail", "importorskip"}:
+            yield source.at(
+                node, "a test that does not run proves nothing: make it run or remove it"
+            )
+
+
+def every_test_asserts(source: Source) -> Iterator[str]:
+    if not source.path.name.startswith("test_"):
+        return
+    judges = {function.name for function in source.functions if judges_itself(function)}
+    called = [(function.name, calls(function)) for function in source.functions]
+    while True:
+        found = {name for name, names in called if names & judges} - judges
+        if not found:
+            break
+        judges |= found
+    for function in source.functions:
+        if function.name.startswith("test_") and function.name not in judges:
+            yield source.at(function, f"{function.name} asserts nothing, so it cannot fail")
+
+
+def judges_itself(function: Function) -> bool:
+    if any(isinstance(node, ast.Assert) for node in ast.walk(function)):
+        return True
+    judging = re.compile(r"(assert|check|expect|verify|raises|fail|run_script|eventually)(_|$)")
+    return any(judging.match(name) for name in calls(function))
+
+
+def calls(function: Function) -> set[str]:
+    """Last names of everything that a function calls: ``pytest.raises`` gives ``raises``."""
+    made = [node.func for node in ast.walk(function) if isinstance(node, ast.Call)]
+    return {dotted(func).rpartition(".")[2] for func in made}
+
+
+def dependencies_are_at_home(source: Source) -> Iterator[str]:
+    for dependency in sorted({name.partition(".")[0] for name in source.imports()} & set(HOMES)):
+        homes = HOMES[dependency]
+        if source.is_product and not any(is_within(source.module, home) for home in homes):
+            yield source.at(1, f"imports {dependency}, which lives in {', '.join(homes)} only")
+
+
+def is_within(module: str, package: str) -> bool:
+    return f"{module}.".startswith(f"{package}.")
+
+
+# --- Rules about the whole tree ---
+
+
+def every_module_is_alive(sources: Sequence[Source]) -> Iterator[str]:
+    imported: set[str] = set()
+    for source in sources:
+        if source.is_product:
+            texts = (n.value for n in source.nodes if isinstance(n, ast.Constant))
+            imported |= (source.imports() | {t for t in texts if isinstance(t, str)}) - {
+                source.module
+            }
+    packages = {name.rpartition(".")[0] for name in imported}
+    for source in sources:
+        alive = source.module in imported | packages | ENTRY_POINTS
+        if source.is_product and source.path.name != "__init__.py" and not alive:
+            yield source.at(1, f"nobody imports {source.module}: delete it or use it")
+
+
+def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
+    imported = set().union(*(source.imports() for source in sources if source.is_test))
+    for source in sources:
+        has_code = any(True for _ in source.functions)
+        wanted = source.is_product and has_code and source.module not in RUN_AS_A_PROCESS
+        if wanted and source.module not in imported:
+            yield source.at(1, f"no test imports {source.module}: give it a module in tests/")
+
+
+FILE_RULES: tuple[Rule, ...] = (
+    functions_are_short,
+    nothing_is_left_to_do,
+    module_says_what_it_is,
+    exceptions_are_named,
+    nothing_sleeps,
+    nothing_is_a_stub,
+    nothing_is_mocked,
+    no_test_is_skipped,
+    every_test_asserts,
+    dependencies_are_at_home,
+)
+TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_tested)
+
+
+@cache
+def project() -> tuple[Source, ...]:
+    gc.disable()  # it would look through all trees again and again, while nothing is given back
+    paths = (
+        path for top in (*PRODUCT, "tests", "bench") for path in sorted((ROOT / top).rglob("*.py"))
+    )
+    try:
+        return tuple(
+            Source.of(path.relative_to(ROOT), path.read_text(encoding="utf-8"))
+            for path in paths
+            if not path.name.endswith(("_pb2.py", "_pb2_grpc.py"))
+        )
+    finally:
+        gc.enable()
+
+
+@pytest.mark.parametrize("rule", FILE_RULES, ids=lambda rule: rule.__name__)
+def test_every_file_keeps_the_rule(rule: Rule) -> None:
+    complaints = [complaint for source in project() for complaint in rule(source)]
+    assert not complaints, "\n".join(["", *complaints])
+
+
+@pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
+def test_the_tree_keeps_the_rule(rule: TreeRule) -> None:
+    complaints = list(rule(project()))
+    assert not complaints, "\n".join(["", *complaints])
+
+
+OFFENCES: tuple[tuple[Rule, str, str], ...] = (
+    (functions_are_short, "tests/x.py", "def f():\n" + "    x = 1\n" * 60),
+    (nothing_is_left_to_do, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
+    (module_says_what_it_is, "tests/x.py", "x = 1"),
+    (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
+    (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept: g()"),
+    (nothing_sleeps, "tests/x.py", "time.sleep(1)"),
+    (nothing_is_a_stub, "client/kvorum/x.py", "def f():\n    pass"),
+    (nothing_is_a_stub, "client/kvorum/x.py", "def f():\n    raise NotImplementedError('later')"),
+    (nothing_is_mocked, "tests/x.py", "from unittest.mock import patch"),
+    (no_test_is_skipped, "tests/x.py", "@pytest.mark.skip\ndef test_x(): assert x"),
+    (every_test_asserts, "tests/unit/test_x.py", "def test_x():\n    f()\ndef f(): return 1"),
+    (dependencies_are_at_home, "server/kvorum_server/multigroup/replica_manager.py", "import grpc"),
+)
+
+
+@pytest.mark.parametrize(
+    ("rule", "path", "text"), OFFENCES, ids=lambda value: getattr(value, "__name__", None)
+)
+def test_every_rule_about_a_file_can_object(rule: Rule, path: str, text: str) -> None:
+    assert list(rule(Source.of(path, text)))
+
+
+def test_no_rule_is_without_an_offence() -> None:
+    assert {rule for rule, _, _ in OFFENCES} == set(FILE_RULES)
+
+
+def test_a_module_that_nobody_imports_is_found() -> None:
+    alone = Source.of("server/kvorum_server/alone.py", "def f(): return 1")
+    user = Source.of("server/kvorum_server/__main__.py", "from kvorum_server import used")
+    used = Source.of("server/kvorum_server/used.py", "def f(): return 1")
+    test = Source.of("tests/unit/test_used.py", "from kvorum_server.used import f")
+    assert [text.split(":")[0] for text in every_module_is_alive([alone, user, used])] == [
+        "server/kvorum_server/alone.py"
+    ]
+    assert [text.split(":")[0] for text in every_module_is_tested([alone, used, test])] == [
+        "server/kvorum_server/alone.py"
+    ]
+
+
+def test_relative_imports_are_understood() -> None:
+    source = Source.of("server/kvorum_server/kv/x.py", "from . import y\nfrom ..types import Z")
+    assert {"kvorum_server.kv.y", "kvorum_server.types"} <= source.imports()

@@ -1,0 +1,335 @@
+"""Streams of frames over real sockets: what arrives, what breaks one, and who has to wait."""
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+import grpc
+import pytest
+import uvloop
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvorum_proto.wire.stream import (
+    ANSWER,
+    HEAD,
+    MESSAGE_BYTES_MAX,
+    UNREAD_BYTES_MAX,
+    UNSENT_BYTES_MAX,
+    Stream,
+    StreamBroken,
+    dial,
+)
+from kvorum_server.transport import connection
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.frame_stream import QueuedStream
+from kvorum_server.transport.stream_tasks import drive
+from tests.unit.server.transport.listener_setup import listening
+
+ECHO = "Test/Echo"
+PIECES = 5
+
+
+async def echo(_: object, context: ServicerContext) -> None:
+    """Returns every frame; ``refuse`` is refused."""
+    while isinstance(frame := await context.read(), bytes):
+        if frame == b"refuse":
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
+        await context.write(frame)
+
+
+def with_stream(story: Callable[[Stream], Awaitable[None]]) -> None:
+    """Runs a story at the dialling end of a stream to ``echo``."""
+
+    async def run() -> None:
+        async with listening({ECHO: echo}) as address:
+            stream = await dial(address, ECHO)
+            try:
+                await story(stream)
+            finally:
+                await stream.close()
+
+    uvloop.run(run())
+
+
+def test_how_far_the_other_side_is_can_be_asked_after_the_end() -> None:
+    async def story(stream: Stream) -> None:
+        await stream.write(b"a")
+        await stream.read()
+        assert stream.round_trip_seconds()
+        await stream.close()
+        assert stream.round_trip_seconds() is None
+
+    with_stream(story)
+
+
+def test_frames_arrive_whole_and_in_order() -> None:
+    async def story(stream: Stream) -> None:
+        frames = [b"", b"a", b"b" * 300_000, b"", b"c" * MESSAGE_BYTES_MAX]
+        for frame in frames:
+            await stream.write(frame)
+            assert await stream.read() == frame
+        for frame in frames[:-1]:
+            await stream.write(frame)
+        assert [await stream.read() for _ in frames[:-1]] == frames[:-1]
+
+    with_stream(story)
+
+
+@given(st.lists(st.binary(max_size=20), max_size=8), st.integers(1, 9))
+async def test_however_the_network_cuts_them(frames: list[bytes], piece: int) -> None:
+    stream = Stream(answer=ANSWER)
+    data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames)
+    for begin in range(0, len(data), piece):
+        stream.data_received(data[begin : begin + piece])
+    assert [await stream.read() for _ in frames] == frames
+
+
+def test_both_sides_may_end_in_peace() -> None:
+    async def story(stream: Stream) -> None:
+        await stream.write(b"the last word")
+        stream.end()
+        stream.end()
+        assert await stream.read() == b"the last word"
+        assert await stream.read() is None
+        with pytest.raises(StreamBroken, match="closed"):
+            await stream.write(b"one more thing")
+
+    with_stream(story)
+
+
+def test_a_refusal_says_why() -> None:
+    async def story(stream: Stream) -> None:
+        await stream.write(b"refuse")
+        with pytest.raises(StreamBroken, match="not for you") as refused:
+            await stream.read()
+        assert refused.value.status == "PERMISSION_DENIED"
+
+    with_stream(story)
+
+
+def test_a_frame_that_is_too_large_ends_its_stream_and_both_sides_know_why() -> None:
+    heard: list[str] = []
+
+    async def shout(_: object, context: ServicerContext) -> None:
+        """Sends a frame that is too large, or takes one."""
+        try:
+            if await context.read() == b"shout":
+                await context.write(b"x" * (MESSAGE_BYTES_MAX + 1))
+            await context.read()
+        except StreamBroken as broken:
+            heard.append(str(broken))
+
+    async def run() -> None:
+        async with listening({ECHO: shout}) as address:
+            for frame in (b"shout", b"x" * (MESSAGE_BYTES_MAX + 1)):
+                stream = await dial(address, ECHO)
+                await stream.write(frame)
+                with pytest.raises(StreamBroken, match="a frame has 8,388,609 bytes; at most"):
+                    await stream.read()
+                await stream.leave()
+
+    uvloop.run(run())
+    assert heard == ["a frame has 8,388,609 bytes; at most 8,388,608"] * 2
+
+
+async def test_a_host_is_reached_although_its_first_address_is_dead() -> None:
+    """Behind the first address nobody takes connections: the system lets them wait in vain."""
+
+    loop = asyncio.get_running_loop()
+    async with listening({ECHO: echo}) as address:
+        port = int(address.rpartition(":")[2])
+        with socket.socket() as dead, contextlib.ExitStack() as waiting:
+            dead.bind(("127.0.0.2", port))
+            dead.listen(0)
+            for _ in range(2):
+                one = waiting.enter_context(socket.socket())
+                one.setblocking(False)
+                one.connect_ex(("127.0.0.2", port))
+
+            async def look_up(host: str, port: int, **_: object) -> list[object]:
+                assert host == "both.example"
+                kind = socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, ""
+                return [(*kind, (f"127.0.0.{last}", port)) for last in (2, 1)]
+
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(loop, "getaddrinfo", look_up)
+                stream = await dial(f"both.example:{port}", ECHO)
+            await stream.write(b"hello")
+            assert await stream.read() == b"hello"
+            await stream.close()
+
+
+def test_a_method_that_nobody_has() -> None:
+    async def run() -> None:
+        async with listening({}) as address:
+            stream = await dial(address, "KV/Sing")
+            with pytest.raises(StreamBroken, match="no method 'KV/Sing'") as refused:
+                await stream.read()
+            assert refused.value.status == "UNIMPLEMENTED"
+            await stream.close()
+
+    uvloop.run(run())
+
+
+@contextlib.asynccontextmanager
+async def somebody_else(first_words: bytes) -> AsyncIterator[str]:
+    """A server that is no node and says something; where."""
+
+    async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(first_words)
+        await writer.drain()
+        writer.close()
+        await writer.wait_closed()
+
+    server = await asyncio.start_server(greet, "127.0.0.1", 0)
+    async with server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+@pytest.mark.parametrize("words", [b"HTTP/1.1 400 Bad Request\r\n", b"\x00\x00\x18\x04\x00"])
+def test_who_is_no_node_is_recognised(words: bytes) -> None:
+    async def run() -> None:
+        async with somebody_else(words) as address:
+            stream = await dial(address, ECHO)
+            with pytest.raises(StreamBroken, match="what answers is no node of kvorum"):
+                await stream.read()
+            await stream.close()
+
+    uvloop.run(run())
+
+
+def test_who_reads_nothing_holds_up_the_writer_and_loses_nothing() -> None:
+    """Little is in memory on both sides; the rest waits with the one who writes."""
+    frame = b"x" * 100_000
+
+    async def story(stream: Stream) -> None:
+        written = 0
+
+        async def write() -> None:
+            nonlocal written
+            for _ in range(300):
+                await stream.write(frame)
+                written += len(frame)
+
+        writing = asyncio.create_task(write())
+        seen = -1
+        while written > seen:
+            seen = written
+            await asyncio.wait([writing], timeout=0.2)
+        assert UNSENT_BYTES_MAX < written < 300 * len(frame)
+        assert stream._unread_bytes <= UNREAD_BYTES_MAX + len(frame) * 4
+        for _ in range(300):
+            assert await stream.read() == frame
+        await writing
+
+    with_stream(story)
+
+
+@pytest.mark.parametrize("words", [b"", b"kvorum/1 ", b"kvorum/1 " + b"x" * 100])
+def test_who_never_says_what_it_wants_is_shown_out(
+    words: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
+
+    async def run() -> None:
+        async with listening({ECHO: echo}) as address:
+            host, port = address.split(":")
+            reader, writer = await asyncio.open_connection(host, int(port))
+            writer.write(words)
+            assert await reader.read() == b""
+            writer.close()
+
+    uvloop.run(run())
+
+
+def test_a_handler_may_take_longer_for_its_first_answer_than_somebody_to_ask(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
+
+    async def think(_: object, context: ServicerContext) -> None:
+        await context.read()
+        late = asyncio.get_running_loop().create_future()
+        asyncio.get_running_loop().call_later(0.1, late.set_result, None)
+        await late
+        await context.write(b"done")
+
+    async def run() -> None:
+        async with listening({ECHO: think}) as address:
+            stream = await dial(address, ECHO)
+            await stream.write(b"?")
+            assert await stream.read() == b"done"
+            await stream.close()
+
+    uvloop.run(run())
+
+
+def test_frames_are_taken_as_they_come_until_one_cannot_be() -> None:
+    async def story(stream: Stream) -> None:
+        taken: list[bytes] = []
+
+        def take(frame: bytes) -> None:
+            if frame == b"bad":
+                raise ValueError("not this one")
+            taken.append(frame)
+
+        for frame in (b"a", b"b"):
+            await stream.write(frame)
+        assert await stream.read() == b"a"
+        stream.deliver_to(take)
+        for frame in (b"c", b"bad", b"d"):
+            await stream.write(frame)
+        with pytest.raises(ValueError, match="not this one"):
+            await stream.read()
+        assert taken == [b"b", b"c"]
+
+    with_stream(story)
+
+
+def test_who_no_longer_takes_frames_can_read_them() -> None:
+    async def story(stream: Stream) -> None:
+        taken: list[bytes] = []
+        stream.deliver_to(taken.append)
+        stream.deliver_to(None)
+        await stream.write(b"a")
+        assert await stream.read() == b"a"
+        assert taken == []
+
+    with_stream(story)
+
+
+class Flood(QueuedStream[bytes]):
+    """Sends what it is given, piece by piece."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.received: list[bytes] = []
+
+    def receive(self, data: bytes) -> None:
+        self.received.append(data)
+        if len(self.received) == 2 * PIECES:
+            self.close()
+
+    def frames(self) -> Iterator[bytes]:
+        yield from self.take()
+
+
+def test_a_stream_that_is_driven_loses_nothing_to_a_slow_reader() -> None:
+    """Pieces are larger than what a connection takes at once, so the task has to go on."""
+
+    async def story(stream: Stream) -> None:
+        flood = Flood()
+        driving = asyncio.create_task(drive(flood, stream, lambda _: None))
+        await asyncio.sleep(0)
+        pieces = [bytes([number]) * UNSENT_BYTES_MAX for number in range(2 * PIECES)]
+        for piece in pieces[:PIECES]:
+            flood.put(piece, len(piece))
+        await asyncio.sleep(0)
+        for piece in pieces[PIECES:]:
+            flood.put(piece, len(piece))
+        assert await driving == []
+        assert flood.received == pieces
+
+    with_stream(story)

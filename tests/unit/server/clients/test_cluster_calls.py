@@ -1,0 +1,67 @@
+"""What operators call on a node: status, hand-over of a leadership, comparison of states."""
+
+import grpc
+import pytest
+
+from kvorum_proto.cluster_pb2 import (
+    CompareResponse,
+    GroupStatus,
+    StatusResponse,
+    TransferRequest,
+    TransferResponse,
+)
+from kvorum_server.clients.cluster_calls import ClusterCalls
+from kvorum_server.events import CompareAsked, Event, TransferAsked
+from tests.unit.client.client_calls_setup import Aborted, Context, checked
+from tests.unit.server.multigroup.manager_setup import GROUP, trio
+
+STATUS = StatusResponse(
+    name="n1", groups=[GroupStatus(group=1, role="leader"), GroupStatus(group=2, role="follower")]
+)
+
+
+class Node:
+    """The calls of the leader of three nodes, and what they ask its Host for."""
+
+    def __init__(self) -> None:
+        cluster = trio()
+        self.events: list[Event] = []
+        self.calls = ClusterCalls(
+            directory=cluster.machines[0].manager.directory,
+            status=lambda _: STATUS,
+            post=self.events.append,
+        )
+
+
+async def test_status_transfer_and_comparison() -> None:
+    node, context = Node(), checked(Context())
+    assert StatusResponse.FromString(await node.calls.status(b"", context)) == STATUS
+    request = TransferRequest(group=GROUP, target="n2").SerializeToString()
+    answer = TransferResponse.FromString(await node.calls.transfer(request, context))
+    assert answer.leader == "n1"
+    compared = CompareResponse.FromString(await node.calls.compare(b"", context))
+    assert list(compared.groups) == [1], "those that this node leads"
+    assert node.events == [TransferAsked(GROUP, 22), CompareAsked()]
+
+
+@pytest.mark.parametrize(
+    ("call", "request_bytes", "code"),
+    [
+        ("status", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
+        ("compare", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
+        ("transfer", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
+        (
+            "transfer",
+            TransferRequest(target="n9").SerializeToString(),
+            grpc.StatusCode.NOT_FOUND,
+        ),
+    ],
+)
+async def test_what_makes_no_sense_is_refused(
+    call: str, request_bytes: bytes, code: grpc.StatusCode
+) -> None:
+    node = Node()
+    with pytest.raises(Aborted) as aborted:
+        await getattr(node.calls, call)(request_bytes, checked(Context()))
+    assert aborted.value.code is code
+    assert not node.events

@@ -1,0 +1,196 @@
+"""More than a node can serve, or a client can take: who is sent away, who waits, who is not."""
+
+import asyncio
+
+import grpc
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import (
+    ClientFrame,
+    EncodedServerFrame,
+)
+from kvorum_server.clients.client_streams import FRAME_BYTES_MAX
+from kvorum_server.config import Config
+from kvorum_server.events import (
+    BackpressureOff,
+    BackpressureOn,
+    Disconnected,
+    Event,
+    Proposed,
+    Reply,
+)
+from kvorum_server.transport.remote_caller import RemoteCaller
+from tests.unit.client.client_calls_setup import (
+    Aborted,
+    Context,
+    Node,
+    answered,
+    checked,
+    frame,
+    run_session,
+)
+from tests.unit.server.multigroup.manager_setup import get, put
+
+
+@pytest.mark.parametrize(
+    ("tenths", "expected"),
+    [
+        ([[1, 1], [1]], [[0, 1, 2]]),
+        ([[4, 4], [4]], [[0, 1], [2]]),
+        ([[4], [4, 4, 4, 4]], [[0, 1], [2, 3], [4]]),
+        ([[30, 1], [1, 30]], [[0], [1, 2], [3]]),
+    ],
+)
+def test_answers_fill_one_frame_after_the_other(
+    tenths: list[list[int]], expected: list[list[int]]
+) -> None:
+    stream = Node().sessions.open(RemoteCaller("127.0.0.1:1"))
+    stream.frames()  # the hello
+    sent: list[tuple[int, bytes]] = []
+    for group, sizes in enumerate(tenths):
+        results = [bytes(size * FRAME_BYTES_MAX // 10) for size in sizes]
+        ids = list(range(len(sent), len(sent) + len(sizes)))
+        sent += [(group, result) for result in results]
+        stream.answer(Reply(stream.number, group, ids, results, 1, 1, 1))
+    frames = [EncodedServerFrame.FromString(data).replies for data in stream.frames()]
+    assert [[number for reply in one for number in reply.ids] for one in frames] == expected
+    replies = [reply for one in frames for reply in one]
+    assert [(reply.group, result) for reply in replies for result in reply.results] == sent
+
+
+async def test_an_overloaded_node_answers_busy_before_the_work_begins() -> None:
+    node, context = Node(), Context(frame(put(b"a")), leaves=False)
+    node.is_flooded = True
+    await run_session(node, context)
+    (replies,) = context.frames()[1].replies
+    assert replies.results[0].error.code == wire.BUSY
+    assert [type(event) for event in node.events] == [Disconnected]
+
+
+async def test_an_engine_that_is_behind_takes_no_writes_and_answers_reads() -> None:
+    node = Node()
+    node.sessions.engine_is_behind = True
+    request = ClientFrame.FromString(frame(put(b"a")))
+    request.inquiries.add(group=1, ids=[5], queries=[get(b"k")])
+    context = Context(request.SerializeToString(), leaves=False)
+    await run_session(node, context)
+    answers = {
+        id_: result
+        for one in context.frames()
+        for replies in one.replies
+        for id_, result in zip(replies.ids, replies.results, strict=True)
+    }
+    assert answers[1].error.code == wire.BUSY
+    assert not answers[5].HasField("error")
+
+
+async def test_leases_are_renewed_however_much_there_is_to_do() -> None:
+    node = Node()
+    node.is_flooded = node.sessions.engine_is_behind = True
+    request = ClientFrame.FromString(frame(put(b"a")))
+    request.proposals[0].urgent = True
+    await run_session(node, Context(request.SerializeToString(), leaves=False))
+    assert [event.urgent for event in node.events if isinstance(event, Proposed)] == [True]
+
+
+async def test_a_client_that_closes_its_side_gets_what_it_is_owed() -> None:
+    node, context = Node(), Context(frame(put(b"a")), frame(put(b"b"), hello=False))
+    late: list[Event] = []
+    node.answer = lambda event: late.append(event)
+
+    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    while len(late) < 2:
+        await asyncio.sleep(0)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert not task.done(), "two answers are missing"
+    for event in late:
+        reply = answered(event)
+        assert reply is not None
+        node.sessions.deliver(reply)
+    await task
+    assert sum(len(one.replies) for one in context.frames()) == 2
+    assert isinstance(node.events[-1], Disconnected)
+
+
+async def test_a_connection_that_floods_the_node_is_busy_and_another_is_served() -> None:
+    node = Node(Config(pending_commands_max=8))
+    node.answer = lambda event: None
+    flood, quiet = Context(*[frame(put(b"a"))] * 20, leaves=False), Context(frame(), leaves=False)
+
+    sessions = [
+        asyncio.create_task(node.calls.session(None, checked(context)))
+        for context in (flood, quiet)
+    ]
+    for _ in range(100):
+        await asyncio.sleep(0)
+    quiet.say(frame(put(b"b"), hello=False))
+    while sum(isinstance(event, Proposed) for event in node.events) < 5:
+        await asyncio.sleep(0)
+    for session in sessions:
+        session.cancel()
+    await asyncio.wait(sessions)
+    proposed = [event.connection for event in node.events if isinstance(event, Proposed)]
+    assert proposed == [1] * 4 + [2]
+    refusals = [
+        result.error
+        for one in flood.frames()
+        for replies in one.replies
+        for result in replies.results
+    ]
+    assert {refusal.code for refusal in refusals} == {wire.BUSY}
+    pauses = [refusal.retry_after_ms for refusal in refusals]
+    assert pauses == sorted(pauses)
+    assert pauses[-1] > pauses[0], "the longer the queue outside, the later to come back"
+
+
+async def test_a_client_with_many_replies_is_congested_until_it_has_taken_them() -> None:
+    node = Node(Config(client_outbox_bytes_max=200))
+    context = Context(frame(), *[frame(put(b"a"), hello=False)] * 4, leaves=False)
+
+    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    while len(context.written) < 1:
+        await asyncio.sleep(0)
+    context.takes_replies.clear()
+    for _ in range(40):
+        await asyncio.sleep(0)
+    assert [type(event) for event in node.events].count(BackpressureOn) == 1
+    assert BackpressureOff(1) not in node.events
+    context.takes_replies.set()
+    for _ in range(40):
+        await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.wait([task])
+    assert [e for e in node.events if isinstance(e, BackpressureOn | BackpressureOff)] == [
+        BackpressureOn(1),
+        BackpressureOff(1),
+    ]
+
+
+async def test_a_client_that_takes_no_replies_is_cut_off() -> None:
+    node = Node(Config(client_outbox_bytes_max=100))
+    context = Context(frame(), *[frame(put(b"a"), put(b"b"))] * 30, leaves=False)
+
+    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    while len(context.written) < 1:
+        await asyncio.sleep(0)
+    context.takes_replies.clear()
+    for _ in range(100):
+        await asyncio.sleep(0)
+    context.takes_replies.set()
+    with pytest.raises(Aborted, match="does not take its replies") as aborted:
+        await task
+    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+
+
+async def test_more_clients_than_the_limit_are_sent_away() -> None:
+    node = Node(Config(client_connections_max=1))
+
+    first = asyncio.create_task(node.calls.session(None, checked(Context(frame(), leaves=False))))
+    await asyncio.sleep(0)
+    with pytest.raises(Aborted, match="its limit of 1 clients") as aborted:
+        await node.calls.session(None, checked(Context(frame())))
+    first.cancel()
+    await asyncio.wait([first])
+    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED

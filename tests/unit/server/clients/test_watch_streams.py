@@ -1,0 +1,127 @@
+"""KV.Watch between its frames and the Host's events: a test plays both ends."""
+
+import asyncio
+from collections.abc import Callable
+
+import grpc
+import pytest
+
+from kvorum_proto.command_pb2 import COMPACTED, Error, Item
+from kvorum_proto.kv_pb2 import (
+    ClientHello,
+    WatchCreate,
+    WatchedFrame,
+    WatchEvent,
+    WatchEvents,
+    WatchFrame,
+)
+from kvorum_server.clients.client_streams import FRAME_BYTES_MAX, WIRE_VERSION
+from kvorum_server.config import Config
+from kvorum_server.events import (
+    BackpressureOff,
+    BackpressureOn,
+    Disconnected,
+    Watched,
+    WatchesAsked,
+)
+from tests.unit.client.client_calls_setup import HELLO, Aborted, Context, Node, checked
+
+
+def asks(*created: WatchCreate, hello: bool = True, **wants: list[int]) -> bytes:
+    greeting = ClientHello(wire_version=WIRE_VERSION) if hello else None
+    return WatchFrame(hello=greeting, created=created, **wants).SerializeToString()
+
+
+def events(*sizes: int) -> bytes:
+    """Some events for a watch, without its id."""
+    told = [WatchEvent(item=Item(key=b"k", value=b"v" * size)) for size in sizes]
+    return WatchEvents(events=told).SerializeToString()
+
+
+async def breathe() -> None:
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[WatchedFrame]:
+    """A stream from its first frame to its end; the steps are taken one after the other."""
+    task = asyncio.create_task(node.calls.watch(None, checked(context)))
+    await breathe()
+    for step in steps:
+        step()
+        await breathe()
+    task.cancel()
+    await asyncio.wait([task])
+    if not task.cancelled():
+        await task
+    return list(map(WatchedFrame.FromString, context.written))
+
+
+async def test_a_frame_becomes_an_event_and_what_a_turn_has_becomes_a_frame() -> None:
+    created = WatchCreate(watch=1, group=1, key=b"k")
+    node, context = Node(), Context(asks(created, cancelled=[7], progress=[1]))
+    watched = Watched(1, [(1, events(1, 1))], {1: (9, 4)}, [(2, Error(code=COMPACTED))])
+    first, told, marks = await run(node, context, lambda: node.watches.deliver(watched))
+    assert first.hello == HELLO
+    assert [(one.watch, len(one.events)) for one in told.events] == [(1, 2)]
+    assert not told.progress, "a mark does not speak of what has ended"
+    (mark,) = marks.progress
+    assert (mark.group, mark.revision, mark.newest_watch) == (1, 9, 4)
+    assert [(end.watch, end.error.code) for end in told.ended] == [(2, COMPACTED)]
+    assert node.events == [WatchesAsked(1, (created,), (7,), (1,)), Disconnected(1)]
+
+
+@pytest.mark.parametrize(
+    ("frame", "reason"),
+    [
+        (b"\xff\xff", "not a watch frame"),
+        (asks(hello=False), "must carry a hello"),
+        (asks(WatchCreate(key=b"k")), "watch 0 after 0: ids rise, from 1"),
+        (asks(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
+    ],
+)
+async def test_a_frame_that_is_not_ours_ends_its_stream_with_the_reason(
+    frame: bytes, reason: str
+) -> None:
+    node = Node()
+    with pytest.raises(Aborted, match=reason) as aborted:
+        await run(node, Context(frame))
+    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert node.events == [Disconnected(1)]
+    assert not node.failures
+
+
+async def test_much_to_tell_comes_in_several_frames_in_order() -> None:
+    node, context = Node(), Context(asks())
+    sizes = [FRAME_BYTES_MAX // 3 + number for number in range(7)]
+    watched = Watched(1, [(1 + size % 2, events(size)) for size in sizes])
+    frames = await run(node, context, lambda: node.watches.deliver(watched))
+    assert max(map(len, context.written)) < 2 * FRAME_BYTES_MAX
+    told = [
+        (one.watch, len(event.item.value))
+        for frame in frames
+        for one in frame.events
+        for event in one.events
+    ]
+    assert told == [(1 + size % 2, size) for size in sizes]
+    assert len(frames) > 2
+
+
+async def test_the_watches_of_a_slow_client_wait_until_it_has_taken_what_there_is() -> None:
+    node, context = Node(Config(client_outbox_bytes_max=400)), Context(asks(), leaves=False)
+
+    def tell() -> None:
+        context.takes_replies.clear()
+        for _ in range(5):
+            node.watches.deliver(Watched(1, [(1, events(50))]))
+
+    await run(node, context, tell, tell, context.takes_replies.set)
+    assert node.events[1:] == [BackpressureOn(1), BackpressureOff(1), Disconnected(1)]
+
+
+async def test_what_waits_for_a_stream_that_is_gone_is_dropped() -> None:
+    node = Node()
+    frames = await run(
+        node, Context(asks()), lambda: node.watches.deliver(Watched(5, [(1, events(1))]))
+    )
+    assert [frame.HasField("hello") for frame in frames] == [True]

@@ -1,0 +1,53 @@
+"""What the dashboard is told of a cluster and its keys."""
+
+from dataclasses import replace
+
+from kvorum import Activity, ClusterStatus, Item, Partition, TransactionInfo
+from kvorum_server.gateway.overview import TEXT_LENGTH_MAX, item_as_text, overview_of
+from tests.unit.client.test_problems import node
+
+HALF = 1 << 63
+
+
+def test_the_overview_has_nodes_partitions_and_problems() -> None:
+    table = (Partition(1, 0, HALF - 1, "", ()), Partition(2, HALF, 2 * HALF - 1, "", ()))
+    activity = (Activity(1.0, 5.0, answered=500, refused=10, median_ms=1.0, slow_ms=9.0),)
+    first = replace(node(1), partitions=table, activity=activity)
+    status = ClusterStatus((first, node(2)), (("h3:7400", "h3:7400 is silent"),))
+    found = overview_of(status, ())
+    assert [(one["name"], one["answers"]) for one in found["nodes"]] == [
+        ("n1", True),
+        ("n2", True),
+        ("n3", False),
+    ]
+    assert found["nodes"][0]["leads"] == 1
+    assert found["nodes"][0]["activity"][0]["per_second"] == 100.0
+    assert found["problems"][0]["text"] == "n3 does not answer: h3:7400 is silent"
+    led, lost = found["partitions"]
+    assert (led["from"], led["to"], led["leader"], led["nodes"]) == (
+        0,
+        0.5,
+        "n1",
+        ["n1", "n2", "n3"],
+    )
+    assert (lost["to"], lost["leader"], lost["nodes"]) == (1, "", [])
+
+
+def test_transactions_in_doubt_are_told_or_that_nobody_knows() -> None:
+    status = ClusterStatus((node(1),), ())
+    assert overview_of(status, None)["transactions"] is None
+    one = TransactionInfo("ab", "pending", 3.0, 1, (1, 2), 4, 5.0)
+    (told,) = overview_of(status, [one])["transactions"]
+    assert (told["id"], told["partitions"], told["locks"]) == ("ab", (1, 2), 4)
+
+
+def test_a_long_value_is_cut_and_says_how_long_it_is() -> None:
+    shown = item_as_text(Item(b"\xff", b"x" * 10_000, 1, 2, 3))
+    assert shown["key"] == "\\xff"
+    assert len(shown["value"]) == TEXT_LENGTH_MAX
+    assert shown["bytes"] == 10_000
+
+
+def test_a_cluster_that_nobody_knows_has_nothing_to_show() -> None:
+    found = overview_of(ClusterStatus((), (("h1:7400", "silent"),)), None)
+    assert (found["cluster"], found["nodes"], found["partitions"]) == ("", [], [])

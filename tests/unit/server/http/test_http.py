@@ -1,0 +1,183 @@
+"""The HTTP/1.1 side of a node: on the port of all, and on one for probes."""
+
+import asyncio
+import contextlib
+import dataclasses
+import socket
+from pathlib import Path
+
+import grpc.aio
+import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from kvorum import AsyncClient
+from kvorum_proto.cluster_pb2 import StatusResponse
+from kvorum_server.http.instruments import Instruments
+from kvorum_server.http.metrics import Metrics
+from kvorum_server.http.on_demand import CONNECTIONS_MAX
+from kvorum_server.node.node import Node
+from kvorum_server.storage.errors import StorageError
+from tests.kit.cluster import eventually, free_ports
+from tests.unit.server.node.test_node import config_of, running
+
+pytestmark = pytest.mark.uvloop
+
+
+async def ask(
+    address: str, request: str, *, at_once: int = 4096
+) -> tuple[int, dict[str, str], str]:
+    """Sends a request by hand, so many bytes at once; status, headers and body."""
+    host, port = address.rsplit(":", 1)
+    reader, writer = await asyncio.open_connection(host, int(port))
+    writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    data = f"{request}\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode()
+    for begin in range(0, len(data), at_once):
+        writer.write(data[begin : begin + at_once])
+        await writer.drain()
+    answer = (await reader.read()).decode()
+    writer.close()
+    head, _, body = answer.partition("\r\n\r\n")
+    status, *headers = head.split("\r\n")
+    return int(status.split()[1]), dict(line.split(": ", 1) for line in headers), body
+
+
+async def test_one_port_speaks_http_and_grpc_and_frames(tmp_path: Path) -> None:
+    async def story(node: Node) -> None:
+        address = node.config.listen
+        status, _, text = await ask(address, "GET /livez HTTP/1.1")
+        assert (status, text) == (200, "ok\n")
+        assert (await ask(address, "GET /livez HTTP/1.1", at_once=1))[0] == 200
+        assert (await ask(address, "POST /livez HTTP/1.1"))[0] == 405
+        assert (await ask(address, "PUT /nothing HTTP/1.1"))[0] == 404
+        async with AsyncClient(address) as kv:
+            await kv.put("a", "1")
+        status, headers, page = await ask(address, "GET /metrics HTTP/1.1")
+        assert status == 200
+        assert headers["Content-Type"].startswith("text/plain; version=")
+        assert 'kvorum_requests_total{operation="put",outcome="ok"} 1.0' in page
+        assert 'kvorum_group_leads{group="1"} 1.0' in page
+        assert 'kvorum_group_spare_voters{group="1"} 0.0' in page
+        await eventually(lambda: serving(address), "the node has seen that it can serve")
+
+    assert await running(config_of(tmp_path), story) == 0
+
+
+async def serving(address: str) -> bool:
+    """What the health service of gRPC says."""
+    async with grpc.aio.insecure_channel(address) as channel:
+        stub = health_pb2_grpc.HealthStub(channel)
+        answer = await stub.Check(health_pb2.HealthCheckRequest())
+        return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
+
+
+async def test_idle_keep_alive_connections_do_not_keep_probes_out(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    async def story(node: Node) -> None:
+        address = node.config.listen
+        host, port = address.rsplit(":", 1)
+        assert (await ask(address, "GET /livez HTTP/9.9"))[0] == 400
+        crowd = []
+        for _ in range(CONNECTIONS_MAX):
+            reader, writer = await asyncio.open_connection(host, int(port))
+            writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert b"200" in await reader.readline()
+            crowd.append(writer)
+        assert (await ask(address, "GET /livez HTTP/1.1"))[0] == 200
+        async with AsyncClient(address) as kv:
+            await kv.put("a", "1")
+        for writer in crowd:
+            writer.close()
+
+    assert await running(config_of(tmp_path), story) == 0
+    assert "Traceback" not in "".join(capfd.readouterr())
+
+
+async def test_the_port_for_probes_has_nothing_else(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    probes = f"127.0.0.1:{port}"
+
+    async def story(_: Node) -> None:
+        async def is_ready() -> bool:
+            return (await ask(probes, "GET /readyz HTTP/1.1"))[0] == 200
+
+        await eventually(is_ready, "the node has seen that it can serve")
+        for path in ("livez", "metrics"):
+            assert (await ask(probes, f"GET /{path} HTTP/1.1"))[0] == 200
+        assert (await ask(probes, "GET / HTTP/1.1"))[0] == 404
+
+    assert await running(config_of(tmp_path, http_listen=probes), story) == 0
+
+
+async def test_nobody_keeps_probes_from_their_port(tmp_path: Path) -> None:
+    """Who says nothing, or only looks whether the node lives, makes room."""
+    (port,) = free_ports(1)
+    probes = f"127.0.0.1:{port}"
+
+    async def story(node: Node) -> None:
+        crowd = []
+        for number in range(CONNECTIONS_MAX + 1):
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            if number % 2:
+                writer.write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+            crowd.append(writer)
+        assert (await ask(probes, "GET /livez HTTP/1.1"))[0] == 200
+        for writer in crowd:
+            writer.close()
+
+    assert await running(config_of(tmp_path, http_listen=probes), story) == 0
+
+
+async def test_a_port_for_probes_that_is_taken_is_one_line(tmp_path: Path) -> None:
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", free_ports(1)[0]))
+        taken.listen()
+        probes = f"127.0.0.1:{taken.getsockname()[1]}"
+        with pytest.raises(StorageError, match="choose another --http-listen"):
+            await Node(config_of(tmp_path, http_listen=probes)).run()
+
+
+async def test_a_node_alone_of_three_is_not_ready_and_says_why(tmp_path: Path) -> None:
+    first, *others = free_ports(3)
+    listen = f"127.0.0.1:{first}"
+    names = ",".join(
+        f"n{number}=127.0.0.1:{port}" for number, port in enumerate([first, *others], 1)
+    )
+    config = config_of(tmp_path, initial_cluster=names)
+    node = Node(dataclasses.replace(config, listen=listen))
+    life = asyncio.create_task(node.run())
+    try:
+
+        async def is_listening() -> bool:
+            with contextlib.suppress(OSError):
+                return (await ask(listen, "GET /livez HTTP/1.1"))[0] == 200
+            return False
+
+        await eventually(is_listening, "the node listens")
+        status, _, text = await ask(listen, "GET /readyz HTTP/1.1")
+        assert status == 503
+        assert "[-] member: waiting for the other initial nodes" in text
+        assert "disk" not in text, "what is well is told only to who asks"
+        assert "[+] disk: ok" in (await ask(listen, "GET /readyz?verbose HTTP/1.1"))[2]
+        assert not await serving(listen)
+    finally:
+        node.begin_stop()
+        assert await life == 0
+
+
+def metric_names() -> list[str]:
+    """Of all metrics that are ours."""
+    status = StatusResponse()
+    metrics = Metrics(Instruments(), lambda: status, lambda: ())
+    return [
+        metric.name + "_total" * (metric.type == "counter") + "_info" * (metric.type == "info")
+        for metric in metrics.collect()
+    ]
+
+
+def test_every_metric_is_explained() -> None:
+    manual = Path(__file__).resolve().parents[4] / "docs/operate/monitoring.md"
+    text = manual.read_text(encoding="utf-8")
+    names = metric_names()
+    assert len(names) > 30
+    assert [name for name in names if f"`{name}`" not in text] == []

@@ -1,0 +1,343 @@
+"""Both commit protocols under every kind of bad luck, without nodes: groups, messages and one seed.
+
+Each *group* is a real state machine with a log time of its own. A client runs transactions and may
+die between any two messages. What it has sent arrives late or never, but once, because a session
+sees to that; only a decision may come again, long after the first, from a machine that was
+suspended. What groups ask of each other arrives late, never or several times. Leaders change: they
+forget which errands were under way, and groups restart from their rows.
+
+When the storm is over everybody but dead clients goes on, and then the groups have to agree: about
+every transaction, with the client if it was told, and no lock or unsettled record is left.
+
+A run takes milliseconds, so thousands of orders can be tried (``test_commit_protocols.py``); the
+simulator does the same with nodes, networks and the real client library.
+"""
+
+import random
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import (
+    STALE_SEQUENCE,
+    Operation,
+    Put,
+    Result,
+    Submission,
+    TransactionId,
+    TransactionPart,
+)
+from kvorum_server.config import Config
+from kvorum_server.state_machine import DeferredRequest
+from tests.unit.server.kv.kv_harness import Harness
+
+GROUPS = (1, 2, 3)
+CONFIG = Config(
+    transaction_patience_ms=100,
+    transaction_ms_max=100_000,
+    transaction_outcome_retention_ms=1000,
+)
+LIFETIME = 1500
+FOR_EVER = 10**9
+"""What no client may ask for: its locks would outlive it."""
+GREEDY_EVERY = 10
+"""One seed in so many has a client that does."""
+SUSPENDED_MAX = 10_000
+"""Log time, milliseconds: much longer than any outcome is kept."""
+CALM_ROUNDS = 5000
+COUNTER = b"n"
+CLAIM = b"claim"
+
+Answered = Callable[[Result], None]
+
+
+class Disagreement(AssertionError):
+    """What no commit protocol may do."""
+
+
+@dataclass(frozen=True, slots=True)
+class Letter:
+    """A command on its way; ``answered`` is for its sender."""
+
+    group: int
+    command: Submission
+    answered: Answered
+    once: bool
+    """A client's: a second copy would be answered by the session and not applied."""
+
+
+@dataclass(slots=True)
+class Client:
+    """One transaction that writes in every group, step by step."""
+
+    number: bytes
+    three_phases: bool
+    not_after: int
+    counts: bool
+    claims_in: int
+    """The group in which it puts its claim; 0: it has none."""
+    scans: bool
+    alive: bool = True
+    told: bool | None = None
+    """What the application was told: committed, not committed, nothing."""
+    waits_for: int = 0
+    failed: bool = False
+    outcome_is_forgotten: bool = False
+    identity: TransactionId = field(init=False)
+
+    def __post_init__(self) -> None:
+        """The first group is the primary."""
+        self.identity = TransactionId(
+            number=self.number, primary=GROUPS[0], not_after=self.not_after
+        )
+
+    def ask_for_ever(self) -> None:
+        """It would like to have more time than anybody gets."""
+        self.identity.not_after = FOR_EVER
+
+    @property
+    def key(self) -> bytes:
+        """What it writes in every group."""
+        return b"written by " + self.number
+
+    def part(self, group: int) -> TransactionPart:
+        """A key of its own, the counter, where transactions meet, and the claim, which only one may
+        have in only one group: who wants it must have seen it nowhere.
+        """
+        part = TransactionPart(writes=[Operation(put=Put(key=self.key, value=self.number))])
+        if self.counts:
+            part.writes.append(Operation(increment=wire.Increment(key=COUNTER, by=1)))
+        if self.claims_in:
+            if self.scans:
+                part.scans.append(wire.RangeRead(key=CLAIM, range_end=CLAIM + b"~", revision=1))
+            else:
+                part.reads.append(wire.KeyRead(key=CLAIM))
+            if self.claims_in == group:
+                part.writes.append(Operation(put=Put(key=CLAIM, value=self.number)))
+        return part
+
+
+class Theatre:
+    """One run. ``groups`` may be replaced by broken ones before ``run``."""
+
+    def __init__(self, seed: int, *, three_phases: bool) -> None:
+        self.generator = random.Random(seed)
+        self.groups = {group: Harness(CONFIG, group=group) for group in GROUPS}
+        self.letters: list[Letter] = []
+        self.under_way: dict[int, set[bytes]] = {group: set() for group in GROUPS}
+        self.claims = self.generator.random() < 0.5
+        self.scans = self.generator.random() < 0.5
+        self.storm = self.generator.random() < 0.7
+        """Without one, everybody lives and all letters arrive: only their order is chance."""
+        self.haste = self.generator.uniform(0.2, 0.6)
+        """How soon letters arrive."""
+        self.clients = [self._client(b"%016d" % n, three_phases) for n in range(3)]
+        if seed % GREEDY_EVERY == 0:
+            self.clients[0].ask_for_ever()
+        self.suspended: list[Callable[[], None]] = []
+        """What clients do next whose machines stand still."""
+        self.calm = False
+        self.counted = dict.fromkeys(GROUPS, 0)
+        """How often the counters were incremented plainly."""
+
+    def _client(self, number: bytes, three_phases: bool) -> Client:
+        return Client(
+            number,
+            three_phases,
+            self.generator.randrange(LIFETIME // 3, LIFETIME),
+            counts=not self.claims and self.generator.random() < 0.5,
+            claims_in=self.generator.choice(GROUPS) if self.claims else 0,
+            scans=self.scans,
+        )
+
+    def run(self) -> None:
+        """The storm, then the calm, then the judgement."""
+        begin = list(self.clients)
+        for _ in range(self.generator.randrange(20, 150)):
+            if begin and self.generator.random() < 0.2:
+                self._begin(begin.pop())
+            self._step()
+        for client in self.clients:
+            client.alive &= not self.storm or self.generator.random() < 0.5
+        self.calm = True
+        for _ in range(CALM_ROUNDS):
+            self._step()
+            if not self.letters and not any(self._open()):
+                if not self.suspended:
+                    break
+                self._resume()
+        self._judge()
+
+    # --- Steps ---
+
+    def _step(self) -> None:
+        """One thing happens somewhere."""
+        draw = self.generator.random
+        group = self.generator.choice(GROUPS)
+        if draw() < self.haste and self.letters:
+            self._deliver(self.letters.pop(self.generator.randrange(len(self.letters))))
+        elif draw() < 0.5:
+            self._run_errands(group)
+        elif not self.storm and not self.calm:
+            return
+        elif draw() < 0.4:
+            # A leader without news proposes nothing: time passes with the next entry.
+            self.groups[group].stamp += self.generator.randrange(400)
+        elif draw() < 0.6:
+            self.under_way[group].clear()
+            if draw() < 0.5:
+                self.groups[group].restart()
+        elif draw() < 0.6:
+            self._count_plainly(group)
+        elif not self.calm:
+            self.generator.choice(self.clients).alive = False
+
+    def _resume(self) -> None:
+        """Somebody goes on who was suspended while time passed for everybody else."""
+        for group, harness in self.groups.items():
+            harness.stamp += self.generator.randrange(SUSPENDED_MAX)
+            self._run_errands(group)
+        self.suspended.pop()()
+
+    def _count_plainly(self, group: int) -> None:
+        """Somebody else increments, without a transaction."""
+        increment = Submission(increment=wire.Increment(key=COUNTER, by=1))
+        if not self.groups[group].do(increment).HasField("error"):
+            self.counted[group] += 1
+
+    def _deliver(self, letter: Letter) -> None:
+        is_lost = self.storm and not self.calm and self.generator.random() < 0.15
+        if is_lost:
+            return
+        if not letter.once and self.generator.random() < 0.2:
+            self.letters.append(letter)
+        result = self.groups[letter.group].do(letter.command)
+        if self.calm or self.generator.random() < 0.9:
+            letter.answered(result)
+
+    def _run_errands(self, group: int) -> None:
+        """What the leader of a group does at a tick."""
+        harness, under_way = self.groups[group], self.under_way[group]
+        for forget in harness.machine.maintenance(harness.stamp):
+            harness.do(forget)
+        for deferred in harness.machine.deferred_requests(harness.stamp, under_way):
+            under_way.add(deferred.name)
+
+            def conclude(result: Result, deferred: DeferredRequest = deferred) -> None:
+                command = deferred.conclude(result)
+                if command is not None:
+                    harness.do(command)
+
+            self.letters.append(Letter(deferred.group, deferred.question, conclude, once=False))
+
+    # --- The client ---
+
+    def _send(
+        self, client: Client, commands: dict[int, Submission], then: Callable[[], None]
+    ) -> None:
+        """To several groups at once; goes on when all have answered."""
+        client.waits_for = len(commands)
+
+        def answered(result: Result) -> None:
+            if not client.alive:
+                return
+            client.failed |= result.HasField("error")
+            client.outcome_is_forgotten |= result.error.code == STALE_SEQUENCE
+            client.waits_for -= 1
+            if client.waits_for == 0:
+                then()
+
+        for group, command in commands.items():
+            self.letters.append(Letter(group, command, answered, once=True))
+
+    def _begin(self, client: Client) -> None:
+        groups: Sequence[int] = GROUPS[1:]
+        participants: Sequence[int] = ()
+        if client.three_phases:
+            groups = GROUPS
+            participants = GROUPS
+        commands = {
+            group: Submission(
+                prepare=wire.Prepare(
+                    transaction=client.identity,
+                    part=client.part(group),
+                    participants=participants,
+                )
+            )
+            for group in groups
+        }
+        self._send(client, commands, lambda: self._prepared(client))
+
+    def _prepared(self, client: Client) -> None:
+        if client.failed:
+            client.told = False
+            self._decide(client, commit=False)
+        elif client.three_phases:
+            pre_commit = Submission(pre_commit=wire.PreCommit(transaction=client.identity))
+            self._send(
+                client, dict.fromkeys(GROUPS, pre_commit), lambda: self._pre_committed(client)
+            )
+        else:
+            self._decide(client, commit=True)
+
+    def _pre_committed(self, client: Client) -> None:
+        if not client.failed:
+            client.told = True
+            self._decide(client, commit=True)
+
+    def _decide(self, client: Client, *, commit: bool) -> None:
+        decide = wire.Decide(transaction=client.identity, commit=commit, participants=GROUPS[1:])
+        if commit and not client.three_phases:
+            decide.part.CopyFrom(client.part(GROUPS[0]))
+
+        def decided() -> None:
+            if commit and not client.three_phases:
+                client.told = None if client.outcome_is_forgotten else not client.failed
+
+        def send() -> None:
+            self._send(client, {GROUPS[0]: Submission(decide=decide)}, decided)
+
+        if commit and self.storm and self.generator.random() < 0.2:
+            # Its machine is suspended and misses the answer.
+            self.letters.append(
+                Letter(GROUPS[0], Submission(decide=decide), lambda _: None, once=True)
+            )
+            self.suspended.append(send)
+            return
+        send()
+        if commit and self.storm and self.generator.random() < 0.2:
+            # The caller is cancelled and does not wait for the answer: what comes first counts.
+            client.alive = False
+            abort = wire.Decide(transaction=client.identity, participants=GROUPS[1:])
+            self.letters.append(
+                Letter(GROUPS[0], Submission(decide=abort), lambda _: None, once=True)
+            )
+
+    # --- Judging ---
+
+    def _open(self) -> Iterator[str]:
+        """What is not over."""
+        for group, harness in self.groups.items():
+            answer = harness.read(wire.Query(transactions=wire.TransactionsQuery()))
+            for info in answer.transactions.transactions:
+                yield f"group {group}: {info}"
+
+    def _judge(self) -> None:
+        left = list(self._open())
+        if left:
+            raise Disagreement(f"never over: {left}")
+        committed = 0
+        for client in self.clients:
+            found = [harness.get(client.key) is not None for harness in self.groups.values()]
+            if len(set(found)) > 1:
+                raise Disagreement(f"{client.number!r} is committed in some groups: {found}")
+            if client.told not in (None, found[0]):
+                raise Disagreement(f"{client.number!r} was told {client.told}, and is {found[0]}")
+            committed += found[0] and client.counts
+        for group, harness in self.groups.items():
+            expected, found_count = committed + self.counted[group], harness.get(COUNTER) or b"0"
+            if int(found_count) != expected:
+                raise Disagreement(f"group {group} counts {found_count!r}, {expected} were counted")
+        claims = [harness.get(CLAIM) for harness in self.groups.values()]
+        if sum(claim is not None for claim in claims) > 1:
+            raise Disagreement(f"two claims passed each other: {claims}")

@@ -1,0 +1,453 @@
+"""What a group's map should do, said in the plainest way: a whole dictionary for every revision.
+
+The model has no rows, no history, no clean-up and no undo. A transaction works on a copy that is
+thrown away when it is refused. Which keys a lease has is written on the keys and nowhere else.
+Where product and model agree over random stories, the product's economy has not changed the
+meaning. Limits on bytes are not modelled; their tests are written out.
+"""
+
+from dataclasses import dataclass, field, replace
+
+from kvorum_proto.command_pb2 import (
+    Compare,
+    Delete,
+    DeleteRange,
+    Error,
+    ErrorCode,
+    Get,
+    Increment,
+    Item,
+    LeaseExpire,
+    LeaseInfo,
+    LeaseRevoke,
+    Operation,
+    Put,
+    Range,
+    Result,
+    Submission,
+    Txn,
+)
+from tests.unit.server.kv.kv_model_state import (
+    Budget,
+    Lease,
+    State,
+    Version,
+    compare_one,
+    contains,
+    item,
+    keys_of,
+    page,
+)
+
+
+class Refused(Exception):
+    """The command has no effect."""
+
+    def __init__(self, code: ErrorCode) -> None:
+        super().__init__(code)
+        self.code = code
+
+
+Change = tuple[Item, Item | None]
+"""What a watch is told: the item after the change, and the one before."""
+
+
+@dataclass
+class Model:
+    """The map at every revision."""
+
+    range_keys_max: int
+    page_keys_max: int
+    leases_max: int
+    lease_keys_max: int
+    revision: int = 1
+    compacted: int = 0
+    states: dict[int, State] = field(default_factory=lambda: {1: {}})
+    changes: list[Change] = field(default_factory=list)
+    """All that has ever happened, in order."""
+    stamp: int = 0
+    leases: dict[int, Lease] = field(default_factory=dict)
+    next_lease: int = 0
+    level: int = 1
+
+    # --- Commands ---
+
+    def begin_entry(self, index: int, stamp: int, level: int) -> None:
+        """The next commands are of this entry."""
+        self.level = level
+        self.stamp = stamp
+        self.next_lease = index * 1024
+
+    def apply(self, submission: Submission) -> Result:
+        """The answer, and the state after it."""
+        result = Result()
+        arm = submission.WhichOneof("command")
+        try:
+            if arm == "compact":
+                self._compact(submission.compact.revision, result)
+                return result
+            attempt = Attempt(self)
+            command = _command(submission)
+            if isinstance(command, Txn):
+                attempt.txn(command, attempt.choose(command), result)
+            elif isinstance(command, LeaseExpire):
+                attempt.expire(command, result)
+            else:
+                attempt.operation(command, result)
+        except Refused as refused:
+            return Result(error=Error(code=refused.code))
+        if attempt.changed:
+            self.revision += 1
+            self.states[self.revision] = attempt.state
+            self.changes += attempt.changes
+        self.leases = attempt.leases
+        return result
+
+    def _compact(self, revision: int, result: Result) -> None:
+        if revision <= self.compacted:
+            raise Refused(ErrorCode.COMPACTED)
+        if revision > self.revision:
+            raise Refused(ErrorCode.FUTURE_REVISION)
+        self.compacted = revision
+        result.compact.revision = self.revision
+
+    # --- Queries ---
+
+    def readable(self) -> range:
+        """Every revision that can be asked for."""
+        return range(max(self.compacted, 1), self.revision + 1)
+
+    def get(self, query: Get) -> Result:
+        """The answer to a point read."""
+        result = Result()
+        result.get.revision = self.revision
+        version = self.states[query.revision or self.revision].get(query.key)
+        if version is not None:
+            result.get.item.CopyFrom(item(query.key, version))
+        return result
+
+    def range(self, query: Range) -> Result:
+        """The answer to a range read: its first page."""
+        result = Result()
+        result.range.revision = self.revision
+        budget = Budget(self.range_keys_max, self.page_keys_max)
+        state = self.states[query.revision or self.revision]
+        page(query, state, result, None if query.count_only else budget)
+        return result
+
+    def infos(self, log_time: int) -> list[LeaseInfo]:
+        """All leases, by id."""
+        state = self.states[self.revision]
+        return [
+            LeaseInfo(
+                lease=identity,
+                ttl_ms=lease.ttl_ms,
+                remaining_ms=max(0, lease.deadline - log_time),
+                keys=len(keys_of(identity, state)),
+                ending=lease.ending,
+                private=lease.private,
+            )
+            for identity, lease in sorted(self.leases.items())
+        ]
+
+
+class Attempt:
+    """One command on a copy of the newest state."""
+
+    def __init__(self, model: Model) -> None:
+        self.model = model
+        self.state = dict(model.states[model.revision])
+        self.leases = dict(model.leases)
+        self.changes: list[Change] = []
+        self.written: set[bytes] = set()
+        self.in_transaction = False
+        self.budget = Budget(model.range_keys_max, model.page_keys_max)
+
+    def revision(self) -> int:
+        """The revision the group would have now."""
+        return self.model.revision + self.changed
+
+    @property
+    def changed(self) -> bool:
+        """Whether there is a next revision."""
+        return bool(self.written)
+
+    def choose(self, txn: Txn) -> tuple[bool, list[object]]:
+        """The branches that run, judged before anything is written."""
+        succeeded = all(self.holds(compare) for compare in txn.compares)
+        branch = txn.success if succeeded else txn.failure
+        return succeeded, [self.choose(one.txn) for one in branch if one.HasField("txn")]
+
+    def holds(self, compare: Compare) -> bool:
+        """Whether a compare holds for every key of its range."""
+        if not compare.range_end:
+            return compare_one(compare, self.state.get(compare.key))
+        found = False
+        for key in sorted(self.state):
+            if not contains(compare.key, compare.range_end, key):
+                continue
+            if self.budget.keys == 0:
+                raise Refused(ErrorCode.RANGE_TOO_LARGE)
+            self.budget.keys -= 1
+            found = True
+            if not compare_one(compare, self.state[key]):
+                return False
+        return found or compare_one(compare, None)
+
+    def txn(self, txn: Txn, path: tuple[bool, list[object]], result: Result) -> None:
+        """The chosen branch, in order."""
+        self.in_transaction = True
+        succeeded, nested = path
+        result.txn.succeeded = succeeded
+        paths = iter(nested)
+        for operation in txn.success if succeeded else txn.failure:
+            one = result.txn.results.add()
+            if operation.HasField("txn"):
+                inner = next(paths)
+                assert isinstance(inner, tuple)
+                self.txn(operation.txn, inner, one)
+            else:
+                self.operation(operation, one)
+        result.txn.revision = self.revision()
+
+    def operation(self, operation: Operation, result: Result) -> None:
+        """Anything but a transaction."""
+        match operation.WhichOneof("operation"):
+            case "put":
+                self.put(operation.put, result)
+            case "delete":
+                self.delete(operation.delete, result)
+            case "delete_range":
+                self.delete_range(operation.delete_range, result)
+            case "increment":
+                self.increment(operation.increment, result)
+            case "range":
+                self.range(operation.range, result)
+            case "lease_grant":
+                grant = operation.lease_grant
+                result.lease_grant.ttl_ms = grant.ttl_ms
+                result.lease_grant.lease = self.grant(grant.lease, grant.ttl_ms)
+            case "lease_keep_alive":
+                result.lease_keep_alive.SetInParent()
+                result.lease_keep_alive.ttl_ms.extend(
+                    map(self.renew, operation.lease_keep_alive.leases)
+                )
+            case "lease_revoke":
+                self.revoke(operation.lease_revoke, result)
+            case other:
+                raise AssertionError(other)
+
+    def write(self, key: bytes, value: bytes, lease: int) -> None:
+        """A new version of a key."""
+        self.touch(key)
+        old = self.state.get(key)
+        revision = self.model.revision + 1
+        if old is None:
+            self.state[key] = Version(value, revision, revision, 1, lease)
+        else:
+            self.state[key] = Version(value, old.create_revision, revision, old.version + 1, lease)
+        self.changes.append((item(key, self.state[key]), None if old is None else item(key, old)))
+        self.forget_leases()
+
+    def remove(self, key: bytes) -> Version:
+        """A key goes."""
+        self.touch(key)
+        old = self.state.pop(key)
+        deleted = Item(key=key, mod_revision=self.model.revision + 1)
+        self.changes.append((deleted, item(key, old)))
+        self.forget_leases()
+        return old
+
+    def touch(self, key: bytes) -> None:
+        """No key changes twice in one revision."""
+        if key in self.written:
+            raise Refused(ErrorCode.INVALID_REQUEST)
+        self.written.add(key)
+
+    def put(self, put: Put, result: Result) -> None:
+        """Sets a key."""
+        key = put.key
+        if put.sequential:
+            key += f"{self.model.revision + 1:016x}".encode()
+            result.put.key = key
+        if key in self.written:
+            raise Refused(ErrorCode.INVALID_REQUEST)
+        old = self.state.get(key)
+        if old is None and (put.ignore_value or put.ignore_lease):
+            raise Refused(ErrorCode.KEY_NOT_FOUND)
+        if put.lease:
+            self.check_lease(put.lease, old)
+        lease = old.lease if old is not None and put.ignore_lease else put.lease
+        if put.previous and old is not None:
+            self.spend()
+            result.put.previous.CopyFrom(item(key, old))
+        if put.ttl_ms:
+            lease = self.grant(0, put.ttl_ms, private=True)
+        value = old.value if old is not None and put.ignore_value else put.value
+        self.write(key, value, lease)
+        result.put.revision = self.revision()
+
+    def delete(self, delete: Delete, result: Result) -> None:
+        """Removes a key, if it is there."""
+        old = self.state.get(delete.key)
+        if old is not None:
+            self.remove(delete.key)
+            if delete.previous:
+                self.spend()
+                result.delete.previous.CopyFrom(item(delete.key, old))
+        result.delete.deleted = old is not None
+        result.delete.revision = self.revision()
+
+    def delete_range(self, delete: DeleteRange, result: Result) -> None:
+        """Removes the first keys of a range."""
+        doomed: list[bytes] = []
+        for key in sorted(self.state):
+            if not contains(delete.key, delete.range_end, key):
+                continue
+            if len(doomed) == self.budget.keys or (delete.previous and not self.budget.take()):
+                if delete.atomic:
+                    raise Refused(ErrorCode.RANGE_TOO_LARGE)
+                result.delete_range.next_key = key
+                break
+            doomed.append(key)
+        self.budget.keys -= len(doomed)
+        for key in doomed:
+            old = self.remove(key)
+            if delete.previous:
+                result.delete_range.previous.append(item(key, old))
+        result.delete_range.deleted = len(doomed)
+        result.delete_range.revision = self.revision()
+
+    def increment(self, increment: Increment, result: Result) -> None:
+        """Adds to a number."""
+        if increment.key in self.written:
+            raise Refused(ErrorCode.INVALID_REQUEST)
+        old = self.state.get(increment.key)
+        text = b"0" if old is None else old.value
+        try:
+            number = int(text)
+        except ValueError:
+            raise Refused(ErrorCode.NOT_AN_INTEGER) from None
+        if str(number).encode() != text or not -(2**63) <= number < 2**63:
+            raise Refused(ErrorCode.NOT_AN_INTEGER)
+        number += increment.by
+        low = increment.minimum if increment.HasField("minimum") else -(2**63)
+        high = increment.maximum if increment.HasField("maximum") else 2**63 - 1
+        if not low <= number <= high:
+            raise Refused(ErrorCode.OUT_OF_BOUNDS)
+        self.write(increment.key, str(number).encode(), 0 if old is None else old.lease)
+        result.increment.value = number
+        result.increment.revision = self.revision()
+
+    # --- Leases ---
+
+    def grant(self, identity: int, ttl_ms: int, *, private: bool = False) -> int:
+        """A new lease."""
+        if identity in self.leases:
+            raise Refused(ErrorCode.LEASE_EXISTS)
+        if len(self.leases) == self.model.leases_max:
+            raise Refused(ErrorCode.LIMIT_EXCEEDED)
+        if not identity:
+            while self.model.next_lease in self.leases:
+                self.model.next_lease += 1
+            identity = self.model.next_lease
+            self.model.next_lease += 1
+        self.leases[identity] = Lease(ttl_ms, self.model.stamp + ttl_ms, private=private)
+        return identity
+
+    def renew(self, identity: int) -> int:
+        """Another ttl."""
+        lease = self.leases.get(identity)
+        if lease is None or lease.ending:
+            return 0
+        self.leases[identity] = replace(lease, deadline=self.model.stamp + lease.ttl_ms)
+        return lease.ttl_ms
+
+    def check_lease(self, identity: int, old: Version | None) -> None:
+        """Whether a key may come to a lease."""
+        lease = self.leases.get(identity)
+        if lease is None or lease.ending:
+            raise Refused(ErrorCode.LEASE_NOT_FOUND)
+        if old is not None and old.lease == identity:
+            return
+        if lease.private:
+            raise Refused(ErrorCode.INVALID_REQUEST)
+        if len(keys_of(identity, self.state)) == self.model.lease_keys_max:
+            raise Refused(ErrorCode.LIMIT_EXCEEDED)
+
+    def forget_leases(self) -> None:
+        """Private and ending leases go with their last key."""
+        alive = {version.lease for version in self.state.values()}
+        for identity, lease in list(self.leases.items()):
+            if (lease.private or lease.ending) and identity not in alive:
+                del self.leases[identity]
+
+    def revoke(self, revoke: LeaseRevoke, result: Result) -> None:
+        """Ends a lease; in a transaction, which may write more, as a whole."""
+        if revoke.lease not in self.leases:
+            raise Refused(ErrorCode.LEASE_NOT_FOUND)
+        if self.in_transaction and len(keys_of(revoke.lease, self.state)) > self.budget.keys:
+            raise Refused(ErrorCode.RANGE_TOO_LARGE)
+        result.lease_revoke.deleted = self.end(revoke.lease)
+        result.lease_revoke.ending = revoke.lease in self.leases
+        result.lease_revoke.revision = self.revision()
+
+    def end(self, identity: int) -> int:
+        """Removes the first keys of a lease."""
+        doomed = keys_of(identity, self.state)[: self.budget.keys]
+        self.budget.keys -= len(doomed)
+        lease = self.leases[identity]
+        deadline = min(lease.deadline, self.model.stamp)
+        self.leases[identity] = replace(lease, deadline=deadline, ending=True)
+        for key in doomed:
+            self.remove(key)
+        self.forget_leases()
+        return len(doomed)
+
+    def expire(self, expire: LeaseExpire, result: Result) -> None:
+        """Ends leases whose time is over, each whole if that is possible at all."""
+        result.done.SetInParent()
+        for identity in expire.leases:
+            lease = self.leases.get(identity)
+            if lease is None or lease.deadline > self.model.stamp:
+                continue
+            left = self.budget.keys
+            if left < self.model.range_keys_max and left < len(keys_of(identity, self.state)):
+                return
+            self.end(identity)
+
+    # --- Reading ---
+
+    def range(self, query: Range, result: Result) -> None:
+        """Reads inside a transaction: its own writes, or one key of the past."""
+        model = self.model
+        if query.revision:
+            if query.range_end:
+                raise Refused(ErrorCode.INVALID_REQUEST)
+            if query.revision > model.revision:
+                raise Refused(ErrorCode.FUTURE_REVISION)
+            if query.revision < model.compacted:
+                raise Refused(ErrorCode.COMPACTED)
+        result.range.revision = self.revision()
+        state = model.states[query.revision] if query.revision else self.state
+        page(query, state, result, self.budget)
+        if model.level >= 5 and result.range.next_key and not query.range_end:
+            raise Refused(ErrorCode.LIMIT_EXCEEDED)
+
+    def spend(self) -> None:
+        """A previous item cannot be cut."""
+        if not self.budget.take():
+            raise Refused(ErrorCode.LIMIT_EXCEEDED)
+
+
+def _command(submission: Submission) -> Operation | Txn | LeaseExpire:
+    """A single command as the operation of a transaction that it also is; two are none."""
+    operation = Operation()
+    arm = submission.WhichOneof("command")
+    assert arm is not None
+    if arm == "txn":
+        return submission.txn
+    if arm == "lease_expire":
+        return submission.lease_expire
+    getattr(operation, arm).CopyFrom(getattr(submission, arm))
+    return operation

@@ -1,0 +1,93 @@
+"""Ranges of the past: what they show, whatever was written since, and how much they read for it."""
+
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum_proto.command_pb2 import Delete, Put, Range, Submission
+from kvorum_server.config import Config
+from kvorum_server.kv.history import WALKED_MAX, History
+from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.memory import MemoryEngine
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import escape
+from tests.unit.server.kv.kv_harness import SPACE, Harness
+
+KEYS = [b"a", b"a\x00", b"a\x00\xff", b"aa", b"b", b"c", b"\xff"]
+ENGINES: dict[str, Callable[[Path], Engine]] = {
+    "memory": lambda path: MemoryEngine(),
+    "rocksdb": lambda path: RocksEngine(path, Config()),
+}
+
+
+@pytest.fixture(params=ENGINES)
+def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
+    """An engine of either kind."""
+    engine = ENGINES[request.param](tmp_path / "state")
+    yield engine
+    engine.close()
+
+
+class CountedView:
+    """An engine that counts the rows that are read of it."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.rows = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        """A row."""
+        self.rows += 1
+        return self.engine.get(key)
+
+    def scan(
+        self, start: bytes, end: bytes, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Rows."""
+        for row in self.engine.scan(start, end, reverse=reverse):
+            self.rows += 1
+            yield row
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_range_shows_what_its_keys_were(engine: Engine, seed: int) -> None:
+    chance, harness = random.Random(seed), Harness()
+    for _ in range(50 * WALKED_MAX // 4):
+        key = chance.choice(KEYS[: chance.randint(1, len(KEYS))])
+        delete = chance.random() < 0.2
+        submission = Submission(delete=Delete(key=key)) if delete else Submission(put=Put(key=key))
+        harness.do(submission)
+    engine.write(dict(harness.rows()))
+    history, last = History(SPACE), harness.machine.status().revision
+    for revision in [1, 2, last, *(chance.randint(3, last) for _ in range(50))]:
+        start, end = sorted(chance.sample([*KEYS, b"\xff\xff"], 2))
+        reverse = chance.random() < 0.5
+        query = Range(key=start, range_end=end, revision=revision, reverse=reverse)
+        wanted = [
+            (escape(key), version)
+            for key in sorted(KEYS, reverse=reverse)
+            if start <= key < end
+            and (version := history.version_at(engine, key, revision)) is not None
+        ]
+        assert [found for found in history.versions_at(engine, query) if found] == wanted
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_key_that_was_written_often_costs_a_scan_as_much_as_a_few(
+    engine: Engine, reverse: bool
+) -> None:
+    harness = Harness()
+    for key in (b"a", b"c"):
+        harness.put(key, b"")
+    for _ in range(2000):
+        harness.put(b"b", b"")
+    engine.write(dict(harness.rows()))
+    for revision in (2, 1000, 2003):
+        view = CountedView(engine)
+        query = Range(key=b"a", range_end=b"d", revision=revision, reverse=reverse)
+        steps = list(History(SPACE).versions_at(view, query))
+        assert len([found for found in steps if found]) == (1 if revision == 2 else 3)
+        assert view.rows < 2 * WALKED_MAX
+        assert len(steps) < 4 * WALKED_MAX

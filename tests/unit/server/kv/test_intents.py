@@ -1,0 +1,46 @@
+"""What a transaction will write, made into puts and deletes that nothing can refuse any more."""
+
+import pytest
+
+from kvorum_proto.command_pb2 import (
+    CONFLICT,
+    Delete,
+    Increment,
+    KeyRead,
+    Operation,
+    Put,
+    TransactionPart,
+)
+from kvorum_server.config import Config
+from kvorum_server.kv.intents import Intents
+from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.scan import Budget
+from tests.unit.server.kv.kv_harness import Harness
+
+
+@pytest.fixture
+def harness() -> Harness:
+    harness = Harness()
+    harness.put(b"count", b"7")
+    return harness
+
+
+def intents_of(harness: Harness) -> Intents:
+    return harness.machine._transactions.intents
+
+
+def test_an_increment_is_a_put_of_its_sum_that_leaves_the_lease(harness: Harness) -> None:
+    delete = Operation(delete=Delete(key=b"gone"))
+    part = TransactionPart(
+        writes=[Operation(increment=Increment(key=b"count", by=3)), delete],
+    )
+    put = Operation(put=Put(key=b"count", value=b"10", ignore_lease=True))
+    assert intents_of(harness).make(part, Budget(Config())) == [put, delete]
+    assert harness.get(b"count") == b"7", "intents change nothing before they are written"
+
+
+def test_what_was_read_must_be_as_it_was(harness: Harness) -> None:
+    part = TransactionPart(reads=[KeyRead(key=b"count", mod_revision=1)])
+    with pytest.raises(Refusal) as refused:
+        intents_of(harness).validate(part, Budget(Config()))
+    assert refused.value.error.code == CONFLICT

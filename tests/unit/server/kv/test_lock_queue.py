@@ -1,0 +1,222 @@
+"""Waiters, reservations and expired leases, as the state machine of one partition sees them."""
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import COMMITTED, CONFLICT, LIMIT_EXCEEDED, LOCKED, Submission
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, ticket_of
+from kvorum_server.config import Config
+from kvorum_server.kv.lock_queue import ENTRIES_MAX, WAIT_MS_MIN
+from kvorum_server.replica.batching import admit
+from tests.unit.server.kv.kv_harness import Harness
+
+GROUP, ELSEWHERE = 1, 2
+CONFIG = Config(lease_ttl_ms_min=10)
+
+
+class Partition(Harness):
+    """A leader that runs admission before it applies a command."""
+
+    def __init__(self, level=RESERVATION_LEVEL):
+        super().__init__(CONFIG)
+        self.level = level
+        self.session, self.sequence = self.open_session(), 0
+
+    def submit(self, submission):
+        """Return the result of a command; a command without a session gets the next sequence."""
+        if not submission.session:
+            self.sequence += 1
+            submission.session, submission.sequence = self.session, self.sequence
+        encoded = wire.CommandBatch(submissions=[submission]).SerializeToString()
+        admitted = admit(encoded, (1,), self.machine, "", level=self.level, log_time=self.stamp)
+        if admitted.refusals:
+            return wire.Result.FromString(admitted.refusals[0])
+        return self.do(wire.CommandBatch.FromString(admitted.encoded).submissions[0])
+
+    def code(self, submission):
+        return self.submit(submission).error.code
+
+    def reserve(self, name, part, hold_ms=500, last_index=0):
+        request = wire.Reserve(ticket=ticket_of(number(name)), part=part, hold_ms=hold_ms)
+        return self.machine.read(wire.Query(reserve=request), self.stamp, last_index).error.code
+
+    def reads(self, key):
+        item = self.read(wire.Query(get=wire.Get(key=key))).get.item
+        return wire.TransactionPart(reads=[wire.KeyRead(key=key, mod_revision=item.mod_revision)])
+
+    def updates(self, key):
+        part = self.reads(key)
+        part.writes.add().put.key = key
+        return part
+
+
+def number(name):
+    return name.encode().ljust(16, b".")
+
+
+def identity(name, primary=ELSEWHERE):
+    return wire.TransactionId(number=number(name), primary=primary, not_after=50_000)
+
+
+def prepare(name, part, **more):
+    return Submission(prepare=wire.Prepare(transaction=identity(name), part=part, **more))
+
+
+def finish(name):
+    return Submission(finish=wire.Finish(transaction=identity(name), committed=True))
+
+
+def commit(name, part):
+    return Submission(decide=wire.Decide(transaction=identity(name, GROUP), commit=True, part=part))
+
+
+def put(key):
+    return Submission(put=wire.Put(key=key))
+
+
+@pytest.fixture
+def partition():
+    return Partition()
+
+
+def test_new_shared_lock_yields_to_waiting_writer(partition):
+    reads = partition.reads(b"k")
+    assert not partition.code(prepare("first", reads))
+    assert partition.code(put(b"k")) == LOCKED
+    assert partition.code(prepare("second", reads)) == LOCKED
+    assert not partition.code(prepare("unrelated", partition.reads(b"other")))
+    partition.do(finish("first"))
+    assert not partition.code(put(b"k"))
+    assert not partition.code(prepare("third", partition.reads(b"k")))
+
+
+def test_writer_that_gives_up_loses_priority(partition):
+    reads = partition.reads(b"k")
+    partition.submit(prepare("first", reads))
+    partition.submit(put(b"k"))
+    partition.stamp += WAIT_MS_MIN + 1
+    assert not partition.code(prepare("second", reads))
+
+
+def test_distant_writer_keeps_priority_between_its_attempts(partition):
+    reads = partition.reads(b"k")
+    for name in ("first", "second"):
+        partition.stamp += 800
+        partition.do(finish("first"))
+        assert not partition.code(prepare(name, reads))
+        assert partition.code(put(b"k")) == LOCKED
+    partition.stamp += 800
+    assert partition.code(prepare("third", reads)) == LOCKED
+
+
+def test_writer_behind_abandoned_lock_does_not_block_readers(partition):
+    reads = partition.reads(b"k")
+    partition.submit(prepare("crashed", reads))
+    partition.stamp += CONFIG.transaction_patience_ms
+    assert partition.code(put(b"k")) == LOCKED
+    assert not partition.code(prepare("second", reads))
+    assert partition.reserve("queued", partition.updates(b"k")) == CONFLICT
+
+
+def test_retry_of_applied_command_keeps_its_result_when_it_must_yield(partition):
+    prepared, written = prepare("first", partition.reads(b"k")), put(b"hot")
+    results = [partition.submit(prepared), partition.submit(written)]
+    partition.submit(put(b"k"))
+    partition.reserve("holder", partition.updates(b"hot"))
+    assert partition.machine.must_yield([prepared, written], partition.stamp) == [0, 1]
+    assert [partition.submit(prepared), partition.submit(written)] == results
+
+
+def test_below_level_5_apply_is_unchanged():
+    partition = Partition(level=4)
+    reads = partition.reads(b"k")
+    partition.submit(prepare("first", reads))
+    assert partition.code(put(b"k")) == LOCKED
+    assert not partition.code(prepare("second", reads))
+    assert partition.do(Submission(put=wire.Put(key=b"x"), must_yield=True)).HasField("put")
+
+
+@pytest.mark.parametrize(("level", "code"), [(4, 0), (5, LOCKED)])
+@pytest.mark.parametrize("access", ["read", "scan", "increment"])
+def test_key_of_expired_lease_rejects_new_locks_from_level_5(level, code, access):
+    partition = Partition(level)
+    partition.do(Submission(put=wire.Put(key=b"k", value=b"1", ttl_ms=100)))
+    part = partition.reads(b"k")
+    partition.submit(prepare("first", part))
+    partition.stamp += 100
+    partition.apply(*partition.machine.maintenance(partition.stamp))
+    assert partition.get(b"k") == b"1"
+    if access == "scan":
+        scan = wire.RangeRead(key=b"a", range_end=b"z", revision=9, count=1)
+        part = wire.TransactionPart(scans=[scan])
+    elif access == "increment":
+        partition.do(finish("first"))
+        increment = wire.Operation(increment=wire.Increment(key=b"k", by=1))
+        part = wire.TransactionPart(writes=[increment])
+    assert partition.code(prepare("second", part)) == code
+
+
+def test_reservations_are_granted_in_order_of_arrival(partition):
+    part = partition.updates(b"k")
+    assert [partition.reserve(name, part) for name in "abc"] == [0, LOCKED, LOCKED]
+    assert partition.code(commit("newcomer", part)) == LOCKED
+    assert partition.submit(commit("a", part)).decide.outcome == COMMITTED
+    assert [partition.reserve(name, part) for name in "cb"] == [LOCKED, 0]
+
+
+def test_plain_write_queues_between_reservations(partition):
+    part = partition.updates(b"k")
+    partition.reserve("a", part)
+    assert partition.code(put(b"k")) == LOCKED
+    partition.reserve("b", part)
+    partition.submit(commit("a", part))
+    assert partition.reserve("b", part) == LOCKED
+    assert not partition.code(put(b"k"))
+    assert not partition.reserve("b", part)
+
+
+def test_reservation_waits_for_commands_admitted_before_it(partition):
+    part, applied = partition.updates(b"k"), partition.machine.status().applied_index
+    assert partition.reserve("a", part, last_index=applied + 1) == LOCKED
+    partition.put(b"k", b"in flight")
+    assert not partition.reserve("a", part, last_index=applied + 5)
+
+
+def test_reservation_of_crashed_client_expires(partition):
+    partition.reserve("crashed", partition.updates(b"k"), hold_ms=500)
+    partition.stamp += 501
+    assert not partition.code(put(b"k"))
+
+
+def test_reservation_cannot_be_renewed_for_ever(partition):
+    part = partition.updates(b"k")
+    for _ in range(RESERVATION_MS_MAX // 400 + 1):
+        assert [partition.reserve(name, part) for name in "ab"] == [0, LOCKED]
+        partition.stamp += 400
+    assert [partition.reserve(name, part) for name in "ab"] == [LOCKED, 0]
+
+
+def test_delayed_request_does_not_revive_released_reservation(partition):
+    part = partition.updates(b"k")
+    for hold_ms in (500, 0, 500):
+        partition.reserve("a", part, hold_ms)
+    assert not partition.code(put(b"k"))
+
+
+def test_backup_overtakes_reservations_and_is_not_dropped_while_reserved(partition):
+    everything = wire.TransactionPart(everything=True)
+    partition.reserve("a", partition.updates(b"k"))
+    partition.reserve("backup", everything, hold_ms=3000)
+    assert not partition.code(prepare("backup", everything, participants=[GROUP, ELSEWHERE]))
+    assert not list(partition.machine.deferred_requests(partition.stamp + 2900, ()))
+    (drop,) = partition.machine.deferred_requests(partition.stamp + 3100, ())
+    assert drop.question.HasField("drop")
+
+
+def test_full_queue_rejects_reservations_until_entries_expire(partition):
+    part = partition.reads(b"k")
+    for index in range(ENTRIES_MAX):
+        partition.reserve(str(index), partition.reads(b"%d" % index))
+    assert partition.reserve("last", part) == LIMIT_EXCEEDED
+    partition.stamp += 1000
+    assert not partition.reserve("last", part)

@@ -1,0 +1,479 @@
+"""Transactions over two groups, as their state machines see them; all else is done by the test."""
+
+from collections.abc import Callable
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import (
+    ABORTED,
+    COMMITTED,
+    CONFLICT,
+    FORGOTTEN,
+    LIMIT_EXCEEDED,
+    LOCKED,
+    PENDING,
+    RANGE_TOO_LARGE,
+    STALE_SEQUENCE,
+    TRANSACTION_ABORTED,
+    WRONG_GROUP,
+    KeyRead,
+    Operation,
+    Put,
+    Query,
+    Range,
+    RangeRead,
+    Submission,
+    TransactionId,
+    TransactionPart,
+)
+from kvorum_server.config import Config
+from kvorum_server.kv.decisions import FORGET_STEP_MS
+from kvorum_server.kv.lock_queue import WAIT_MS_MIN
+from tests.unit.server.kv.kv_harness import Harness
+
+PRIMARY, OTHER = 1, 2
+DEADLINE = 5000
+CONFIG = Config(
+    transaction_ms_max=10_000,
+    transaction_outcome_retention_ms=1000,
+    transactions_max=3,
+    range_keys_max=4,
+    lease_ttl_ms_min=10,
+)
+
+
+def identity(name: str = "t", not_after: int = DEADLINE) -> TransactionId:
+    number = name.encode().ljust(16, b".")
+    return TransactionId(number=number, primary=PRIMARY, not_after=not_after)
+
+
+def puts(**values: str) -> TransactionPart:
+    written = [Put(key=key.encode(), value=value.encode()) for key, value in values.items()]
+    return TransactionPart(writes=[Operation(put=put) for put in written])
+
+
+def prepare(part: TransactionPart, name: str = "t") -> Submission:
+    return Submission(prepare=wire.Prepare(transaction=identity(name), part=part))
+
+
+def decide(
+    part: TransactionPart | None = None,
+    name: str = "t",
+    *,
+    commit: bool = True,
+    participants: tuple[int, ...] = (OTHER,),
+) -> Submission:
+    decision = wire.Decide(transaction=identity(name), commit=commit, participants=participants)
+    if part is not None:
+        decision.part.CopyFrom(part)
+    return Submission(decide=decision)
+
+
+def recover(name: str = "t") -> Submission:
+    return Submission(recover=wire.Recover(transaction=identity(name)))
+
+
+def finish(name: str = "t", *, committed: bool = True) -> Submission:
+    return Submission(finish=wire.Finish(transaction=identity(name), committed=committed))
+
+
+@pytest.fixture
+def primary() -> Harness:
+    return Harness(CONFIG)
+
+
+@pytest.fixture
+def other() -> Harness:
+    return Harness(CONFIG, group=OTHER)
+
+
+def run_errands(asking: Harness, asked: Harness, log_time: int) -> int:
+    """What the leader of one group does with the other; how many errands there were."""
+    deferred_requests = list(asking.machine.deferred_requests(log_time, ()))
+    for deferred in deferred_requests:
+        assert deferred.group == asked.group
+        conclusion = deferred.conclude(asked.do(deferred.question))
+        if conclusion is not None:
+            asking.do(conclusion)
+    return len(deferred_requests)
+
+
+def test_what_is_committed_shows_in_every_group(primary: Harness, other: Harness) -> None:
+    assert other.do(prepare(puts(b="2", c="3"))).HasField("done")
+    assert primary.do(decide(puts(a="1"))).decide.outcome == COMMITTED
+    assert primary.get(b"a") == b"1"
+    assert other.read(wire.Query(get=wire.Get(key=b"b"))).error.code == LOCKED
+    assert run_errands(primary, other, 0) == 1
+    revision = other.machine.status().revision
+    assert (other.get(b"b"), other.get(b"c")) == (b"2", b"3")
+    items = other.read(wire.Query(range=wire.Range(key=b"b", range_end=b"d"))).range.items
+    assert {item.mod_revision for item in items} == {revision}
+    assert list(primary.machine.deferred_requests(99_999, ())) == []
+
+
+def test_what_is_aborted_shows_nowhere(primary: Harness, other: Harness) -> None:
+    other.put(b"b", b"old")
+    other.do(prepare(puts(b="new")))
+    assert primary.do(decide(commit=False)).decide.outcome == ABORTED
+    assert run_errands(primary, other, 0) == 1
+    assert other.get(b"b") == b"old"
+    assert other.put(b"b", b"free")
+
+
+def test_a_dead_client_is_waited_for_until_not_after(primary: Harness, other: Harness) -> None:
+    other.do(prepare(puts(b="2")))
+    wait_timeout = CONFIG.transaction_patience_ms
+    assert run_errands(other, primary, other.stamp) == 0
+    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert other.do(Submission(put=Put(key=b"b"))).error.code == LOCKED
+    primary.do(recover(), stamp=DEADLINE)
+    assert primary.do(recover()).recover.outcome == ABORTED
+    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert other.get(b"b") is None
+    assert other.put(b"b", b"free")
+    late = primary.do(decide(puts(a="1")))
+    assert late.error.code == TRANSACTION_ABORTED
+    assert primary.get(b"a") is None
+
+
+def test_who_asks_for_more_time_than_there_is_gets_none(primary: Harness, other: Harness) -> None:
+    """Neither its locks nor a late copy of its decision outlive the first question."""
+    far = identity("far", not_after=DEADLINE + 10 * CONFIG.transaction_ms_max)
+    other.do(Submission(prepare=wire.Prepare(transaction=far, part=puts(b="2"))))
+    assert run_errands(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
+    assert other.put(b"b", b"free")
+    decision = Submission(decide=wire.Decide(transaction=far, commit=True, part=puts(a="1")))
+    late = primary.do(decision, stamp=far.not_after - 1)
+    assert late.error.code == TRANSACTION_ABORTED
+    assert primary.get(b"a") is None
+
+
+def test_a_decision_that_was_refused_for_its_time_stays_refused(primary: Harness) -> None:
+    far = identity("far", not_after=DEADLINE + CONFIG.transaction_ms_max)
+    decision = Submission(decide=wire.Decide(transaction=far, commit=True, part=puts(a="1")))
+    assert primary.do(decision).error.code == LIMIT_EXCEEDED
+    assert primary.do(decision, stamp=DEADLINE).error.code == TRANSACTION_ABORTED
+    assert primary.get(b"a") is None
+
+
+@pytest.mark.parametrize("stamp", [DEADLINE, DEADLINE + 1])
+def test_the_time_of_a_decision_is_that_of_its_entry(primary: Harness, stamp: int) -> None:
+    result = primary.do(decide(puts(a="1")), stamp=stamp)
+    expected = COMMITTED if stamp <= DEADLINE else ABORTED
+    assert result.HasField("decide") == (expected == COMMITTED)
+    assert primary.do(recover(), stamp=DEADLINE + 2).recover.outcome == expected
+
+
+def test_a_decision_is_made_once(primary: Harness) -> None:
+    primary.do(decide(commit=False))
+    assert primary.do(decide(puts(a="1"))).error.code == TRANSACTION_ABORTED
+    assert primary.get(b"a") is None
+    primary.do(decide(puts(b="1"), "u"))
+    assert primary.do(decide(name="u", commit=False)).decide.outcome == COMMITTED
+    revision = primary.machine.status().revision
+    assert primary.do(decide(puts(b="1"), "u")).decide.outcome == COMMITTED
+    assert primary.machine.status().revision == revision, "applied once"
+
+
+def test_a_primary_that_refuses_has_decided(primary: Harness, other: Harness) -> None:
+    other.do(prepare(puts(b="2")))
+    part = puts(a="1")
+    part.reads.append(KeyRead(key=b"a", mod_revision=7))
+    assert primary.do(decide(part)).error.code == CONFLICT
+    assert primary.do(recover()).recover.outcome == ABORTED
+    assert run_errands(primary, other, 0) == 1
+    assert other.put(b"b", b"free")
+
+
+def test_finishing_twice_is_finishing_once(other: Harness) -> None:
+    increment = Operation(increment=wire.Increment(key=b"n", by=1))
+    other.do(prepare(TransactionPart(writes=[increment])))
+    other.do(finish())
+    other.put(b"n", b"10")
+    assert other.do(finish()).HasField("done")
+    assert other.get(b"n") == b"10"
+
+
+WAYS_THROUGH_A_WRITER = {
+    "get": wire.Query(get=wire.Get(key=b"b")),
+    "scan": wire.Query(range=wire.Range(key=b"a", range_end=b"c")),
+    "put": Submission(put=Put(key=b"b")),
+    "put with options": Submission(put=Put(key=b"b", previous=True)),
+    "delete": Submission(delete=wire.Delete(key=b"b")),
+    "delete range": Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"c")),
+    "increment": Submission(increment=wire.Increment(key=b"b", by=1)),
+    "compare": Submission(txn=wire.Txn(compares=[wire.Compare(key=b"b", version=0)])),
+    "range in a txn": Submission(
+        txn=wire.Txn(success=[Operation(range=wire.Range(key=b"a", range_end=b"\x00"))])
+    ),
+    "put in a txn": Submission(txn=wire.Txn(success=[Operation(put=Put(key=b"b"))])),
+    "another transaction": prepare(puts(b="3"), "u"),
+    "a reading transaction": prepare(TransactionPart(reads=[KeyRead(key=b"b")]), "u"),
+    "a scanning transaction": prepare(
+        TransactionPart(scans=[RangeRead(key=b"a", range_end=b"c")]), "u"
+    ),
+    "a transaction that reads only": wire.Query(
+        validate=wire.Validate(part=TransactionPart(reads=[KeyRead(key=b"b")]))
+    ),
+}
+
+
+@pytest.mark.parametrize("way", WAYS_THROUGH_A_WRITER)
+def test_nobody_passes_an_exclusive_lock(other: Harness, way: str) -> None:
+    request = WAYS_THROUGH_A_WRITER[way]
+    other.do(prepare(puts(b="2")))
+    other.restart()
+    rows = other.rows()
+    if isinstance(request, Submission):
+        result = other.do(request)
+    else:
+        assert isinstance(request, wire.Query)
+        result = other.read(request)
+    assert result.error.code == LOCKED
+    assert [row for row in other.rows() if row not in rows][1:] == [], "only the meta row changes"
+    other.do(finish())
+    assert other.get(b"b") == b"2"
+
+
+READS: dict[str, Callable[[], TransactionPart]] = {
+    "a key": lambda: TransactionPart(reads=[KeyRead(key=b"b")]),
+    "everything": lambda: TransactionPart(everything=True),
+    "a range": lambda: TransactionPart(scans=[RangeRead(key=b"a", range_end=b"c", revision=1)]),
+}
+
+
+@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize("way", ["put", "increment", "delete range", "put in a txn"])
+def test_what_was_read_stays_until_the_end(other: Harness, read: str, way: str) -> None:
+    """Absent keys too: no phantom comes between the reading and the decision."""
+    other.do(prepare(READS[read]()))
+    other.restart()
+    request = WAYS_THROUGH_A_WRITER[way]
+    assert isinstance(request, Submission)
+    assert other.do(request).error.code == LOCKED
+    assert other.do(prepare(puts(b="3"), "u")).error.code == LOCKED
+    assert other.do(prepare(READS[read](), "v")).HasField("done"), "readers share"
+    assert other.get(b"b") is None, "plain reads pass"
+    other.do(finish())
+    assert other.do(request).error.code == LOCKED, "the other reader is still there"
+    other.do(finish("v", committed=False))
+    assert not other.do(request).HasField("error")
+
+
+def change_nothing(_: Harness) -> None:
+    """The control: what was read is as it was."""
+
+
+CHANGES: dict[str, Callable[[Harness], object]] = {
+    "nothing": change_nothing,
+    "another key": lambda harness: harness.put(b"z", b""),
+    "an item": lambda harness: harness.put(b"b1", b"new"),
+    "an item more": lambda harness: harness.put(b"b3", b""),
+    "an item less": lambda harness: harness.do(Submission(delete=wire.Delete(key=b"b2"))),
+    "one for another": lambda harness: harness.apply(
+        Submission(delete=wire.Delete(key=b"b1")), Submission(put=Put(key=b"b0"))
+    ),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_scan_sees_every_change_of_its_range(other: Harness, change: str) -> None:
+    other.put(b"b1", b"")
+    revision = other.put(b"b2", b"")
+    scan = RangeRead(key=b"b", range_end=b"c", revision=revision, count=2)
+    CHANGES[change](other)
+    result = other.do(prepare(TransactionPart(scans=[scan])))
+    is_same = change in ("nothing", "another key")
+    assert result.HasField("done") == is_same
+    assert is_same or result.error.code == CONFLICT
+
+
+def test_a_key_that_was_read_must_be_as_it_was(other: Harness) -> None:
+    revision = other.put(b"b", b"1")
+    read = TransactionPart(reads=[KeyRead(key=b"b", mod_revision=revision)])
+    assert other.read(wire.Query(validate=wire.Validate(part=read))).HasField("done")
+    other.put(b"b", b"1")
+    assert other.read(wire.Query(validate=wire.Validate(part=read))).error.code == CONFLICT
+    assert other.do(prepare(read)).error.code == CONFLICT
+
+
+def test_a_lease_waits_for_the_transaction_that_has_locked_its_key(other: Harness) -> None:
+    other.do(Submission(lease_grant=wire.LeaseGrant(lease=5, ttl_ms=20)))
+    for key in (b"b", b"c"):
+        other.do(Submission(put=Put(key=key, value=b"1", lease=5)))
+    other.do(prepare(TransactionPart(writes=[Operation(increment=wire.Increment(key=b"b"))])))
+    expire = Submission(lease_expire=wire.LeaseExpire(leases=[5]))
+    other.do(expire, stamp=other.stamp + 50)
+    assert other.get(b"c") is None
+    other.do(finish())
+    assert other.get(b"b") == b"1", "it goes with the next step"
+    other.do(expire)
+    assert other.get(b"b") is None
+    assert other.machine.status().leases == 0
+
+
+def test_limits_are_refusals(primary: Harness, other: Harness) -> None:
+    for name in ("t", "u", "v"):
+        assert other.do(prepare(puts(**{name: "1"}), name)).HasField("done")
+    assert other.do(prepare(puts(w="1"), "w")).error.code == LIMIT_EXCEEDED
+    scan = RangeRead(key=b"k", range_end=b"l", revision=99, count=5)
+    for number in range(5):
+        primary.put(b"k%d" % number, b"")
+    far = wire.Decide(transaction=identity("far", 99_999), commit=True)
+    assert primary.do(Submission(decide=far)).error.code == LIMIT_EXCEEDED
+    assert primary.do(decide(TransactionPart(scans=[scan]))).error.code == RANGE_TOO_LARGE
+    foreign = wire.Decide(transaction=TransactionId(number=b"." * 16, primary=OTHER))
+    assert primary.do(Submission(decide=foreign)).error.code == WRONG_GROUP
+
+
+def test_an_outcome_is_remembered_for_a_while(primary: Harness, other: Harness) -> None:
+    other.do(prepare(puts(b="1")))
+    primary.do(decide(puts(a="1")))
+    primary.do(decide(puts(a="2"), "lone", participants=()))
+    after = DEADLINE + CONFIG.transaction_outcome_retention_ms
+    later = after + FORGET_STEP_MS
+    assert primary.machine.maintenance(after) == []
+    (forget,) = primary.machine.maintenance(later)
+    primary.do(forget, stamp=after)
+    assert primary.do(recover("lone")).recover.outcome == COMMITTED, "it is not time yet"
+    primary.do(forget, stamp=later)
+    assert primary.do(recover("lone")).recover.outcome == FORGOTTEN
+    assert primary.do(recover()).recover.outcome == COMMITTED, "somebody has not finished"
+    primary.restart()
+    assert run_errands(primary, other, 0) == 1
+    primary.do(forget)
+    assert primary.do(recover()).recover.outcome == FORGOTTEN
+    assert primary.machine.maintenance(later + 1) == []
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_who_decides_when_outcomes_are_forgotten_is_not_told_that_it_was_aborted(
+    primary: Harness, commit: bool
+) -> None:
+    primary.do(decide(puts(a="1"), participants=()))
+    primary.put(b"a", b"2")
+    late = DEADLINE + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
+    (forget,) = primary.machine.maintenance(late)
+    primary.do(forget, stamp=late)
+    primary.level = 1
+    old = primary.do(decide(puts(a="1"), commit=commit))
+    assert old.error.code == TRANSACTION_ABORTED or old.decide.outcome == ABORTED
+    primary.level = 2
+    assert primary.do(decide(puts(a="1"), commit=commit)).error.code == STALE_SEQUENCE
+    assert primary.get(b"a") == b"2"
+
+
+def test_who_was_said_to_be_aborted_cannot_prepare_at_the_primary(primary: Harness) -> None:
+    """In three phases it could still be committed, long after somebody has asked."""
+    late = wire.Prepare(transaction=identity(), part=puts(a="1"), participants=[PRIMARY, OTHER])
+    assert primary.do(recover(), stamp=DEADLINE + 1).recover.outcome == ABORTED
+    primary.level = 2
+    assert primary.do(Submission(prepare=late)).error.code == TRANSACTION_ABORTED
+
+
+def test_what_is_not_over_can_be_listed(primary: Harness, other: Harness) -> None:
+    other.do(prepare(puts(b="1", c="2")), stamp=100)
+    primary.do(decide(puts(a="1")), stamp=200)
+    query = wire.Query(transactions=wire.TransactionsQuery())
+    (here,) = other.read(query).transactions.transactions
+    (there,) = primary.read(query).transactions.transactions
+    assert (here.outcome, here.locks, there.outcome) == (PENDING, 2, COMMITTED)
+    assert list(there.participants) == [OTHER]
+    assert here.transaction == there.transaction == identity()
+
+
+def test_who_asks_for_a_key_again_meets_no_newer_lock(other: Harness) -> None:
+    """Or whoever reads what others always write would never get through."""
+    other.put(b"a", b"before")
+    other.do(prepare(puts(a="one"), "one"))
+    query = Query(get=wire.Get(key=b"a"))
+    refused = other.read(query).error
+    assert (refused.code, refused.log_time) == (LOCKED, other.stamp)
+    query.asked_at = refused.log_time
+    assert other.read(query).error.code == LOCKED, "the first one is still there"
+    other.do(finish("one"))
+    other.do(prepare(puts(a="two"), "two"))
+    assert other.read(query).get.item.value == b"one"
+    assert other.read(Query(get=query.get)).error.code == LOCKED, "a new question"
+
+
+@pytest.mark.parametrize(
+    "question", [{"get": wire.Get(key=b"a")}, {"range": Range(key=b"a", range_end=b"z")}]
+)
+def test_who_bears_old_answers_waits_for_locks_that_are_older(
+    other: Harness, question: dict[str, wire.Get | Range]
+) -> None:
+    """The transaction may have been committed as soon as it had prepared."""
+    other.do(prepare(puts(a="one")), stamp=100)
+    query = Query(consistency=Query.STALE, **question)  # type: ignore[arg-type]
+    assert not other.read(query).HasField("error"), "however old"
+    query.staleness_ms_max = 50
+    query.asked_at = 99
+    assert not other.read(query).HasField("error")
+    query.asked_at = 100
+    assert other.read(query).error.code == LOCKED
+
+
+def test_a_range_never_shows_a_write_without_one_that_was_acknowledged_before_it(
+    primary: Harness, other: Harness
+) -> None:
+    other.do(prepare(puts(c="one"), "one"))
+    query = Query(range=Range(key=b"a", range_end=b"z"))
+    query.asked_at = other.read(query).error.log_time
+    other.do(prepare(puts(a="two")))
+    assert primary.do(decide(puts(z="two"))).decide.outcome == COMMITTED
+    other.put(b"b", b"after two")
+    other.do(finish("one"))
+    assert other.read(query).error.code == LOCKED
+    other.do(finish())
+    assert [item.key for item in other.read(query).range.items] == [b"a", b"b", b"c"]
+
+
+def test_writers_wait_for_who_reads_a_range_until_it_has_got_through(other: Harness) -> None:
+    later = prepare(puts(b="two"), "two")
+    later.session = later.sequence = 1
+    other.do(prepare(puts(a="one"), "one"))
+    query = Query(range=Range(key=b"a", range_end=b"z"))
+    query.asked_at = other.read(query).error.log_time
+    assert not other.machine.must_yield([later], other.stamp), "it may be lucky the next time"
+    assert other.read(query).error.code == LOCKED
+    assert other.machine.must_yield([later], other.stamp) == [0]
+    other.do(finish("one"))
+    assert other.read(query).HasField("range")
+    assert not other.machine.must_yield([later], other.stamp)
+
+
+def test_nobody_waits_for_the_sake_of_who_waits_for_a_dead_client(other: Harness) -> None:
+    other.do(prepare(puts(a="one"), "one"))
+    query = Query(range=Range(key=b"a", range_end=b"z"), asked_at=other.stamp)
+    other.stamp += CONFIG.transaction_patience_ms
+    assert other.read(query).error.code == LOCKED
+    later = prepare(puts(b="two"), "two")
+    later.session = later.sequence = 1
+    assert not other.machine.must_yield([later], other.stamp)
+
+
+def test_nobody_begins_to_write_where_somebody_waits_to_read(other: Harness) -> None:
+    other.do(prepare(puts(a="one"), "one"))
+    everything = TransactionPart(everything=True)
+    assert other.do(prepare(everything, "backup")).error.code == LOCKED
+    later = prepare(puts(b="two"), "two")
+    later.session = later.sequence = 1
+    assert other.machine.must_yield([later], other.stamp + WAIT_MS_MIN) == [0]
+    assert not other.machine.must_yield([later], other.stamp + WAIT_MS_MIN + 1), (
+        "nobody asks any more"
+    )
+
+
+@pytest.mark.parametrize(("level", "outcome"), [(4, COMMITTED), (5, FORGOTTEN)])
+def test_forget_passes_unsettled_records_from_level_5(level, outcome):
+    primary = Harness(Config(range_keys_max=2, transaction_outcome_retention_ms=1000))
+    primary.level = level
+    for name in "ab":
+        primary.do(decide(puts(key=name), name))
+    primary.do(decide(puts(key="c"), "c", participants=()))
+    late = DEADLINE + 1000 + FORGET_STEP_MS
+    primary.apply(*primary.machine.maintenance(late), stamp=late)
+    assert primary.do(recover("c")).recover.outcome == outcome
+    assert primary.do(recover("a")).recover.outcome == COMMITTED

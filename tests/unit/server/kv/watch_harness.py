@@ -1,0 +1,100 @@
+"""A node whose clients watch, and the history that its watches should have told."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from random import Random
+
+from kvorum_proto.command_pb2 import Error, Item
+from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
+from kvorum_server.config import Config
+from kvorum_server.events import Effects, Event, WatchesAsked
+from kvorum_server.storage.engine import SPACE_BYTES
+from kvorum_server.storage.rows import Table
+from kvorum_server.types import NodeId
+from tests.simulator.world.engine import SimulatedEngine
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, lead_alone
+
+Told = tuple[bytes, int, int, bytes]
+"""Key, revision, version (0 = deleted), value."""
+
+
+class CountingEngine(SimulatedEngine):
+    """Counts the event rows that are read."""
+
+    event_rows_read = 0
+
+    def scan(
+        self, start: bytes, end: bytes, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for row in super().scan(start, end, reverse=reverse):
+            self.event_rows_read += row[0][SPACE_BYTES] == Table.EVENT
+            yield row
+
+
+class WatchedMachine(Machine):
+    """Takes down what its watches are told, by connection and watch."""
+
+    def __init__(self, identity: NodeId, config: Config = CONFIG) -> None:
+        self.counting_engine = CountingEngine(Random(1))
+        super().__init__(identity, config)
+
+    def start(self) -> None:
+        self.engine = self.counting_engine
+        super().start()
+        self.told: dict[tuple[int, int], list[WatchEvent]] = {}
+        self.ended: dict[tuple[int, int], Error] = {}
+        self.marks: list[tuple[int, int]] = []
+        """(connection, revision)."""
+
+    def turn_host(self, events: Sequence[Event]) -> Effects:
+        effects = super().turn_host(events)
+        for watched in effects.watched:
+            connection = watched.connection
+            for number, encoded in watched.events:
+                assert (connection, number) not in self.ended, "after its end a watch is silent"
+                assert encoded, "nothing is not worth telling"
+                events_of = self.told.setdefault((connection, number), [])
+                events_of += WatchEvents.FromString(encoded).events
+            self.marks += ((connection, reached) for reached, _ in watched.progress.values())
+            for number, error in watched.ended:
+                self.ended[connection, number] = error
+        return effects
+
+    def finish(self) -> int:
+        """Takes turns while there is something left to do; how many it took."""
+        turns = 1
+        while self.turn().again:
+            turns += 1
+        return turns
+
+    def watch(
+        self,
+        number: int,
+        key: bytes,
+        range_end: bytes = b"",
+        *,
+        connection: int = 1,
+        since: int = 0,
+        **options: bool,
+    ) -> None:
+        """Begins a watch in a turn of its own."""
+        created = WatchCreate(
+            watch=number, group=GROUP, key=key, range_end=range_end, from_revision=since, **options
+        )
+        self.turn(WatchesAsked(connection, (created,)))
+
+    def heard(self, number: int, connection: int = 1) -> list[Told]:
+        """What a watch was told, without the items that were there before."""
+        return [summary(event.item) for event in self.told.get((connection, number), [])]
+
+
+def summary(item: Item) -> Told:
+    return item.key, item.mod_revision, item.version, item.value
+
+
+def alone(config: Config = CONFIG) -> WatchedMachine:
+    """A cluster of one node that leads its groups."""
+    return lead_alone(WatchedMachine(11, config))
+
+
+def keys(told: Iterable[Told]) -> list[bytes]:
+    return [key for key, *_ in told]

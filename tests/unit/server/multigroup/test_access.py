@@ -1,0 +1,398 @@
+"""Rights on a node: what is refused at admission, to queries and to watches, and from when on."""
+
+import dataclasses
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.config import Config
+from kvorum_server.events import Asked, PeerConnected, PeerDisconnected, Proposed, WatchesAsked
+from kvorum_server.kv.rows import encoded_owner
+from kvorum_server.multigroup.access import BLIND_MS
+from kvorum_server.placement.catalog import STAMP_MS
+from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
+from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    Trio,
+    alone,
+    encoded,
+    get,
+    put,
+)
+
+ANN, BOB, CAT = Identity(1, "ann"), Identity(2, "bob"), Identity(3, "cat")
+GUARDED = dataclasses.replace(CONFIG, tls_certificate="n1.pem", tls_key="n1.key", tls_ca="ca.pem")
+BELOW_A = wire.Grant(key=b"a/", range_end=b"a0", read=True, write=True)
+
+
+class Guarded:
+    """A node whose users are ann, who may do everything, bob, who has what lies below ``a/``, and
+    cat, who may do nothing.
+    """
+
+    def __init__(self, config: Config = GUARDED) -> None:
+        self.machine = alone(config)
+        self.machine.tick(10)  # it says by itself which level it supports
+        self.change(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
+        self.change(add_role=wire.AddRole(name="admin"))
+        everything = wire.Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
+        capabilities = ["users", "members", "status", "backup"]
+        self.change_role("admin", granted=[everything], capabilities_granted=capabilities)
+        self.change(add_role=wire.AddRole(name="team-a"))
+        self.change_role("team-a", granted=[BELOW_A])
+        self.change(add_user=wire.AddUser(name="ann", roles=["admin"]))
+        self.change(add_user=wire.AddUser(name="bob", roles=["team-a"]))
+        self.change(add_user=wire.AddUser(name="cat"))
+        self.change(set_auth=wire.SetAuth(enabled=True))
+
+    def change(self, who: Identity | None = ANN, **command: object) -> wire.Error:
+        """A command for the catalog."""
+        return self.do(wire.Submission(**command), who, CATALOG_GROUP)  # type: ignore[arg-type]
+
+    def change_role(self, name: str, **changes: object) -> None:
+        error = self.change(change_role=wire.ChangeRole(name=name, **changes))  # type: ignore[arg-type]
+        assert not error.code, error
+
+    def answer(
+        self, submission: wire.Submission, who: Identity | None, group: int = GROUP
+    ) -> wire.Result:
+        machine = self.machine
+        ids = machine.request()
+        machine.turn(Proposed(CLIENT, group, ids, encoded(submission), identity=who))
+        machine.settle()
+        machine.tick()
+        return machine.answers[ids[0]]
+
+    def do(
+        self, submission: wire.Submission, who: Identity | None, group: int = GROUP
+    ) -> wire.Error:
+        """Why a command was refused; empty when it was done."""
+        return self.answer(submission, who, group).error
+
+    def ask(self, query: wire.Query, who: Identity | None, group: int = GROUP) -> wire.Error:
+        machine = self.machine
+        ids = machine.request()
+        machine.turn(Asked(CLIENT, group, ids, (query,), identity=who))
+        machine.settle()
+        return machine.answers[ids[0]].error
+
+
+@pytest.fixture
+def node() -> Guarded:
+    return Guarded()
+
+
+def test_nobody_is_asked_before_rights_count() -> None:
+    machine = alone()
+    (request,) = machine.propose(put(b"x"))
+    machine.settle()
+    assert machine.answers[request].put.revision
+
+
+def test_a_command_takes_the_right_to_it(node: Guarded) -> None:
+    assert not node.do(put(b"a/x"), BOB).code
+    refusal = node.do(put(b"b/x"), BOB)
+    assert refusal.code == wire.PERMISSION_DENIED
+    assert refusal.message == "none of your roles may write the key 'b/x'"
+    assert node.do(put(b"a/x"), CAT).code == wire.PERMISSION_DENIED
+    assert node.do(put(b"a/x"), None).code == wire.UNAUTHENTICATED
+
+
+@pytest.mark.parametrize("stale", [False, True])
+def test_so_does_a_query_from_whatever_replica(node: Guarded, stale: bool) -> None:
+    assert not node.ask(get(b"a/x", stale=stale), BOB).code
+    assert node.ask(get(b"b/x", stale=stale), BOB).code == wire.PERMISSION_DENIED
+    assert node.ask(get(b"a/x", stale=stale), None).code == wire.UNAUTHENTICATED
+
+
+def test_members_and_users_are_changed_by_who_may(node: Guarded) -> None:
+    removal = {"remove_user": wire.RemoveUser(name="cat")}
+    assert node.change(BOB, **removal).code == wire.PERMISSION_DENIED
+    assert node.change(None, **removal).code == wire.UNAUTHENTICATED
+    add = {"add_member": wire.AddMember(name="n9", address="n9:7400")}
+    assert node.change(BOB, **add).code == wire.PERMISSION_DENIED
+    members = wire.Query(members=wire.MembersQuery())
+    assert node.ask(members, BOB, CATALOG_GROUP).code == wire.PERMISSION_DENIED
+    assert not node.ask(members, ANN, CATALOG_GROUP).code
+    assert not node.change(ANN, **removal).code
+
+
+def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> None:
+    refusal = node.machine.manager.access.refuse(BOB, "status")
+    assert refusal is not None
+    assert refusal.message.endswith("the capability status (members and backup include it)")
+
+
+def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None:
+    """A start of all nodes goes on from there, and so does a token that is made from a disk."""
+    machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
+    catalog, access = machine.manager.replicas[CATALOG_GROUP], machine.manager.access
+    machine.tick(5)
+    token, entries = access.issue(BOB, 800), catalog.applied[0]
+    machine.tick(1000)
+    assert catalog.log_time - catalog.machine.status().log_time <= STAMP_MS
+    assert catalog.applied[0] - entries < 10
+    machine.start()
+    machine.tick(machine.config.election_ticks_max + 1)
+    refusal = machine.manager.access.identify("", token)
+    assert isinstance(refusal, wire.Error)
+    assert "expired" in refusal.message
+
+
+def test_a_catalog_without_users_stays_quiet() -> None:
+    machine = alone(dataclasses.replace(GUARDED, tick_ms=1000))
+    machine.tick(20)
+    catalog = machine.manager.replicas[CATALOG_GROUP]
+    assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) == []
+
+
+def test_nobody_but_a_node_says_what_signs_tokens(node: Guarded) -> None:
+    assert node.change(set_token_key=wire.SetTokenKey(key=b"k" * 32)).code
+
+
+def test_a_user_that_comes_again_is_another_one(node: Guarded) -> None:
+    node.change(remove_user=wire.RemoveUser(name="bob"))
+    assert node.do(put(b"a/x"), BOB).code == wire.UNAUTHENTICATED
+    node.change(add_user=wire.AddUser(name="bob", roles=["team-a"]))
+    assert node.do(put(b"a/x"), BOB).code == wire.UNAUTHENTICATED
+    assert not node.do(put(b"a/x"), Identity(4, "bob")).code
+
+
+def test_a_new_password_ends_what_the_old_one_has_opened(node: Guarded) -> None:
+    by_password = Identity(2, "bob", node.machine.manager.access.user("bob").password_version)  # type: ignore[union-attr]
+    assert not node.do(put(b"a/x"), by_password).code
+    node.change(set_password=wire.SetPassword(name="bob"))
+    assert node.do(put(b"a/x"), by_password).code == wire.UNAUTHENTICATED
+    assert not node.do(put(b"a/x"), BOB).code, "a certificate goes on"
+
+
+def test_rights_do_not_count_without_tls() -> None:
+    machine = alone()
+    (request,) = machine.request()
+    enable = wire.Submission(set_auth=wire.SetAuth(enabled=True))
+    machine.tick(10)
+    machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(raised())))
+    machine.settle()
+    (request,) = machine.request()
+    machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(enable)))
+    assert "nodes need TLS" in machine.error(request).message
+
+
+def raised() -> wire.Submission:
+    return wire.Submission(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
+
+
+def test_rights_do_not_count_while_a_node_would_not_hear_of_them() -> None:
+    cluster = Trio(GUARDED)
+    leader, _, away = cluster.machines
+    cluster.elect(leader)
+    cluster.tick(20)
+    leader.turn(PeerDisconnected(away.identity))
+    for command in (raised(), wire.Submission(set_auth=wire.SetAuth(enabled=True))):
+        (request,) = leader.request()
+        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
+        cluster.settle()
+    assert "n3 cannot be reached" in leader.error(request).message
+
+
+@pytest.mark.parametrize(
+    ("accepts_plaintext", "reason"),
+    [(True, "n3 still accepts connections without TLS"), (None, "n3 runs an older release")],
+)
+def test_enabling_auth_with_a_follower_not_known_to_be_strict_is_rejected(
+    accepts_plaintext: bool | None, reason: str
+) -> None:
+    cluster = Trio(GUARDED)
+    leader, _, follower = cluster.machines
+    cluster.elect(leader)
+    cluster.tick(20)
+    leader.turn(PeerConnected(follower.identity, accepts_plaintext))
+    for command in (raised(), wire.Submission(set_auth=wire.SetAuth(enabled=True))):
+        (request,) = leader.request()
+        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
+        cluster.settle()
+    assert reason in leader.error(request).message
+
+
+# --- Watches ---
+
+
+def watch(node: Guarded, number: int, key: bytes, range_end: bytes, who: Identity) -> None:
+    created = WatchCreate(watch=number, group=GROUP, key=key, range_end=range_end)
+    effects = node.machine.turn(WatchesAsked(CLIENT, (created,), identity=who))
+    node.ended = [end for watched in effects.watched for end in watched.ended]  # type: ignore[attr-defined]
+
+
+def test_a_watch_takes_the_right_to_all_that_it_sees(node: Guarded) -> None:
+    watch(node, 1, b"a/x", b"\x00", BOB)
+    assert [(number, error.code) for number, error in node.ended] == [(1, wire.PERMISSION_DENIED)]  # type: ignore[attr-defined]
+    watch(node, 2, b"a/", b"a0", BOB)
+    assert not node.ended  # type: ignore[attr-defined]
+
+
+def test_a_watch_ends_when_its_right_is_taken_away(node: Guarded) -> None:
+    watch(node, 1, b"a/", b"a0", BOB)
+    ended: list[tuple[int, wire.Error]] = []
+    machine, turn_host = node.machine, node.machine.turn_host
+
+    def turn(events: object) -> object:
+        effects = turn_host(events)  # type: ignore[arg-type]
+        ended.extend(end for watched in effects.watched for end in watched.ended)
+        return effects
+
+    machine.turn_host = turn  # type: ignore[assignment, method-assign]
+    node.change_role("admin", users_added=["cat"])
+    assert not ended
+    node.change_role("team-a", revoked=[BELOW_A])
+    assert [(number, error.code) for number, error in ended] == [(1, wire.PERMISSION_DENIED)]
+
+
+# --- Sessions, leases and request ids belong to somebody ---
+
+
+def open_session(node: Guarded, who: Identity) -> int:
+    opened = node.answer(wire.Submission(session_open=wire.SessionOpen()), who)
+    return opened.session_open.session
+
+
+def test_a_session_answers_its_owner_alone(node: Guarded) -> None:
+    session = open_session(node, ANN)
+    command = put(b"a/x")
+    command.put.previous = True
+    command.session, command.sequence, command.acknowledged_below = session, 1, 1
+    assert node.answer(command, ANN).HasField("put")
+    assert node.do(command, BOB).code == wire.SESSION_EXPIRED
+    closing = wire.Submission(session_close=wire.SessionClose(session=session))
+    assert not node.do(closing, BOB).code
+    assert node.answer(command, ANN).HasField("put"), "nobody else has closed it"
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_what_was_begun_before_rights_counted_is_the_first_user_s(restarted: bool) -> None:
+    harness = Harness()
+    harness.level = USERS_LEVEL
+    session = harness.open_session()
+    lease = harness.do(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)))
+    renewal = wire.Submission(
+        lease_keep_alive=wire.LeaseKeepAlive(leases=[lease.lease_grant.lease])
+    )
+    in_session, with_id = put(b"a"), put(b"b")
+    in_session.session, in_session.sequence = session, 1
+    with_id.request.id, with_id.request.digest = b"once", b"d" * 16
+    commands = (in_session, with_id, renewal)
+    before = [harness.do(command) for command in commands]
+    if restarted:
+        harness.restart()
+    for user in (ANN.number, BOB.number, ANN.number):
+        for command in commands:
+            command.principal = user
+        after = [harness.do(command) for command in commands]
+        if user == ANN.number:
+            assert after == before, "what was sent again is answered again"
+        else:
+            assert after[0].error.code == wire.SESSION_EXPIRED
+            assert list(after[2].lease_keep_alive.ttl_ms) == [0]
+        if restarted:
+            harness.restart()
+
+
+def test_a_name_that_a_client_gives_itself_counts_for_nothing(node: Guarded) -> None:
+    session = open_session(node, ANN)
+    command = put(b"a/x")
+    command.session, command.sequence, command.principal = session, 1, ANN.number
+    assert node.do(command, BOB).code == wire.SESSION_EXPIRED
+
+
+def test_a_lease_obeys_its_owner(node: Guarded) -> None:
+    lease = node.answer(
+        wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), ANN
+    ).lease_grant.lease
+    attach = put(b"a/x")
+    attach.put.lease = lease
+    assert node.do(attach, BOB).code == wire.LEASE_NOT_FOUND
+    renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=[lease]))
+    assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0]
+    assert list(node.answer(renewal, ANN).lease_keep_alive.ttl_ms) == [60_000]
+    revoke = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=lease))
+    assert node.do(revoke, BOB).code == wire.LEASE_NOT_FOUND
+    assert not node.do(revoke, ANN).code
+
+
+def test_a_lease_does_not_outlast_the_right_to_its_keys(node: Guarded) -> None:
+    leases = [
+        node.answer(
+            wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), BOB
+        ).lease_grant.lease
+        for _ in range(2)
+    ]
+    attach = put(b"a/x")
+    attach.put.lease = leases[0]
+    assert not node.do(attach, BOB).code
+    renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
+    assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [60_000, 60_000]
+    node.change_role("team-a", revoked=[BELOW_A])
+    assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0, 60_000]
+
+
+def test_who_may_write_nothing_begins_no_lease(node: Guarded) -> None:
+    assert node.do(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000)), CAT).code
+
+
+def test_who_may_write_everything_ends_the_lease_of_somebody_else(node: Guarded) -> None:
+    granted = node.answer(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), BOB)
+    lease = granted.lease_grant.lease
+    revoke = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=lease))
+    assert not node.do(revoke, ANN).code
+
+
+def test_a_request_id_is_known_after_rights_have_ceased_to_count(node: Guarded) -> None:
+    command = put(b"a/x")
+    command.request.id, command.request.digest = b"once", b"d" * 16
+    first = node.answer(command, BOB).put.revision
+    assert not node.change(set_auth=wire.SetAuth(enabled=False)).code
+    assert node.answer(command, None).put.revision == first
+    command.request.digest = b"e" * 16
+    assert node.answer(command, None).put.revision == first + 1, "of somebody else"
+
+
+def test_a_request_id_is_known_to_its_user(node: Guarded) -> None:
+    command = put(b"a/x")
+    command.request.id, command.request.digest = b"once", b"d" * 16
+    first = node.answer(command, ANN).put.revision
+    assert node.answer(command, ANN).put.revision == first
+    assert node.answer(command, BOB).put.revision > first
+    command.request.id += encoded_owner(ANN.number)
+    assert node.answer(command, BOB).put.revision > first + 1, "no id leads to another user's"
+
+
+# --- Without the leader of the catalog ---
+
+
+def test_a_node_that_hears_nothing_refuses_rather_than_trusts(node: Guarded) -> None:
+    access, machine = node.machine.manager.access, node.machine
+    later = machine.now + BLIND_MS
+    catalog = machine.manager.replicas.pop(CATALOG_GROUP)
+    access.tick(later)
+    machine.manager.replicas[CATALOG_GROUP] = catalog
+    assert access.refuse(ANN, "members") is None
+    access._now = later + 1
+    refusal = access.refuse(ANN, "members")
+    assert refusal is not None
+    assert refusal.code == wire.UNAVAILABLE
+    assert access.refuse(ANN, "status") is None, "somebody has to see what is wrong"
+    assert access.refuse(BOB, "status") is not None
+
+
+def test_a_node_that_has_lost_its_copy_of_the_catalog_lets_nobody_in(node: Guarded) -> None:
+    node.machine.manager.replicas[CATALOG_GROUP].consensus.lose_state()
+    for who in (None, CAT, ANN):
+        assert node.do(put(b"a/x"), who).code == wire.UNAVAILABLE
+        refusal = node.machine.manager.access.refuse(who, "status")
+        assert refusal is not None
+        assert refusal.code == wire.UNAVAILABLE

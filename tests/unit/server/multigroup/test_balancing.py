@@ -1,0 +1,371 @@
+"""Partitions and their leaders spread over hosts as these come, go, drain and die."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import pairwise
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.events import (
+    Bootstrapped,
+    JoinRequested,
+    PeerConnected,
+    PeerDisconnected,
+    Proposed,
+    TransferAsked,
+)
+from kvorum_server.multigroup.balancing import HAND_OVER_TICKS
+from kvorum_server.multigroup.membership import REPORT_TICKS
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    GroupId,
+    NodeId,
+    PreVoteRequest,
+    PreVoteResponse,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    PLENTY,
+    Machine,
+    Sent,
+    Trio,
+    encoded,
+    trio,
+)
+
+PARTITIONS = 4
+REPLICAS = 3
+PATIENCE_TICKS = 1200
+QUICK = replace(CONFIG, preferred_leader_wait_ms=200, node_absence_ms_max=3000)
+
+
+class Spread(Trio):
+    """Four nodes that share four partitions, or more."""
+
+    def __init__(self, partitions: int = PARTITIONS, replicas: int = REPLICAS) -> None:
+        super().__init__(QUICK, 4, partitions=partitions, replicas=replicas)
+        self.partitions = range(1, partitions + 1)
+
+    def up(self) -> list[Machine]:
+        return [m for m in self.machines if m.identity not in self.cut_off]
+
+    def leader(self, group: GroupId) -> Machine | None:
+        led = [m for m in self.up() if group in m.manager.replicas and m.is_leader(group)]
+        return led[0] if len(led) == 1 else None
+
+    def catalog(self) -> wire.MembersResult:
+        """What the leader of the catalog has applied."""
+        leader = self.leader(CATALOG_GROUP)
+        assert leader is not None
+        assert leader.manager.directory.catalog is not None
+        answer = leader.manager.directory.catalog.read(wire.Query(members=wire.MembersQuery()))
+        assert isinstance(answer, wire.Result)
+        return answer.members
+
+    def tell(self, submission: wire.Submission) -> None:
+        """An operator's command to the catalog, which takes it."""
+        leader = self.leader(CATALOG_GROUP)
+        assert leader is not None
+        (request,) = leader.request()
+        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(submission)))
+        self.settle()
+        assert leader.answers[request].HasField("done"), leader.answers[request]
+
+    def holders(self) -> dict[GroupId, set[NodeId | None]]:
+        """Who votes in each partition, as its leader has applied it."""
+        found: dict[GroupId, set[NodeId | None]] = {}
+        for group in self.partitions:
+            leader = self.leader(group)
+            known = None if leader is None else leader.manager.replicas[group].applied_configuration
+            if known is not None and not known.is_joint and not known.learners:
+                found[group] = {known.identity_of(voter) for voter in known.voters}
+        return found
+
+    def loads(self) -> dict[NodeId | None, int]:
+        """How many partitions each node holds; empty while any of them changes."""
+        holders = self.holders()
+        if len(holders) < len(self.partitions):
+            return {}
+        return dict(Counter(identity for voters in holders.values() for identity in voters))
+
+    def is_led_as_preferred(self) -> bool:
+        """Whether each partition is led by the node of its first seat."""
+        return self.leader(CATALOG_GROUP) is not None and all(
+            (leader := self.leader(placement.group)) is not None
+            and leader.identity == placement.seats[0].identity
+            for placement in self.catalog().placements
+            if placement.group != CATALOG_GROUP
+        )
+
+    def until(self, reached: Callable[[], bool]) -> int:
+        """Ticks until it is so; how many that took."""
+        for ticks in range(PATIENCE_TICKS):
+            if reached():
+                return ticks
+            self.tick()
+        raise AssertionError((self.loads(), self.catalog()))
+
+    def lose(self, machine: Machine) -> None:
+        """A node is cut off from the others."""
+        self.cut_off = {machine.identity}
+        for other in self.up():
+            other.turn(PeerDisconnected(machine.identity))
+            machine.turn(PeerDisconnected(other.identity))
+
+    def find(self, machine: Machine) -> None:
+        """It is back."""
+        self.cut_off = set()
+        for other in self.up():
+            if other is not machine:
+                machine.now = max(machine.now, other.now)
+                other.turn(PeerConnected(machine.identity))
+                machine.turn(PeerConnected(other.identity))
+
+
+def settled() -> Spread:
+    cluster = Spread()
+    cluster.until(cluster.is_led_as_preferred)
+    return cluster
+
+
+def test_the_nodes_of_the_first_seats_come_to_lead_one_each_and_stay() -> None:
+    cluster = settled()
+    leaders = [cluster.leader(group) for group in cluster.partitions]
+    assert len({leader.identity for leader in leaders if leader is not None}) == PARTITIONS
+    assert cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3}
+    terms = [
+        m.manager.replicas[g].consensus.term for m in cluster.machines for g in m.manager.replicas
+    ]
+    cluster.tick(100)
+    assert terms == [
+        m.manager.replicas[g].consensus.term for m in cluster.machines for g in m.manager.replicas
+    ]
+
+
+def test_a_node_hands_over_one_group_after_the_other() -> None:
+    cluster = Spread(12)
+    cluster.until(lambda: all(map(cluster.leader, cluster.partitions)))
+    handed_over: dict[NodeId, list[int]] = {}
+    for ticks in range(PATIENCE_TICKS):
+        if cluster.is_led_as_preferred():
+            break
+        before = {group: cluster.leader(group) for group in cluster.partitions}
+        cluster.tick()
+        for group, leader in before.items():
+            if leader is not None and leader is not cluster.leader(group):
+                handed_over.setdefault(leader.identity, []).append(ticks)
+    assert cluster.is_led_as_preferred()
+    assert max(map(len, handed_over.values())) > 1
+    for times in handed_over.values():
+        assert all(later - one >= HAND_OVER_TICKS for one, later in pairwise(times))
+
+
+def test_a_node_that_joins_gets_its_share() -> None:
+    cluster = settled()
+    cluster.tell(wire.Submission(add_member=wire.AddMember(name="n5", address="n5:7400")))
+    machine = cluster.add(55)
+    leader = cluster.leader(CATALOG_GROUP)
+    assert leader is not None
+    leader.turn(JoinRequested(55, "n5", "n5:7400", 1))
+    cluster.settle()
+    machine.turn(Bootstrapped(cluster.bootstrap))
+    cluster.until(lambda: cluster.loads().get(55, 0) == 2)
+    cluster.until(cluster.is_led_as_preferred)
+    assert sorted(cluster.loads().values()) == [2, 2, 2, 3, 3]
+
+
+def test_a_node_without_disk_space_gets_nothing_and_keeps_what_it_has() -> None:
+    cluster = settled()
+    fourth = cluster.named(44)
+    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
+    fourth.free_bytes = 0
+    cluster.tick(50)
+    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
+    cluster.tick(200)
+    assert cluster.loads() == {11: 4, 22: 4, 33: 4}
+    fourth.free_bytes = PLENTY
+    cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
+    fourth.free_bytes = 0
+    cluster.tick(200)
+    assert cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3}
+
+
+def test_a_member_that_drains_holds_nothing_and_stays() -> None:
+    cluster = settled()
+    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
+    fourth = cluster.named(44)
+    cluster.until(lambda: set(fourth.manager.replicas) == {CATALOG_GROUP})
+    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
+    cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
+
+
+def test_a_preferred_leader_that_does_not_take_over_is_asked_less_and_less_often() -> None:
+    cluster = settled()
+    preferred = cluster.leader(1)
+    assert preferred is not None
+    other = next(m for m in cluster.machines if m is not preferred and 1 in m.manager.replicas)
+    preferred.turn(TransferAsked(1, other.identity))
+    cluster.until(lambda: cluster.leader(1) is other)
+    asked: list[int] = []
+
+    def without_the_lead(sent: list[Sent]) -> list[Sent]:
+        handed = [one for one in sent if isinstance(one[2].message, TimeoutNow)]
+        asked.extend(other.now for _ in handed)
+        return [one for one in sent if one not in handed]
+
+    cluster.fate = without_the_lead
+    cluster.tick(600)
+    # With every heartbeat as long as the hand-over lasts; then there is a pause.
+    heartbeat_ms = QUICK.heartbeat_ticks * QUICK.tick_ms
+    pauses = [later - one for one, later in pairwise(asked) if later - one > heartbeat_ms]
+    assert len(pauses) >= 4
+    assert all(later > 1.5 * one for one, later in pairwise(pauses))
+    cluster.fate = lambda sent: sent
+    cluster.until(cluster.is_led_as_preferred)
+
+
+def test_nobody_hands_over_by_an_old_copy_of_the_catalog() -> None:
+    """While the catalog is away, two nodes may disagree for long on who of them should lead."""
+    cluster = settled()
+    catalog = cluster.leader(CATALOG_GROUP)
+    placement = next(
+        placement
+        for placement in cluster.catalog().placements
+        if placement.group and catalog not in (cluster.leader(placement.group), None)
+    )
+    group, seats = placement.group, list(placement.seats)
+    successor = next(
+        cluster.named(seat.identity)
+        for seat in seats[1:]
+        if catalog is not None and seat.identity != catalog.identity
+    )
+    cluster.fate = lambda sent: [
+        one for one in sent if (one[1], one[2].group) != (successor.identity, CATALOG_GROUP)
+    ]
+    seats.sort(key=lambda seat: seat.identity != successor.identity)
+    cluster.tell(wire.Submission(place_group=wire.PlaceGroup(group=group, seats=seats)))
+    cluster.until(lambda: cluster.leader(group) is successor)
+    for _ in range(10 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms):
+        cluster.tick()
+        assert cluster.leader(group) is successor
+
+
+def test_status_says_why_a_member_cannot_be_emptied() -> None:
+    cluster = settled()
+    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.lose(cluster.named(33))
+    cluster.until(
+        lambda: (
+            (leader := cluster.leader(CATALOG_GROUP)) is not None
+            and leader.manager.replicas[CATALOG_GROUP].waiting_for
+            == "n4 cannot be emptied: partitions need 3 other nodes"
+        )
+    )
+
+
+def test_a_member_that_is_removed_is_emptied_first_by_itself() -> None:
+    cluster = settled()
+    cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name="n1")))
+    cluster.until(lambda: cluster.named(11).manager.was_removed)
+    assert cluster.loads() == {22: 4, 33: 4, 44: 4}
+
+
+def test_a_member_with_the_only_replica_of_a_partition_can_be_removed() -> None:
+    cluster = Spread(replicas=1)
+    cluster.until(cluster.is_led_as_preferred)
+    leader = cluster.leader(CATALOG_GROUP)
+    assert leader is not None
+    catalog = leader.manager.replicas[CATALOG_GROUP].consensus
+    cluster.until(lambda: catalog.with_state().issuperset(catalog.configuration.replicas()))
+    name = leader.manager.directory.name_of(leader.identity)
+    cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name=name)))
+    cluster.until(lambda: leader.manager.was_removed)
+    assert sorted(cluster.loads().values()) == [1, 1, 2]
+
+
+def test_what_a_lost_node_held_moves_and_comes_back_with_it() -> None:
+    cluster = settled()
+    lost = cluster.named(44)
+    cluster.lose(lost)
+    ticks = cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
+    assert ticks * QUICK.tick_ms > QUICK.node_absence_ms_max
+    cluster.find(lost)
+    cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
+    cluster.until(cluster.is_led_as_preferred)
+
+
+def test_a_node_says_what_it_was_started_with() -> None:
+    cluster = settled()
+    moved = cluster.named(22)
+    moved.config = replace(QUICK, zone="rack 7", weight=2)
+    moved.crash()
+    moved.start()
+    cluster.until(
+        lambda: (
+            cluster.leader(CATALOG_GROUP) is not None
+            and [(one.zone, one.weight) for one in cluster.catalog().members if one.identity == 22]
+            == [("rack 7", 2)]
+        )
+    )
+
+
+def test_who_leads_the_only_partition_leads_the_catalog_too() -> None:
+    cluster = Trio(QUICK)
+    first, second, _ = cluster.machines
+    cluster.elect(first)
+    cluster.tick(2 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms)
+    assert first.is_leader(CATALOG_GROUP)
+    first.turn(TransferAsked(GROUP, second.identity))
+    cluster.settle()
+    assert second.is_leader(GROUP)
+    assert first.is_leader(CATALOG_GROUP), "it waits to see whether that lasts"
+    cluster.tick(2 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms)
+    assert second.is_leader(GROUP)
+    assert second.is_leader(CATALOG_GROUP)
+
+
+def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_running() -> None:
+    cluster = trio(replace(QUICK, preferred_leader_wait_ms=10**6))
+    first, second, _ = cluster.machines
+    add = wire.Submission(add_member=wire.AddMember(name="n4", address="n4:7400"))
+    first.turn(Proposed(CLIENT, CATALOG_GROUP, first.request(), encoded(add)))
+    cluster.settle()
+    newcomer = cluster.add(44)
+
+    # The join commits, but the other voters never learn that. Only the second node can win the
+    # catalog's next election, and it cannot commit an entry of its own.
+    def passes(sent: Sent) -> bool:
+        sender, target, envelope = sent
+        if envelope.group != CATALOG_GROUP or 44 not in first.manager.directory.addresses():
+            return True
+        if sender in (first, newcomer):
+            return target in (first.identity, newcomer.identity)
+        if sender is second:
+            return isinstance(envelope.message, PreVoteRequest | VoteRequest)
+        return isinstance(envelope.message, PreVoteResponse | VoteResponse)
+
+    cluster.fate = lambda sent: list(filter(passes, sent))
+    first.turn(JoinRequested(44, "n4", "n4:7400", 1))
+    cluster.settle()
+    newcomer.turn(Bootstrapped(cluster.bootstrap))
+    cluster.tick(2 * REPORT_TICKS)
+    first.turn(TransferAsked(GROUP, newcomer.identity))
+    cluster.settle()
+    for _ in range(PATIENCE_TICKS):
+        if not second.is_leader(CATALOG_GROUP):
+            cluster.tick()
+    assert second.is_leader(CATALOG_GROUP)
+    assert second.manager.directory.leader_of(GROUP) == newcomer.identity
+    assert newcomer.identity not in second.manager.directory.addresses()
+    cluster.tick(REPORT_TICKS)
+
+    cluster.fate = lambda sent: sent
+    cluster.tick(100)
+    assert newcomer.identity in second.manager.directory.addresses()

@@ -1,0 +1,207 @@
+"""What nodes ask of each other's groups; the test carries the messages."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.config import Config
+from kvorum_server.events import Proposed
+from kvorum_server.multigroup.group_requests import RETRY_TICKS_MIN
+from kvorum_server.multigroup.leadership import hand_over
+from kvorum_server.replica.batching import busy_result
+from kvorum_server.types import AppendRequest, GroupAnswer, GroupCall, GroupId
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    Machine,
+    Sent,
+    Trio,
+    encoded,
+    put,
+)
+
+PRIMARY, OTHER = 1, 2
+
+
+def two_leaders(log_inflight_bytes_max: int = CONFIG.log_inflight_bytes_max) -> Trio:
+    """Two partitions on three nodes; each is led by another one."""
+    config = Config(
+        segment_bytes=CONFIG.segment_bytes, log_inflight_bytes_max=log_inflight_bytes_max
+    )
+    cluster = Trio(config, partitions=2)
+    cluster.elect(cluster.machines[0])
+    cluster.tick(4)
+    for group, machine in ((PRIMARY, cluster.machines[0]), (OTHER, cluster.machines[1])):
+        leader = leader_of(cluster, group)
+        if leader is not machine:
+            hand_over(leader.manager.replicas[group], leader.manager.peers, machine.identity)
+            cluster.tick(4)
+        assert leader_of(cluster, group) is machine
+    return cluster
+
+
+def leader_of(cluster: Trio, group: GroupId) -> Machine:
+    (leader,) = [machine for machine in cluster.machines if machine.is_leader(group)]
+    return leader
+
+
+def tell(cluster: Trio, group: GroupId, submission: wire.Submission) -> wire.Result:
+    """A client's command, and its answer."""
+    leader = leader_of(cluster, group)
+    (request,) = leader.request()
+    leader.turn(Proposed(CLIENT, group, (request,), encoded(submission)))
+    cluster.settle()
+    return leader.answers[request]
+
+
+def transfer(cluster: Trio) -> wire.TransactionId:
+    """A transaction that is prepared in the other group."""
+    session = tell(cluster, OTHER, wire.Submission(session_open=wire.SessionOpen()))
+    identity = wire.TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
+    prepare = wire.Submission(
+        session=session.session_open.session,
+        sequence=1,
+        prepare=wire.Prepare(
+            transaction=identity,
+            part=wire.TransactionPart(writes=[wire.Operation(put=wire.Put(key=b"b", value=b"2"))]),
+        ),
+    )
+    assert tell(cluster, OTHER, prepare).HasField("done")
+    return identity
+
+
+def commit(cluster: Trio, identity: wire.TransactionId) -> None:
+    decide = wire.Decide(transaction=identity, commit=True, participants=[OTHER])
+    result = tell(cluster, PRIMARY, wire.Submission(decide=decide))
+    assert result.decide.outcome == wire.COMMITTED
+
+
+def other_value(cluster: Trio) -> bytes | None:
+    """What the other group has under the key; None while nobody may read it."""
+    leader = leader_of(cluster, OTHER)
+    result = leader.manager.replicas[OTHER].machine.read(wire.Query(get=wire.Get(key=b"b")))
+    assert isinstance(result, wire.Result)
+    return result.get.item.value if result.HasField("get") else None
+
+
+def test_whoever_has_decided_sees_to_the_others() -> None:
+    """A lock that nobody has met may wait a tick for company in the log, and so may the books."""
+    cluster = two_leaders()
+    commit(cluster, transfer(cluster))
+    cluster.tick()
+    assert other_value(cluster) == b"2"
+    cluster.tick()
+    for group in (PRIMARY, OTHER):
+        machine = leader_of(cluster, group).manager.replicas[group].machine
+        assert list(machine.deferred_requests(1 << 40, ())) == []
+
+
+@pytest.mark.parametrize("lost", [GroupCall, GroupAnswer])
+def test_what_is_lost_is_asked_again(lost: type) -> None:
+    cluster = two_leaders()
+    identity = transfer(cluster)
+
+    def lose(sent: list[Sent]) -> list[Sent]:
+        return [one for one in sent if not isinstance(one[2].message, lost)]
+
+    cluster.fate = lose
+    commit(cluster, identity)
+    cluster.tick()
+    assert (other_value(cluster) is None) == (lost is GroupCall)
+    cluster.fate = lambda sent: sent
+    cluster.tick(RETRY_TICKS_MIN + 2)
+    assert other_value(cluster) == b"2"
+    assert (
+        list(leader_of(cluster, PRIMARY).manager.replicas[PRIMARY].machine.deferred_requests(0, ()))
+        == []
+    )
+
+
+def test_a_leader_with_too_much_to_do_is_asked_again_at_the_next_tick() -> None:
+    """Somebody may be waiting for the lock."""
+    cluster = two_leaders()
+    identity = transfer(cluster)
+    nodes = {machine.identity: machine for machine in cluster.machines}
+    refused = []
+
+    def refuse(sent: list[Sent]) -> list[Sent]:
+        left = []
+        for one in sent:
+            sender, target, envelope = one
+            if isinstance(envelope.message, GroupCall):
+                answer = GroupAnswer(envelope.message.number, busy_result(1))
+                one = (nodes[target], sender.identity, replace(envelope, message=answer))
+                refused.append(target)
+            left.append(one)
+        return left
+
+    cluster.fate = refuse
+    commit(cluster, identity)
+    assert refused == [cluster.machines[1].identity], "nobody else can do it"
+    assert other_value(cluster) is None
+    cluster.fate = lambda sent: sent
+    cluster.tick(2)
+    assert other_value(cluster) == b"2"
+
+
+def test_what_was_found_out_waits_for_room_in_the_log() -> None:
+    """Found out anew for as long as a log is full, it would fill the logs of the others."""
+    cluster = two_leaders(log_inflight_bytes_max=1)
+    identity = transfer(cluster)
+    lost: tuple[GroupId, type] = (OTHER, GroupCall)
+    finishes = 0
+
+    def lose(sent: list[Sent]) -> list[Sent]:
+        nonlocal finishes
+        left = [one for one in sent if (one[2].group, type(one[2].message)) != lost]
+        calls = [one[2].message for one in left if isinstance(one[2].message, GroupCall)]
+        for call in calls:
+            (submission,) = wire.CommandBatch.FromString(call.commands).submissions
+            finishes += submission.HasField("finish")
+        return left
+
+    cluster.fate = lose
+    commit(cluster, identity)
+    leader, lost = leader_of(cluster, PRIMARY), (PRIMARY, AppendRequest)
+    leader.turn(Proposed(CLIENT, PRIMARY, leader.request(), encoded(put(b"a"))))
+    cluster.tick(RETRY_TICKS_MIN + 2)
+    assert finishes == 1
+    cluster.tick(3 * RETRY_TICKS_MIN)
+    lost = (PRIMARY, GroupCall)
+    cluster.tick(2)
+    assert other_value(cluster) == b"2"
+    assert list(leader.manager.replicas[PRIMARY].machine.deferred_requests(0, ())) == []
+    assert finishes == 1
+
+
+def test_a_new_leader_goes_on_with_what_was_decided() -> None:
+    cluster = two_leaders()
+    identity = transfer(cluster)
+    cluster.fate = lambda sent: [one for one in sent if not isinstance(one[2].message, GroupCall)]
+    commit(cluster, identity)
+    cluster.fate = lambda sent: sent
+    old, new = cluster.machines[0], cluster.machines[2]
+    hand_over(old.manager.replicas[PRIMARY], old.manager.peers, new.identity)
+    cluster.tick(4)
+    assert leader_of(cluster, PRIMARY) is new
+    assert other_value(cluster) == b"2"
+
+
+def test_locks_of_a_dead_client_go_when_its_time_is_over() -> None:
+    cluster = two_leaders()
+    transfer(cluster)
+    cluster.tick(CONFIG.transaction_patience_ms // CONFIG.tick_ms + RETRY_TICKS_MIN)
+    assert other_value(cluster) is None
+    log_time = leader_of(cluster, PRIMARY).manager.replicas[PRIMARY].log_time
+    cluster.tick((5000 - log_time) // CONFIG.tick_ms + 2 * RETRY_TICKS_MIN)
+    tell(cluster, OTHER, put(b"b", b"free"))
+    assert other_value(cluster) == b"free"
+
+
+def test_no_client_may_finish_a_transaction() -> None:
+    cluster = two_leaders()
+    identity = transfer(cluster)
+    finish = wire.Submission(finish=wire.Finish(transaction=identity, committed=True))
+    assert tell(cluster, OTHER, finish).error.code == wire.INVALID_REQUEST
+    assert other_value(cluster) is None

@@ -1,0 +1,38 @@
+"""New and restored clusters reach the feature level of their bootstrap record."""
+
+from pathlib import Path
+
+import pytest
+
+from kvorum_server.config import Config, ConfigError
+from kvorum_server.events import Bootstrapped
+from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.multigroup.membership import REPORT_TICKS
+from kvorum_server.offline.restore import restore
+from kvorum_server.types import FEATURE_LEVEL
+from tests.unit.server.multigroup.manager_setup import CONFIG, Machine
+from tests.unit.server.offline.test_restore import bootstrap_record, file_of, opened, quiet, wanted
+
+
+@pytest.mark.parametrize("level", range(1, FEATURE_LEVEL + 1))
+def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: Path) -> None:
+    file_of(tmp_path / "a.kvb", level=level)
+    alone = InitialCluster.parse("n1=127.0.0.1:7400")
+    restore(wanted(tmp_path, cluster=alone, replicas=1), quiet)
+    bootstrap = bootstrap_record(tmp_path / "n1")
+    machine = Machine(bootstrap.members[0].identity)
+    machine.turn(Bootstrapped(bootstrap))
+    machine.tick(CONFIG.election_ticks_max + 3 * REPORT_TICKS)
+    assert machine.manager.directory.level == level
+
+
+def test_restored_node_has_the_highest_level_before_any_election(tmp_path: Path) -> None:
+    file_of(tmp_path / "a.kvb", level=FEATURE_LEVEL)
+    restore(wanted(tmp_path), quiet)
+    _, manager, _ = opened(tmp_path / "n1")
+    assert manager.directory.level == FEATURE_LEVEL
+
+
+def test_initial_level_above_the_supported_level_is_rejected() -> None:
+    with pytest.raises(ConfigError, match=f"supports feature levels up to {FEATURE_LEVEL}"):
+        Config(initial_level=FEATURE_LEVEL + 1)

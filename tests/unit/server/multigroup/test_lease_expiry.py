@@ -1,0 +1,125 @@
+"""Leases on a node: its leader ends them in log time, after the keep-alives of the same turn."""
+
+import dataclasses
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.config import Config
+from kvorum_server.events import Proposed, Ticked
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    Machine,
+    alone,
+    encoded,
+    put,
+    trio,
+)
+
+TTL_MS = 1000
+TICKS = TTL_MS // CONFIG.tick_ms
+
+
+def grant(lease: int, ttl_ms: int = TTL_MS) -> wire.Submission:
+    return wire.Submission(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=ttl_ms))
+
+
+def leased(key: bytes, lease: int) -> wire.Submission:
+    return wire.Submission(put=wire.Put(key=key, lease=lease))
+
+
+def keep_alive(*leases: int) -> wire.Submission:
+    return wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
+
+
+def remaining(machine: Machine, lease: int) -> int:
+    """What a reader is told, milliseconds."""
+    query = wire.LeaseQuery(lease=lease)
+    (request,) = machine.ask(wire.Query(lease=query, consistency=wire.Query.STALE))
+    return machine.answers[request].lease.lease.remaining_ms
+
+
+def test_a_group_without_writes_ends_its_leases() -> None:
+    machine = alone()
+    machine.propose(grant(5), leased(b"a", 5))
+    machine.settle()
+    machine.tick(TICKS - 1)
+    assert machine.value(b"a") == b""
+    assert remaining(machine, 5) == CONFIG.tick_ms, "counted from now, not from the last entry"
+    before = machine.replica.applied[0]
+    machine.tick()
+    assert machine.value(b"a") is None
+    machine.tick(TICKS)
+    assert machine.replica.applied[0] == before + 1, "what is over is proposed once"
+
+
+def test_who_is_renewed_in_the_turn_that_finds_the_lease_due_lives() -> None:
+    machine = alone()
+    machine.propose(grant(5), grant(6))
+    machine.settle()
+    machine.tick(TICKS - 1)
+    machine.now += CONFIG.tick_ms
+    (request,) = machine.request()
+    machine.turn(
+        Ticked(machine.free_bytes), Proposed(CLIENT, GROUP, (request,), encoded(keep_alive(5)))
+    )
+    machine.settle()
+    assert list(machine.answers[request].lease_keep_alive.ttl_ms) == [TTL_MS]
+    assert (remaining(machine, 5), remaining(machine, 6)) == (TTL_MS, 0)
+
+
+def test_a_lease_too_large_for_one_command_goes_in_steps() -> None:
+    machine = alone(Config(segment_bytes=64 * 1024, range_keys_max=2))
+    machine.propose(grant(5), *(leased(b"%d" % n, 5) for n in range(5)), put(b"free"))
+    machine.settle()
+    machine.tick(TICKS)
+    assert [machine.value(b"%d" % n) for n in range(5)] == [None, None, b"", b"", b""]
+    machine.tick(2)
+    assert [machine.value(b"%d" % n) for n in range(5)] == [None] * 5
+    assert machine.value(b"free") == b"v"
+
+
+def test_a_new_leader_goes_on_from_the_last_stamp() -> None:
+    cluster = trio()
+    first, second, _ = cluster.machines
+    first.propose(grant(5), leased(b"a", 5))
+    cluster.settle()
+    cluster.tick(TICKS - 2)
+    first.propose(put(b"b"))
+    cluster.settle()
+    cluster.elect(second)
+    assert remaining(second, 5) <= 2 * CONFIG.tick_ms, "time that was stamped is not given back"
+    cluster.tick(3)
+    assert second.value(b"a") is None
+
+
+def test_a_snapshot_brings_leases_with_the_time_that_is_left() -> None:
+    config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
+    cluster = trio(config)
+    first, _, third = cluster.machines
+    cluster.cut_off = {third.identity}
+    first.propose(grant(5, 10 * TTL_MS), leased(b"a", 5))
+    for number in range(30):
+        first.propose(put(b"%d" % number))
+        cluster.tick()
+    cluster.cut_off = set()
+    cluster.tick(60)
+    assert "snapshot installed" in {transition.name for transition in third.transitions}
+    cluster.elect(third)
+    assert remaining(third, 5) == 10 * TTL_MS - (29 + 60) * CONFIG.tick_ms, "as its leader has said"
+    cluster.tick(10 * TICKS)
+    assert first.value(b"a") is None
+
+
+def test_a_full_disk_costs_nobody_a_lease() -> None:
+    machine = alone()
+    machine.propose(grant(5), leased(b"a", 5))
+    machine.settle()
+    machine.free_bytes = 0
+    machine.tick(TICKS - 1)
+    renewed, refused = machine.propose(keep_alive(5), grant(6))
+    machine.settle()
+    assert list(machine.answers[renewed].lease_keep_alive.ttl_ms) == [TTL_MS]
+    assert machine.error(refused).code == wire.DISK_FULL
+    machine.tick(TICKS)
+    assert machine.value(b"a") is None, "and what is over ends all the same"

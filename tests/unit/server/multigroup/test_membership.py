@@ -1,0 +1,350 @@
+"""Members come and go: what hosts make of the catalog, step by step, with the test as the shell."""
+
+import dataclasses
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.consensus.ready import Role
+from kvorum_server.events import Bootstrapped, JoinRequested, Proposed, Received
+from kvorum_server.multigroup.membership import (
+    FORGOTTEN_TIMEOUTS,
+    QUIET_REPORT_TICKS,
+    REPORT_TICKS,
+    describe,
+)
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    Configuration,
+    Envelope,
+    HeartbeatRequest,
+    NodeId,
+    SnapshotChunk,
+    SnapshotWanted,
+)
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    Machine,
+    Trio,
+    bootstrap_record,
+    encoded,
+    put,
+    trio,
+)
+
+PATIENCE_TICKS = 12 * REPORT_TICKS
+
+
+def catalog_leader(cluster: Trio) -> Machine:
+    return next(
+        m for m in cluster.machines if CATALOG_GROUP in m.manager.replicas and m.is_leader(0)
+    )
+
+
+def tell(cluster: Trio, submission: wire.Submission) -> wire.Result:
+    """An operator's command to the catalog, and what it says."""
+    machine = catalog_leader(cluster)
+    (request,) = machine.request()
+    machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(submission)))
+    cluster.settle()
+    return machine.answers[request]
+
+
+def add(name: str, *, learner: bool = False) -> wire.Submission:
+    command = wire.AddMember(name=name, address=f"{name}:7400", learner=learner)
+    return wire.Submission(add_member=command)
+
+
+def remove(name: str) -> wire.Submission:
+    return wire.Submission(remove_member=wire.RemoveMember(name=name))
+
+
+def replace(name: str, new_name: str) -> wire.Submission:
+    command = wire.ReplaceMember(name=name, new_name=new_name, address=f"{new_name}:7400")
+    return wire.Submission(replace_member=command)
+
+
+def arrive(cluster: Trio, identity: NodeId, name: str) -> Machine:
+    """A fresh machine says hello, is let in, and gets the bootstrap record."""
+    machine = cluster.add(identity)
+    catalog_leader(cluster).turn(JoinRequested(identity, name, f"{name}:7400", 1))
+    cluster.settle()
+    machine.turn(Bootstrapped(bootstrap_record([11, 22, 33])))
+    cluster.settle()
+    return machine
+
+
+def configuration(machine: Machine, group: int = GROUP) -> Configuration:
+    return machine.manager.replicas[group].applied_configuration
+
+
+def voters(machine: Machine, group: int = GROUP) -> set[NodeId | None]:
+    known = configuration(machine, group)
+    assert not known.is_joint
+    return {known.identity_of(voter) for voter in known.voters}
+
+
+def tick_until(cluster: Trio, identities: set[int], leader: Machine) -> None:
+    """Ticks until these nodes vote in both groups, as ``leader`` has applied it."""
+    for _ in range(PATIENCE_TICKS):
+        cluster.tick()
+        known = [configuration(leader, group) for group in (0, GROUP)]
+        if all(not one.is_joint for one in known) and all(
+            voters(leader, group) == identities for group in (0, GROUP)
+        ):
+            return
+    raise AssertionError([describe(configuration(leader, group)) for group in (0, GROUP)])
+
+
+def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    first.propose(put(b"a", b"1"))
+    cluster.settle()
+    assert tell(cluster, add("n4")).HasField("done")
+    fourth = arrive(cluster, 44, "n4")
+    tick_until(cluster, {11, 22, 33, 44}, first)
+    assert fourth.manager.replicas[GROUP].replica == 4
+    first.propose(put(b"b", b"2"))
+    cluster.tick(3)
+    assert (fourth.value(b"a"), fourth.value(b"b")) == (b"1", b"2")
+    names = [name for name, _ in fourth.manager.directory.addresses().values()]
+    assert sorted(names) == ["n1", "n2", "n3", "n4"]
+
+
+def test_nobody_gets_in_who_is_not_expected() -> None:
+    cluster = trio()
+    arrive(cluster, 44, "n4")
+    cluster.tick(3)
+    assert voters(cluster.machines[0], 0) == {11, 22, 33}
+    assert 44 not in cluster.machines[0].manager.directory.addresses()
+
+
+def test_a_learner_votes_only_when_it_is_promoted() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    tell(cluster, add("n4", learner=True))
+    fourth = arrive(cluster, 44, "n4")
+    cluster.tick(3 * REPORT_TICKS)
+    assert voters(first) == {11, 22, 33}
+    assert configuration(first).learners == (4,)
+    assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
+    tell(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
+    tick_until(cluster, {11, 22, 33, 44}, first)
+
+
+def test_a_learner_that_does_not_answer_is_not_promoted_and_status_says_why() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    tell(cluster, add("n4"))
+    arrive(cluster, 44, "n4")
+    cluster.cut_off = {44}
+    cluster.tick(3 * REPORT_TICKS)
+    assert voters(first) == {11, 22, 33}
+    assert first.replica.waiting_for == "n4 must catch up first"
+    first.propose(put(b"a"))
+    cluster.settle()
+    assert first.value(b"a") == b"v"
+
+
+def test_a_learner_that_had_caught_up_and_died_votes_only_when_it_is_back() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    tell(cluster, add("n4", learner=True))
+    arrive(cluster, 44, "n4")
+    cluster.tick(3 * REPORT_TICKS)
+    cluster.cut_off = {44}
+    cluster.tick(2 * CONFIG.election_ticks_max)
+    tell(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
+    cluster.tick(3 * REPORT_TICKS)
+    assert voters(first) == {11, 22, 33}
+    assert first.replica.waiting_for == "n4 must catch up first"
+    cluster.cut_off = set()
+    tick_until(cluster, {11, 22, 33, 44}, first)
+
+
+def test_a_member_that_is_removed_ends_its_replicas_and_never_comes_back() -> None:
+    cluster = trio()
+    first, _, third = cluster.machines
+    assert tell(cluster, remove("n3")).HasField("done")
+    tick_until(cluster, {11, 22}, first)
+    cluster.tick(PATIENCE_TICKS)
+    assert third.manager.was_removed
+    assert 33 in first.manager.directory.catalog.roster.removed  # type: ignore[union-attr]
+    third.crash()
+    third.start()
+    cluster.tick(2)
+    assert third.manager.was_removed
+    first.propose(put(b"a"))
+    cluster.settle()
+    assert first.value(b"a") == b"v"
+
+
+def test_a_learner_that_is_removed_is_told_so() -> None:
+    cluster = trio()
+    tell(cluster, add("n4", learner=True))
+    fourth = arrive(cluster, 44, "n4")
+    cluster.tick(3 * REPORT_TICKS)
+    assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
+    tell(cluster, remove("n4"))
+    cluster.tick(PATIENCE_TICKS)
+    assert fourth.manager.was_removed
+
+
+def test_the_leader_itself_can_be_removed() -> None:
+    cluster = trio()
+    first, second, third = cluster.machines
+    first.propose(put(b"a", b"1"))
+    cluster.settle()
+    tell(cluster, remove("n1"))
+    for _ in range(PATIENCE_TICKS):
+        cluster.tick()
+        if first.manager.was_removed:
+            break
+    assert first.manager.was_removed
+    assert voters(second) == {22, 33}
+    leader = next(m for m in (second, third) if m.is_leader())
+    leader.propose(put(b"b", b"2"))
+    cluster.settle()
+    assert (leader.value(b"a"), leader.value(b"b")) == (b"1", b"2")
+
+
+def test_no_member_is_removed_without_whom_there_is_no_quorum() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    first.manager.peers.discard(33)
+    refusal = tell(cluster, remove("n2"))
+    assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(refusal)
+    assert tell(cluster, remove("n3")).HasField("done")
+
+
+def test_a_dead_member_is_replaced_by_a_new_machine_of_the_same_name() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    cluster.cut_off = {33}
+    first.manager.peers.discard(33)
+    tell(cluster, replace("n3", "n3"))
+    arrive(cluster, 44, "n3")
+    tick_until(cluster, {11, 22, 44}, first)
+    cluster.tick(PATIENCE_TICKS)
+    assert sorted(first.manager.directory.addresses()) == [11, 22, 44]
+
+
+def test_all_machines_are_replaced_one_by_one() -> None:
+    cluster = trio()
+    cluster.machines[0].propose(put(b"a", b"1"))
+    cluster.settle()
+    for number, (old, new) in enumerate((("n1", 44), ("n2", 55), ("n3", 66)), 4):
+        tell(cluster, replace(old, f"n{number}"))
+        machine = arrive(cluster, new, f"n{number}")
+        for _ in range(PATIENCE_TICKS):
+            cluster.tick()
+            gone = [m for m in cluster.machines if m.manager.was_removed]
+            if len(gone) == number - 3:
+                break
+        assert gone, f"{old} is still there"
+        assert machine.manager.replicas[GROUP].consensus.role.value in ("follower", "leader")
+    survivors = [m for m in cluster.machines if not m.manager.was_removed]
+    assert [m.identity for m in survivors] == [44, 55, 66]
+    leader = next(m for m in survivors if m.is_leader())
+    leader.propose(put(b"b", b"2"))
+    cluster.tick(2)
+    assert [(m.value(b"a"), m.value(b"b")) for m in survivors] == [(b"1", b"2")] * 3
+
+
+def name_replica(machine: Machine, replica: int) -> None:
+    """A leader speaks to a replica on this machine, and dies with the change that has named it."""
+    machine.turn(Received(11, (Envelope(GROUP, 1, replica, HeartbeatRequest(1, 0)),)))
+    machine.settle()
+    machine.sent = []
+    assert machine.replica.replica == replica
+
+
+def test_a_node_that_knows_a_larger_id_gets_another_one_than_the_next_leader_named() -> None:
+    cluster = trio()
+    tell(cluster, add("n4"))
+    fourth = arrive(cluster, 44, "n4")
+    name_replica(fourth, 6)
+    tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
+    assert fourth.replica.replica == 6
+    assert fourth.replica.consensus.role is Role.FOLLOWER
+
+
+def test_a_leader_that_was_removed_and_has_come_back_without_knowing_it_leads_no_more() -> None:
+    leader = trio().machines[0]
+    old = leader.replica
+    leader.turn(Received(22, (Envelope(GROUP, 2, 4, HeartbeatRequest(9, 0)),)))
+    assert leader.replica.replica == 4
+    assert not old.is_leader
+
+
+def test_a_replica_that_no_leader_knows_ends() -> None:
+    config = dataclasses.replace(CONFIG, election_ticks_min=9, election_ticks_max=12)
+    cluster = Trio(config, 4, partitions=2, replicas=3)
+    outside = next(machine for machine in cluster.machines if GROUP not in machine.manager.replicas)
+    cluster.tick(3 * config.election_ticks_max)
+    name_replica(outside, 9)
+    cluster.tick(2 * REPORT_TICKS)
+    assert GROUP in outside.manager.replicas, "its leader may only be slow"
+    cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + QUIET_REPORT_TICKS)
+    assert GROUP not in outside.manager.replicas
+
+
+def test_a_newcomer_whose_cluster_loses_its_quorum_does_not_take_itself_for_removed() -> None:
+    cluster = trio()
+    tell(cluster, add("n4"))
+    fourth = cluster.add(44)
+    fourth.turn(Bootstrapped(bootstrap_record([11, 22, 33])))
+    catalog_leader(cluster).turn(JoinRequested(44, "n4", "n4:7400", 1))
+    cluster.settle()
+    cluster.tick(2)
+    cluster.cut_off = {22, 33}
+    cluster.tick((FORGOTTEN_TIMEOUTS + 5) * CONFIG.election_ticks_max)
+    assert not fourth.manager.was_removed
+    cluster.cut_off = set()
+    tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
+
+
+def test_nobody_leaves_whose_state_another_voter_waits_for() -> None:
+    """It would be lost with the last one that has it, though a quorum of the voters is there."""
+    cluster = trio()
+    first, second, third = cluster.machines
+    cluster.cut_off = {33}
+    third.replica.consensus.lose_state()
+    cluster.cut_off = set()
+    cluster.fate = lambda sent: [
+        one for one in sent if not isinstance(one[2].message, SnapshotWanted | SnapshotChunk)
+    ]
+    cluster.tick(2)
+    refusal = tell(cluster, remove("n2"))
+    assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(refusal)
+    second.manager.peers.clear()
+    assert tell(cluster, remove("n3")).HasField("done")
+    tick_until(cluster, {11, 22}, first)
+
+
+def test_two_voters_change_in_one_joint_step() -> None:
+    cluster = trio()
+    first = cluster.machines[0]
+    for name, identity in (("n4", 44), ("n5", 55)):
+        tell(cluster, add(name))
+        arrive(cluster, identity, name)
+    tick_until(cluster, {11, 22, 33, 44, 55}, first)
+    tell(cluster, remove("n2"))
+    tell(cluster, remove("n3"))
+    tick_until(cluster, {11, 44, 55}, first)
+
+
+def test_a_node_that_is_dead_and_still_connected_counts_for_nothing() -> None:
+    """Its machine lost power: nobody has closed its connections."""
+    cluster = trio()
+    first = cluster.machines[0]
+    cluster.cut_off = {33}
+    assert 33 in first.manager.peers
+    cluster.tick(first.manager.config.election_ticks_max + 1)
+    refused = tell(cluster, remove("n2"))
+    assert "group 0 would have no quorum, n3 not connected" in refused.error.message
+    tell(cluster, add("n4"))
+    arrive(cluster, 44, "n4")
+    cluster.tick(6 * REPORT_TICKS)
+    assert voters(first) == {11, 22, 33, 44}, "three of four answer"

@@ -1,0 +1,387 @@
+"""Watches of one node: how they begin and end, who is told what, and what it costs."""
+
+import dataclasses
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.events import (
+    BackpressureOff,
+    BackpressureOn,
+    Bootstrapped,
+    Disconnected,
+    Proposed,
+    Received,
+    WatchesAsked,
+)
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.watch import EFFORT_BYTES
+from kvorum_server.replica.outbox import WATCHING_PER_TURN, Outbox
+from kvorum_server.types import AppendResponse, Committed
+from tests.unit.server.kv.watch_harness import WatchedMachine, alone, keys
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    Trio,
+    bootstrap_record,
+    delete,
+    encoded,
+    put,
+    trio,
+)
+
+
+def compact(revision: int) -> wire.Submission:
+    return wire.Submission(compact=wire.Compact(revision=revision))
+
+
+def write(machine: WatchedMachine, *submissions: wire.Submission) -> None:
+    machine.propose(*submissions)
+    machine.settle()
+
+
+# --- What is told ---
+
+
+def test_a_watch_is_told_what_happens_to_its_keys_and_nothing_else() -> None:
+    machine = alone()
+    machine.watch(1, b"a")
+    machine.watch(2, b"a", b"b", previous=True)
+    machine.watch(3, b"b", b"\x00", without_puts=True)
+    write(machine, put(b"a", b"1"), put(b"ab", b"2"), put(b"b", b"3"), delete(b"b"), delete(b"ab"))
+    assert machine.heard(1) == [(b"a", 2, 1, b"1")]
+    assert machine.heard(2) == [(b"a", 2, 1, b"1"), (b"ab", 3, 1, b"2"), (b"ab", 6, 0, b"")]
+    assert machine.heard(3) == [(b"b", 5, 0, b"")]
+    old = [event.previous.value for event in machine.told[1, 2]]
+    assert old == [b"", b"", b"2"]
+
+
+def test_nothing_is_told_before_it_is_committed() -> None:
+    machine = alone()
+    machine.watch(1, b"a")
+    machine.propose(put(b"a"))
+    assert machine.heard(1) == []
+    machine.settle()
+    assert keys(machine.heard(1)) == [b"a"]
+
+
+def test_a_watch_of_the_future_waits_for_it() -> None:
+    machine = alone()
+    machine.watch(1, b"a", b"\x00", since=4)
+    write(machine, put(b"a"), put(b"b"), put(b"c"), put(b"d"))
+    assert keys(machine.heard(1)) == [b"c", b"d"]
+
+
+def test_what_a_turn_compacts_is_told_all_the_same() -> None:
+    machine = alone()
+    machine.watch(1, b"a", b"\x00", previous=True)
+    write(machine, put(b"a", b"1"), put(b"a", b"2"), delete(b"a"), compact(4))
+    machine.tick(3)
+    write(machine, put(b"a", b"3"), compact(5))
+    assert [value for *_, value in machine.heard(1)] == [b"1", b"2", b"", b"3"]
+    assert [event.previous.value for event in machine.told[1, 1]] == [b"", b"1", b"2", b""]
+    assert not machine.ended
+
+
+# --- How watches end ---
+
+
+def test_a_watch_of_what_was_compacted_is_told_where_history_begins() -> None:
+    machine = alone()
+    write(machine, put(b"a"), put(b"a"), put(b"a"), compact(3))
+    machine.watch(1, b"a", since=3)
+    machine.watch(2, b"a", since=4)
+    error = machine.ended[1, 1]
+    assert (error.code, error.oldest_revision) == (wire.COMPACTED, 4)
+    assert [revision for _, revision, _, _ in machine.heard(2)] == [4]
+
+
+def test_a_paused_watch_goes_on_unless_its_past_was_compacted() -> None:
+    machine = alone()
+    machine.watch(1, b"a", connection=1)
+    machine.watch(1, b"a", connection=2)
+    machine.turn(BackpressureOn(1), BackpressureOn(2))
+    write(machine, put(b"a"), put(b"a"))
+    assert machine.told == {}
+    machine.turn(BackpressureOff(1))
+    write(machine, put(b"a"), compact(4))
+    machine.tick()
+    machine.turn(BackpressureOff(2))
+    assert [revision for _, revision, _, _ in machine.heard(1, connection=1)] == [2, 3, 4]
+    assert machine.heard(1, connection=2) == []
+    assert machine.ended[2, 1].code == wire.COMPACTED
+
+
+def test_a_watch_that_is_cancelled_or_whose_client_is_gone_is_told_nothing_more() -> None:
+    machine = alone()
+    machine.watch(1, b"a")
+    machine.watch(2, b"a")
+    machine.watch(1, b"a", connection=2)
+    machine.turn(WatchesAsked(1, cancelled=(1, 9)))
+    write(machine, put(b"a"))
+    machine.turn(Disconnected(1), Disconnected(2))
+    write(machine, put(b"a"))
+    assert {place: len(events) for place, events in machine.told.items()} == {(1, 2): 1, (2, 1): 1}
+
+
+@pytest.mark.parametrize(
+    ("created", "code"),
+    [
+        (WatchCreate(group=GROUP), wire.INVALID_REQUEST),
+        (WatchCreate(group=GROUP, key=b"b", range_end=b"a"), wire.INVALID_REQUEST),
+        (WatchCreate(group=GROUP, key=b"b", from_revision=-1), wire.INVALID_REQUEST),
+        (WatchCreate(group=GROUP, key=b"b" * (CONFIG.key_bytes_max + 1)), wire.LIMIT_EXCEEDED),
+        (WatchCreate(group=9, key=b"b"), wire.WRONG_GROUP),
+        (WatchCreate(group=0, key=b"b"), wire.WRONG_GROUP),
+    ],
+)
+def test_a_watch_that_cannot_be_is_refused_with_a_reason(
+    created: WatchCreate, code: wire.ErrorCode
+) -> None:
+    machine = alone()
+    created.watch = 5
+    machine.turn(WatchesAsked(1, (created,)))
+    assert machine.ended[1, 5].code == code
+    assert machine.ended[1, 5].message
+
+
+def test_watches_have_their_limits() -> None:
+    machine = alone(dataclasses.replace(CONFIG, client_watches_max=2, watches_max=3))
+    for connection in (1, 2):
+        for number in (1, 2, 3):
+            machine.watch(number, b"a", connection=connection)
+    assert {place: error.code for place, error in machine.ended.items()} == {
+        (1, 3): wire.LIMIT_EXCEEDED,
+        (2, 2): wire.BUSY,
+        (2, 3): wire.BUSY,
+    }
+    machine.turn(Disconnected(1))
+    machine.watch(4, b"a", connection=2)
+    assert (2, 4) not in machine.ended
+
+
+# --- Progress ---
+
+
+def test_a_mark_says_how_far_all_watches_of_a_connection_are() -> None:
+    machine = alone()
+    write(machine, put(b"x"), put(b"x"))
+    machine.watch(1, b"a")
+    assert machine.marks == [(1, 3)], "a watch that has begun says where"
+    write(machine, put(b"x"))
+    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    assert machine.marks[1:] == [(1, 4)]
+    machine.turn(BackpressureOn(1))
+    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    write(machine, put(b"a"))
+    assert machine.marks[2:] == []
+    machine.turn(BackpressureOff(1))
+    assert machine.marks[2:] == [(1, 5)]
+
+
+def test_who_is_behind_gets_its_mark_when_it_is_not() -> None:
+    machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
+    write(machine, *[put(b"a")] * 20)
+    machine.watch(1, b"a", since=2)
+    assert machine.marks == []
+    machine.finish()
+    assert machine.marks == [(1, 21)]
+    assert len(machine.heard(1)) == 20
+
+
+def test_who_asks_is_answered_however_far_it_is() -> None:
+    machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
+    write(machine, *[put(b"x")] * 20)
+    machine.watch(1, b"a", since=2)
+    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    ((connection, revision),) = machine.marks
+    assert connection == 1
+    assert 2 < revision < 21
+    machine.finish()
+    assert machine.marks[1:] == [(1, 21)]
+
+
+def test_who_begins_now_does_not_learn_from_others_that_are_behind_where_that_was() -> None:
+    """Else its client would go on elsewhere long before it has begun."""
+    machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
+    write(machine, *[put(b"x")] * 20)
+    machine.watch(1, b"a", since=2)
+    machine.watch(2, b"a")
+    (behind,) = machine.turn(WatchesAsked(1, progress=(GROUP,))).watched
+    revision, newest = behind.progress[GROUP]
+    assert (revision < 21, newest) == (True, 1)
+    machine.finish()
+    (up_to_date,) = machine.turn(WatchesAsked(1, progress=(GROUP,))).watched
+    assert up_to_date.progress[GROUP] == (21, 2)
+
+
+def test_marks_come_by_themselves_from_time_to_time() -> None:
+    machine = alone(dataclasses.replace(CONFIG, watch_progress_interval_ms=1000))
+    machine.watch(1, b"a")
+    machine.marks.clear()
+    machine.tick(4000 // CONFIG.tick_ms)
+    assert machine.marks == [(1, 1)] * 4
+
+
+def test_a_compaction_takes_no_quiet_watch_by_surprise() -> None:
+    """Its client knows before anybody can ask for it that it has had the last event."""
+    machine = alone()
+    machine.watch(1, b"a")
+    write(machine, put(b"a"), put(b"x"))
+    machine.marks.clear()
+    write(machine, compact(3))
+    assert machine.marks == [(1, 3)]
+
+
+# --- Where the state comes from, and where it goes ---
+
+
+def test_a_follower_that_gets_a_snapshot_goes_on_with_its_watches() -> None:
+    config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
+    cluster = Trio(config, make=WatchedMachine)
+    leader, slow, _ = cluster.machines
+    cluster.elect(leader)
+    assert isinstance(slow, WatchedMachine)
+    slow.watch(1, b"k", previous=True)
+    leader.propose(put(b"k", b"0"))
+    cluster.tick(2)
+    cluster.cut_off = {slow.identity}
+    for number in range(1, 30):
+        leader.propose(put(b"k", b"%d" % number))
+        cluster.tick()
+    cluster.cut_off = set()
+    cluster.tick(60)
+    assert "snapshot installed" in {transition.name for transition in slow.transitions}
+    assert [value for *_, value in slow.heard(1)] == [b"%d" % number for number in range(30)]
+    assert slow.told[1, 1][-1].previous.value == b"28"
+
+
+def test_a_replica_that_has_lost_its_state_sends_its_watches_elsewhere() -> None:
+    machine = alone()
+    machine.watch(1, b"k")
+    machine.replica.lose_state(Outbox())
+    machine.turn()
+    machine.watch(2, b"k")
+    assert [error.code for error in machine.ended.values()] == [wire.TOO_STALE] * 2
+
+
+def test_a_replica_that_is_removed_sends_its_watches_elsewhere() -> None:
+    machine = alone()
+    machine.watch(1, b"k")
+    machine.manager._replicas.retire(machine.replica, Outbox())
+    machine.turn()
+    assert machine.ended[1, 1].code == wire.WRONG_GROUP
+
+
+def test_a_replica_that_is_cut_off_does_not_keep_its_watches_waiting() -> None:
+    cluster = Trio(make=WatchedMachine)
+    cluster.elect(cluster.machines[0])
+    follower = cluster.machines[1]
+    assert isinstance(follower, WatchedMachine)
+    follower.watch(1, b"k")
+    ticks = CONFIG.watch_silence_ms_max // CONFIG.tick_ms
+    cluster.tick(3 * ticks)
+    assert not follower.ended
+    cluster.cut_off = {follower.identity}
+    follower.tick(2 * ticks)
+    assert follower.ended[1, 1].code == wire.TOO_STALE
+
+
+# --- What it costs ---
+
+
+def test_who_is_up_to_date_reads_nothing() -> None:
+    machine = alone()
+    machine.watch(1, b"k")
+    write(machine, put(b"k"))
+    write(machine, put(b"k"), put(b"k"))
+    assert len(machine.heard(1)) == 3
+    assert machine.counting_engine.event_rows_read == 0
+
+
+def test_ten_thousand_watches_that_come_back_do_not_read_ten_thousand_times() -> None:
+    """From a thousand places: those who are behind take along whom they meet."""
+    config = dataclasses.replace(CONFIG, entry_commands_max=10)
+    machine = alone(config)
+    for _ in range(100):
+        write(machine, *[put(b"k")] * 10)
+    created = tuple(
+        WatchCreate(watch=number, group=GROUP, key=b"%d" % number, from_revision=2 + number % 1000)
+        for number in range(1, 10_001)
+    )
+    machine.turn(WatchesAsked(1, created))
+    turns = machine.finish()
+    assert machine.marks == [(1, 1001)]
+    assert machine.counting_engine.event_rows_read < 2000, (
+        "each for itself would need half a million"
+    )
+    assert turns < 10
+
+
+def test_no_turn_tells_more_than_its_share_however_many_watch() -> None:
+    machine = alone()
+    created = [
+        WatchCreate(watch=number, group=GROUP, key=b"a", range_end=b"\x00")
+        for number in range(1, 2001)
+    ]
+    machine.turn(WatchesAsked(1, tuple(created)))
+    machine.propose(*[put(b"k", b"v" * 1000)] * 100)
+    turns = [machine.sync()]
+    while turns[-1].again:
+        turns.append(machine.turn())
+    most = max(sum(len(told) for one in turn.watched for _, told in one.events) for turn in turns)
+    share = WATCHING_PER_TURN * CONFIG.apply_commands_max * EFFORT_BYTES
+    assert 0 < most < share + 2 * 2000 * 1100, "and at most one event more for each half"
+    assert {len(told) for told in machine.told.values()} == {100}
+
+
+def test_groups_take_turns_in_telling_their_watches() -> None:
+    machine = WatchedMachine(11, dataclasses.replace(CONFIG, apply_commands_max=1))
+    machine.turn(Bootstrapped(bootstrap_record([11], machine.config, partitions=2)))
+    machine.settle()
+    machine.tick(CONFIG.election_ticks_max + 1)
+    keys = {1: b"plain", 2: b"greeting"}
+    for group, key in keys.items():
+        machine.turn(Proposed(7, group, tuple(range(50)), encoded(*[put(key)] * 50)))
+    machine.settle()
+    machine.finish()
+    created = [
+        WatchCreate(watch=group, group=group, key=key, from_revision=2)
+        for group, key in keys.items()
+    ]
+    machine.turn(WatchesAsked(1, tuple(created)))
+    for _ in range(9):
+        machine.turn()
+    assert len(machine.heard(1)) == len(machine.heard(2)) > 0
+    assert machine.finish() > 9
+
+
+def test_nobody_collects_events_when_nobody_watches() -> None:
+    machine = alone()
+    kv = machine.replica.machine
+    assert isinstance(kv, KvMachine)
+    versions = kv._versions
+    assert versions.recent is None
+    machine.watch(1, b"k")
+    assert versions.recent == []
+    machine.turn(Disconnected(1))
+    assert versions.recent is None
+
+
+def test_the_turn_that_commits_answers_the_client_and_tells_a_follower_that_is_watched() -> None:
+    cluster = trio()
+    leader, follower, _ = cluster.machines
+    created = WatchCreate(watch=1, group=GROUP, key=b"k", from_revision=1)
+    follower.turn(WatchesAsked(CLIENT, (created,)))
+    cluster.tick(2 * follower.config.heartbeat_ticks)
+    (request,) = leader.propose(put(b"k"))
+    leader.sync()
+    cluster.deliver()
+    follower.sync()
+    (accepted,) = [e for _, e in follower.sent if isinstance(e.message, AppendResponse)]
+    leader.sent = []
+    leader.turn(Received(follower.identity, (accepted,)))
+    assert leader.answers[request].HasField("put"), "telling others puts nothing off"
+    assert [e.target_replica for _, e in leader.sent if isinstance(e.message, Committed)] == [2]

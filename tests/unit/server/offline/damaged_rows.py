@@ -1,0 +1,217 @@
+"""Rows that contradict each other, the log, or themselves: one function for each way.
+
+Each looks at the rows of a healthy replica and says which to write (None: to delete).
+``kvorum-server verify`` has to find them all (``test_verify.py``).
+"""
+
+from collections.abc import Callable
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.kv.rows import (
+    DECIDED_KEY,
+    DECIDED_ROW,
+    EVENT_KEY,
+    LEASE_ID,
+    LEASE_ROW,
+    POINTER,
+    PREPARED_ROW,
+    REQUEST_PERIOD,
+    REVISION,
+    SESSION_KEY,
+    VERSION,
+    HistoryKind,
+)
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import MetaRow, Table, escape, table_prefix
+from tests.unit.server.multigroup.manager_setup import GROUP
+
+Rows = dict[bytes, bytes | None]
+Damage = Callable[[RocksEngine, int], Rows]
+
+
+def first_row(engine: RocksEngine, space: int, table: Table) -> tuple[bytes, bytes]:
+    prefix = table_prefix(space, table)
+    return next(engine.scan(prefix, prefix + b"\xff" * 64))
+
+
+def newest_row(engine: RocksEngine, space: int, table: Table) -> tuple[bytes, bytes]:
+    prefix = table_prefix(space, table)
+    return next(engine.scan(prefix, prefix + b"\xff" * 64, reverse=True))
+
+
+def another_value(engine: RocksEngine, space: int) -> Rows:
+    key, version = newest_row(engine, space, Table.CURRENT)
+    return {key: version[:-1] + b"?"}
+
+
+def lost_key(engine: RocksEngine, space: int) -> Rows:
+    key, _ = newest_row(engine, space, Table.CURRENT)
+    return {key: None}
+
+
+def short_version(engine: RocksEngine, space: int) -> Rows:
+    key, version = newest_row(engine, space, Table.CURRENT)
+    return {key: version[: VERSION.size - 1]}
+
+
+def future_version(engine: RocksEngine, space: int) -> Rows:
+    key, version = newest_row(engine, space, Table.CURRENT)
+    create, _, *rest = VERSION.unpack_from(version)
+    return {key: VERSION.pack(create, 1 << 40, *rest) + version[VERSION.size :]}
+
+
+def lost_event(engine: RocksEngine, space: int) -> Rows:
+    key, _ = newest_row(engine, space, Table.EVENT)
+    return {key: None}
+
+
+def short_event(engine: RocksEngine, space: int) -> Rows:
+    key, row = newest_row(engine, space, Table.EVENT)
+    return {key: row[:-1]}
+
+
+def event_of_the_future(engine: RocksEngine, space: int) -> Rows:
+    _, row = newest_row(engine, space, Table.EVENT)
+    return {table_prefix(space, Table.EVENT) + EVENT_KEY.pack(1 << 40, 0): row}
+
+
+def lost_history(engine: RocksEngine, space: int) -> Rows:
+    prefix = table_prefix(space, Table.HISTORY)
+    pointers = [
+        key
+        for key, row in engine.scan(prefix, prefix + b"\xff" * 64)
+        if row[0] == HistoryKind.POINTER and POINTER.unpack(row)[1] > 40
+        if REVISION.unpack(key[-8:])[0] > 30
+    ]
+    return {pointers[0]: None}
+
+
+def unknown_history(engine: RocksEngine, space: int) -> Rows:
+    key, _ = newest_row(engine, space, Table.HISTORY)
+    return {key: b"\x09"}
+
+
+def session_of_the_future(engine: RocksEngine, space: int) -> Rows:
+    key, row = first_row(engine, space, Table.SESSION)
+    identity, _ = SESSION_KEY.unpack(key[5:])
+    return {key[:5] + SESSION_KEY.pack(identity, 1 << 40): row}
+
+
+def long_session(engine: RocksEngine, space: int) -> Rows:
+    key, row = first_row(engine, space, Table.SESSION)
+    return {key: row + b"?"}
+
+
+def lost_lease(engine: RocksEngine, space: int) -> Rows:
+    key, _ = first_row(engine, space, Table.LEASE)
+    return {key: None}
+
+
+def lease_of_the_future(engine: RocksEngine, space: int) -> Rows:
+    key, _ = first_row(engine, space, Table.LEASE)
+    return {key: LEASE_ROW.pack(60_000, 1 << 40, False, False)}
+
+
+def key_without_its_lease(engine: RocksEngine, space: int) -> Rows:
+    key, _ = first_row(engine, space, Table.LEASE_KEY)
+    return {key: None}
+
+
+def lease_of_another_key(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.LEASE_KEY) + LEASE_ID.pack(5) + escape(b"a"): b""}
+
+
+def prepared_in_the_future(engine: RocksEngine, space: int) -> Rows:
+    prepare = wire.Prepare(transaction=wire.TransactionId(number=b"t" * 16))
+    row = PREPARED_ROW.pack(1 << 40) + prepare.SerializeToString()
+    return {table_prefix(space, Table.PREPARED) + b"t" * 16: row}
+
+
+def prepared_without_a_transaction(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.PREPARED) + b"t" * 16: PREPARED_ROW.pack(1) + b"?"}
+
+
+def phase_of_the_future(engine: RocksEngine, space: int) -> Rows:
+    phase = wire.Phase(transaction=wire.TransactionId(number=b"t" * 16), since=1 << 40)
+    return {table_prefix(space, Table.PHASE) + b"t" * 16: phase.SerializeToString()}
+
+
+def phase_of_nothing(engine: RocksEngine, space: int) -> Rows:
+    phase = wire.Phase(transaction=wire.TransactionId(number=b"t" * 16))
+    return {table_prefix(space, Table.PHASE) + b"t" * 16: phase.SerializeToString()}
+
+
+def decided_in_the_future(engine: RocksEngine, space: int) -> Rows:
+    key = table_prefix(space, Table.DECIDED) + DECIDED_KEY.pack(5, b"t" * 16)
+    return {key: DECIDED_ROW.pack(wire.COMMITTED, 1 << 40, GROUP)}
+
+
+def decided_to_wait(engine: RocksEngine, space: int) -> Rows:
+    key = table_prefix(space, Table.DECIDED) + DECIDED_KEY.pack(5, b"t" * 16)
+    return {key: DECIDED_ROW.pack(wire.PENDING, 1, GROUP)}
+
+
+def request_of_the_future(engine: RocksEngine, space: int) -> Rows:
+    key = table_prefix(space, Table.REQUEST) + REQUEST_PERIOD.pack(1 << 40) + b"r"
+    return {key: b"d" * 16 + wire.Result().SerializeToString()}
+
+
+def request_without_an_answer(engine: RocksEngine, space: int) -> Rows:
+    key = table_prefix(space, Table.REQUEST) + REQUEST_PERIOD.pack(0) + b"r"
+    return {key: b"d" * 16 + b"?"}
+
+
+def state_ahead_of_the_log(engine: RocksEngine, space: int) -> Rows:
+    key = MetaRow.key(space)
+    row = engine.get(key)
+    assert row is not None
+    meta = MetaRow.decode(space, row)
+    return {key: MetaRow(1 << 40, meta.term, meta.stamp, meta.revision).encode()}
+
+
+def state_of_another_term(engine: RocksEngine, space: int) -> Rows:
+    key = MetaRow.key(space)
+    row = engine.get(key)
+    assert row is not None
+    meta = MetaRow.decode(space, row)
+    other = MetaRow(meta.index, meta.term + 1, meta.stamp, meta.revision, meta.compacted_revision)
+    return {key: other.encode()}
+
+
+def lost_meta(engine: RocksEngine, space: int) -> Rows:
+    return {MetaRow.key(space): None}
+
+
+def unknown_table(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.META)[:4] + b"\xee": b"what"}
+
+
+DAMAGES: tuple[tuple[Damage, str], ...] = (
+    (another_value, "the event of revision 51 is another or missing"),
+    (lost_key, "can no longer be found"),
+    (short_version, "a current row of a wrong length"),
+    (future_version, "the group is at revision"),
+    (lost_event, "is another or missing"),
+    (short_event, "an event of"),
+    (event_of_the_future, "the group is at"),
+    (lost_history, "can no longer be found"),
+    (unknown_history, "kind 9 is unknown"),
+    (session_of_the_future, "the state is at"),
+    (long_session, "results in"),
+    (lost_lease, "there is no lease 5"),
+    (lease_of_the_future, "until 1099511627776, at most"),
+    (key_without_its_lease, "its lease 5 does not know it"),
+    (lease_of_another_key, "the key is not under lease 5"),
+    (prepared_in_the_future, "at log time 1099511627776"),
+    (prepared_without_a_transaction, "it does not parse as Prepare"),
+    (phase_of_the_future, "at log time 1099511627776"),
+    (phase_of_nothing, "has not prepared"),
+    (decided_in_the_future, "decided at log time 1099511627776"),
+    (decided_to_wait, "outcome 0"),
+    (request_of_the_future, "a request of period 1099511627776"),
+    (request_without_an_answer, "it does not parse as Result"),
+    (state_ahead_of_the_log, "the log says between"),
+    (state_of_another_term, "was applied with term 2"),
+    (lost_meta, "it is missing, but a checkpoint at"),
+    (unknown_table, "table 238 is unknown to this program"),
+)

@@ -1,0 +1,25 @@
+"""``kvorum-server token`` on directories that have nothing to make one of."""
+
+from pathlib import Path
+
+import pytest
+
+from kvorum_server.offline import ToolRefused
+from kvorum_server.offline.token import main
+from tests.unit.server.offline.offline_setup import DiskNode, fingerprint
+
+
+def test_nobody_is_locked_out_where_rights_do_not_count(tmp_path: Path) -> None:
+    node = DiskNode(tmp_path)
+    node.found()
+    node.stop()
+    before = fingerprint(tmp_path)
+    with pytest.raises(ToolRefused, match="rights do not count in this cluster"):
+        main(["--data", str(tmp_path)])
+    assert fingerprint(tmp_path) == before
+
+
+def test_a_node_that_never_was_in_a_cluster_has_no_catalog(tmp_path: Path) -> None:
+    DiskNode(tmp_path).stop()
+    with pytest.raises(ToolRefused, match="this node has no catalog: ask another one"):
+        main(["--data", str(tmp_path)])

@@ -1,0 +1,106 @@
+"""The note of how far the log is allocated: newest files that are gone are missed."""
+
+import errno
+from random import Random
+
+import pytest
+
+from kvorum_server.storage.disk import NoSpaceLeft
+from kvorum_server.storage.errors import WalDamage
+from kvorum_server.storage.extent import EXTENT_FILE, Extent, missing_after
+from kvorum_server.storage.record import BootstrapRecord
+from kvorum_server.storage.segment import segment_name, segment_number
+from kvorum_server.storage.wal import WriteAheadLog
+from tests.simulator.world.disk import SimulatedDisk
+from tests.unit.server.storage.wal_setup import (
+    entries,
+    log_of_one_group,
+    opened,
+    persisted,
+    simulated,
+)
+
+
+def segments(disk: SimulatedDisk) -> list[int]:
+    return [number for number in map(segment_number, disk.names()) if number is not None]
+
+
+def filled() -> SimulatedDisk:
+    """A log of several segments, all of it acknowledged."""
+    disk = simulated()
+    log = log_of_one_group(disk)
+    for index in range(1, 40):
+        persisted(log, entries(index, index, size=900))
+    log.close()
+    return disk
+
+
+@pytest.mark.parametrize("lost", [1, 2, 3, 4, 100])
+def test_a_log_without_its_newest_files_is_damaged(lost: int) -> None:
+    disk = filled()
+    present = segments(disk)
+    for number in present[-lost:]:
+        disk.remove(segment_name(number))
+    first = present[-lost] if lost < len(present) else 1
+    with pytest.raises(WalDamage, match="the segment is missing") as damage:
+        opened(disk)
+    assert damage.value.file == segment_name(first)
+
+
+def test_the_note_counts_only_for_the_program_that_wrote_it() -> None:
+    """Release 0.1.0 counts its boots and writes no note; it may need fewer segments."""
+    disk = filled()
+    _, recovered = opened(disk)
+    newest = max(segments(disk))
+    assert missing_after(disk, [newest - 1], recovered.boot) == newest
+    assert missing_after(disk, [newest - 1], recovered.boot + 1) is None
+
+
+def test_a_log_that_came_without_a_note_gets_one() -> None:
+    disk = filled()
+    disk.remove(EXTENT_FILE)
+    log, recovered = opened(disk)
+    log.close()
+    newest = max(segments(disk))
+    assert missing_after(disk, [], recovered.boot) == 1
+    assert missing_after(disk, [newest], recovered.boot) is None
+
+
+def test_a_note_that_is_torn_says_nothing() -> None:
+    disk = filled()
+    file = disk.open(EXTENT_FILE)
+    file.write(3, b"x")
+    assert missing_after(disk, [], 1) is None
+    opened(disk)
+
+
+def test_a_full_disk_keeps_the_older_note() -> None:
+    disk = SimulatedDisk(Random(1), capacity_bytes=4000)
+    extent = Extent(disk)
+    extent.write(1, 7)
+    assert disk.names() == []
+    disk.capacity_bytes = 5000
+    extent.write(1, 7)
+    assert missing_after(disk, [6], 1) == 7
+
+
+def test_a_note_that_finds_no_room_goes_before_the_files_it_speaks_of() -> None:
+    disk = filled()
+    newest = max(segments(disk))
+
+    def full(operation: str) -> None:
+        if operation == "write":
+            raise NoSpaceLeft(errno.ENOSPC, "full")
+
+    disk.interrupt = full
+    Extent(disk).lower(9, newest - 1)
+    assert missing_after(disk, [newest - 1], 1) is None
+
+
+def test_the_log_of_a_new_node_is_whole() -> None:
+    disk = simulated()
+    log, _ = WriteAheadLog.open(disk, segment_bytes=4096, new_identity=lambda: 7)
+    log.append([BootstrapRecord(b"certificate")])
+    log.sync()
+    log.close()
+    assert opened(disk)[1].bootstrap == b"certificate"

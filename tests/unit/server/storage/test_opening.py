@@ -1,0 +1,224 @@
+"""Opening a data directory whose state is damaged: moved away, or left alone and told why."""
+
+import errno
+import os
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvorum_server.config import Config
+from kvorum_server.events import Appended, Bootstrapped, Ticked
+from kvorum_server.node import state_opening
+from kvorum_server.node.state_opening import is_state_damage, leave_note, open_state
+from kvorum_server.storage.data_directory import noted_damage, open_log
+from kvorum_server.storage.errors import (
+    DirectoryUnusable,
+    DiskFailure,
+    EngineDamage,
+    PartMissing,
+    StateBeyondRepair,
+    StateDamaged,
+    StorageError,
+)
+from kvorum_server.storage.recovery import Recovered
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import DamagedRows
+from kvorum_server.storage.wal import WriteAheadLog
+from tests.simulator.world.disk import SimulatedDisk
+from tests.unit.server.multigroup.manager_setup import bootstrap_record
+
+ROT = EngineDamage("read", "/data/state", "Corruption: block checksum mismatch")
+
+
+class Directory:
+    """A data directory of a node that has just been born, its log on a simulated disk."""
+
+    def __init__(self, path: Path, identities: tuple[int, ...] = (11, 22, 33)) -> None:
+        self.config = Config(data=path)
+        self.disk = SimulatedDisk(Random(1))
+        self.moved: list[Path] = []
+        wal, recovered = WriteAheadLog.open(
+            self.disk, segment_bytes=64 * 1024, new_identity=lambda: 11
+        )
+        engine, manager = open_state(self.config, recovered, self._note)
+        effects = manager.turn(0, [Bootstrapped(bootstrap_record(identities))])
+        assert effects.append is not None
+        wal.append(effects.append.records)
+        wal.sync()
+        manager.turn(1, [Appended(effects.append.number), Ticked(1 << 40)])
+        engine.flush()
+        engine.close()
+        wal.close()
+
+    def _note(self, damage: StorageError, place: Path) -> None:
+        self.moved.append(place)
+
+    def open(self, recovered: Recovered | None = None) -> RocksEngine:
+        """Opens the state again."""
+        engine, _ = open_state(self.config, recovered or self.recovered(), self._note)
+        return engine
+
+    def recovered(self) -> Recovered:
+        """What the log says."""
+        wal, recovered = WriteAheadLog.open(
+            self.disk, segment_bytes=64 * 1024, new_identity=lambda: 11
+        )
+        wal.close()
+        return recovered
+
+
+@pytest.mark.parametrize(
+    ("error", "damaged"),
+    [
+        (ROT, True),
+        (EngineDamage("open", "s", "IO error: No such file or directory: 12.sst"), True),
+        (EngineDamage("open", "s", "it has rows but no format number"), True),
+        (EngineDamage("flush", "s", "IO error: No space left on device"), False),
+        (StateDamaged(1, 5, 9), True),
+        (DamagedRows(1, "a meta row of 3 bytes"), True),
+        (DiskFailure("sync", "Input/output error"), False),
+    ],
+)
+def test_what_says_that_rows_cannot_be_trusted(error: StorageError, damaged: bool) -> None:
+    assert is_state_damage(error) == damaged
+
+
+def test_a_state_in_order_is_opened_and_nothing_moves(tmp_path: Path) -> None:
+    directory = Directory(tmp_path)
+    directory.open().close()
+    assert directory.moved == []
+    assert noted_damage(tmp_path) == ""
+
+
+def test_damage_that_a_run_has_met_is_known_to_the_next_start(tmp_path: Path) -> None:
+    directory = Directory(tmp_path)
+    leave_note(directory.config, ROT)
+    engine = directory.open()
+    assert directory.moved == [tmp_path / "quarantine-state-1"]
+    note = (tmp_path / "quarantine-state-1/damage.txt").read_text()
+    assert "it was found damaged: cannot read the state in /data/state: Corruption" in note
+    assert list(tmp_path.glob("quarantine-state-1/*.sst")), "the old files are kept"
+    engine.close()
+    leave_note(directory.config, ROT)
+    directory.open().close()
+    assert directory.moved[1:] == [tmp_path / "quarantine-state-2"]
+
+
+@pytest.mark.parametrize("found", [(), ("lost+found",)])
+def test_a_state_that_is_not_mounted_stops_the_start(tmp_path: Path, found: tuple[str]) -> None:
+    directory = Directory(tmp_path)
+    state, away = tmp_path / "state", tmp_path / "away"
+    state.rename(away)
+    state.mkdir()
+    for name in found:
+        (state / name).mkdir()
+    with pytest.raises(PartMissing, match=r"state is empty: is a disk not mounted") as error:
+        directory.open()
+    assert [path.name for path in state.iterdir()] == list(found)
+    assert directory.moved == []
+    (state / "damage.txt").write_text("lost\n")  # as the message says
+    assert f"echo lost > {state / 'damage.txt'}" in str(error.value)
+    directory.open().close()
+    assert directory.moved == [tmp_path / "quarantine-state-1"]
+
+
+def test_a_crash_leaves_no_state_directory_that_is_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = Directory(tmp_path)
+    leave_note(directory.config, ROT)
+
+    def interrupted(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(state_opening, "RocksEngine", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        directory.open()
+    monkeypatch.undo()
+    directory.open().close()
+    assert directory.moved == [tmp_path / "quarantine-state-1"]
+
+
+def test_a_damaged_state_on_a_disk_of_its_own_is_set_aside_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = Directory(tmp_path)
+    state, rename = tmp_path / "state", os.rename
+
+    def mounted(source: Path, target: Path) -> None:
+        if Path(source) == state:
+            raise OSError(errno.EBUSY, "Device or resource busy")
+        rename(source, target)
+
+    monkeypatch.setattr(os, "rename", mounted)
+    for number in (1, 2):
+        leave_note(directory.config, ROT)
+        directory.open().close()
+        assert directory.moved[-1] == state / f"quarantine-state-{number}"
+        assert "Corruption" in (directory.moved[-1] / "damage.txt").read_text()
+        assert (directory.moved[-1] / "CURRENT").exists(), "the old files are kept"
+    assert noted_damage(tmp_path) == ""
+
+
+def test_files_that_do_not_open_are_moved(tmp_path: Path) -> None:
+    directory = Directory(tmp_path)
+    for manifest in (tmp_path / "state").glob("MANIFEST-*"):
+        manifest.write_bytes(b"nonsense")
+    directory.open().close()
+    assert directory.moved == [tmp_path / "quarantine-state-1"]
+
+
+@pytest.mark.parametrize("note", [b"", b"\0" * 17, b"\xff\xfe"])
+def test_an_owner_that_was_not_durable_when_the_power_failed_is_nobody(
+    tmp_path: Path, note: bytes
+) -> None:
+    directory = Directory(tmp_path)
+    (tmp_path / "state/identity.txt").write_bytes(note)
+    directory.open().close()
+    assert directory.moved == []
+    assert (tmp_path / "state/identity.txt").read_text() == f"{11:016x}\n"
+
+
+def test_a_directory_of_another_user_is_told_in_one_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = Directory(tmp_path)
+    (tmp_path / "log").mkdir()
+
+    def refuse(path: Path) -> None:
+        raise PermissionError(13, "Permission denied", str(path))
+
+    for name in ("iterdir", "exists"):
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, name, refuse)
+            with pytest.raises(DirectoryUnusable, match="state as data directory: Permission"):
+                directory.open()
+            with pytest.raises(DirectoryUnusable, match="Permission denied"):
+                open_log(tmp_path, segment_bytes=1 << 16, new_identity=lambda: 1, may_join=True)
+
+
+def test_a_disk_that_refuses_is_no_damage(tmp_path: Path) -> None:
+    directory = Directory(tmp_path)
+    leave_note(directory.config, DiskFailure("sync", "Input/output error"))
+    assert noted_damage(tmp_path) == ""
+    running = directory.open()
+    with pytest.raises(StorageError, match="in use"):
+        directory.open()
+    running.close()
+    assert directory.moved == []
+
+
+def test_without_another_voter_nothing_is_moved(tmp_path: Path) -> None:
+    directory = Directory(tmp_path, identities=(11,))
+    recovered = directory.recovered()
+    cut = {
+        group: replace(replica, log_start=(5, 1), checkpoint_index=5)
+        for group, replica in recovered.replicas.items()
+    }
+    with pytest.raises(StateBeyondRepair, match="no other voter has the state of group 0") as error:
+        directory.open(replace(recovered, replicas=cut))
+    assert "restore a backup" in str(error.value)
+    assert directory.moved == []
+    assert (tmp_path / "state").is_dir()

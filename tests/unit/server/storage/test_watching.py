@@ -1,0 +1,179 @@
+"""Random stories of writes, told to watches that begin anywhere, stop, go on and end."""
+
+import dataclasses
+from dataclasses import dataclass
+
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from kvorum_proto.command_pb2 import COMPACTED, Submission
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event, WatchesAsked
+from kvorum_server.state_machine import parse_batch
+from kvorum_server.storage.record import EntriesAppended
+from kvorum_server.types import EntryKind
+from tests.unit.server.kv.kv_model import Model
+from tests.unit.server.kv.kv_model_state import contains
+from tests.unit.server.kv.test_kv_model import CONFIG as SMALL
+from tests.unit.server.kv.test_kv_model import ENDS, KEYS, commands
+from tests.unit.server.kv.watch_harness import WatchedMachine
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Trio
+
+TIGHT = dataclasses.replace(SMALL, segment_bytes=CONFIG.segment_bytes, apply_commands_max=1)
+"""A turn that may do next to nothing: everybody falls behind all the time."""
+
+
+@dataclass(frozen=True)
+class Asks:
+    """A client of the leader or of a follower does something."""
+
+    follows: bool
+    connection: int
+    what: WatchCreate | str
+
+
+creations = st.builds(
+    WatchCreate,
+    group=st.just(GROUP),
+    key=KEYS,
+    range_end=ENDS,
+    from_revision=st.integers(0, 12),
+    previous=st.booleans(),
+    without_puts=st.booleans(),
+    without_deletes=st.booleans(),
+)
+acts = st.builds(
+    Asks,
+    follows=st.booleans(),
+    connection=st.integers(1, 2),
+    what=st.one_of(
+        creations, creations, st.sampled_from(["cancel", "pause", "relieve", "disconnect"])
+    ),
+)
+steps = st.one_of(
+    st.lists(commands, min_size=1, max_size=5), acts, acts, st.sampled_from(["settle", "tick"])
+)
+
+
+@dataclass
+class Begun:
+    """A watch, and where in the history it begins."""
+
+    machine: WatchedMachine
+    connection: int
+    created: WatchCreate
+    is_over: bool = False
+
+    def check(self, model: Model) -> None:
+        """It was told what it should, all of it unless it ended."""
+        place = self.connection, self.created.watch
+        created = self.created
+        expected = [
+            (new, old if created.previous else None)
+            for new, old in model.changes
+            if new.mod_revision >= created.from_revision
+            and contains(created.key, created.range_end, new.key)
+            and not (created.without_puts if new.version else created.without_deletes)
+        ]
+        told = [
+            (event.item, event.previous if event.HasField("previous") else None)
+            for event in self.machine.told.get(place, [])
+        ]
+        assert told == expected[: len(told)]
+        error = self.machine.ended.get(place)
+        if error is not None:
+            assert error.code == COMPACTED
+            assert created.from_revision < error.oldest_revision <= model.compacted + 1
+        elif not self.is_over:
+            assert told == expected
+
+
+@dataclass
+class Story:
+    """One cluster, and the watches that are begun on its leader and a follower."""
+
+    cluster: Trio
+    begun: list[Begun] = dataclasses.field(default_factory=list)
+
+    def machine(self, follows: bool) -> WatchedMachine:
+        machine = self.cluster.machines[follows]
+        assert isinstance(machine, WatchedMachine)
+        return machine
+
+    def write(self, submissions: list[Submission]) -> None:
+        leader = self.machine(follows=False)
+        admitted = [one for one in submissions if leader.replica.machine.admit(one) is None]
+        if admitted:
+            leader.propose(*admitted)
+
+    def model(self) -> Model:
+        """What the log of the leader comes to, whoever has proposed what is in it."""
+        model = Model(
+            TIGHT.range_keys_max, TIGHT.scan_page_keys_max, TIGHT.leases_max, TIGHT.lease_keys_max
+        )
+        for record in self.machine(follows=False).log_records:
+            if isinstance(record, EntriesAppended) and record.group == GROUP:
+                for entry in record.entries:
+                    model.begin_entry(entry.index, entry.stamp, entry.level)
+                    if entry.kind is EntryKind.COMMANDS:
+                        for submission in parse_batch(entry.payload):
+                            model.apply(submission)
+        return model
+
+    def act(self, act: Asks) -> None:
+        machine, connection = self.machine(act.follows), act.connection
+        ours = [one for one in self.begun if (one.machine, one.connection) == (machine, connection)]
+        event: Event
+        match act.what:
+            case WatchCreate():
+                created = WatchCreate()
+                created.CopyFrom(act.what)
+                created.watch = len(self.begun) + 1
+                if created.range_end not in (b"", b"\x00"):
+                    created.key = min(created.key, created.range_end[:-1] or b"a")
+                event = WatchesAsked(connection, (created,))
+                if not created.from_revision:
+                    created = WatchCreate.FromString(created.SerializeToString())
+                    created.from_revision = machine.replica.machine.status().revision + 1
+                self.begun.append(Begun(machine, connection, created))
+            case "cancel":
+                event = WatchesAsked(connection, (), tuple(one.created.watch for one in ours[:2]))
+                for one in ours[:2]:
+                    one.is_over = True
+            case "pause":
+                event = BackpressureOn(connection)
+            case "relieve":
+                event = BackpressureOff(connection)
+            case _:
+                event = Disconnected(connection)
+                for one in ours:
+                    one.is_over = True
+        machine.turn(event)
+
+
+@settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
+@given(story=st.lists(steps, max_size=25))
+def test_every_watch_is_told_the_history_once_and_in_order(
+    story: list[list[Submission] | Asks | str],
+) -> None:
+    cluster = Trio(TIGHT, make=WatchedMachine)
+    cluster.elect(cluster.machines[0])
+    cluster.tick(2)
+    run = Story(cluster)
+    for step in story:
+        if isinstance(step, list):
+            run.write(step)
+        elif isinstance(step, Asks):
+            run.act(step)
+        elif step == "settle":
+            cluster.settle()
+        else:
+            cluster.tick()
+    cluster.tick(4)
+    model = run.model()
+    for machine in (run.machine(follows=False), run.machine(follows=True)):
+        machine.turn(BackpressureOff(1), BackpressureOff(2))
+        machine.finish()
+        assert machine.replica.machine.status().revision == model.revision
+    for one in run.begun:
+        one.check(model)

@@ -1,0 +1,76 @@
+"""What gathers while a frame is being written goes out together."""
+
+import asyncio
+
+from kvorum_server.transport.frame_stream import QueuedStream
+from kvorum_server.transport.stream_tasks import drive
+from tests.unit.client.client_calls_setup import Context
+
+
+class Numbers(QueuedStream[int]):
+    """Each frame holds all numbers that waited, behind a greeting."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.received: list[bytes] = []
+
+    def receive(self, data: bytes) -> None:
+        self.received.append(data)
+
+    def frames(self) -> list[bytes]:
+        return [b"hello" + bytes(self.take())]
+
+
+async def breathe() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+async def test_everything_that_gathered_becomes_one_frame() -> None:
+    stream, context = Numbers(), Context(b"a", b"b", leaves=False)
+    driving = asyncio.create_task(drive(stream, context, lambda error: None))
+    stream.put(1, 10)
+    await breathe()
+    context.takes_replies.clear()
+    stream.put(2, 10)
+    await breathe()
+    for number in (3, 4):
+        stream.put(number, 10)
+    assert stream.waiting_bytes == 20
+    stream.close()
+    stream.put(5, 10)
+    context.takes_replies.set()
+    assert await driving == []
+    assert stream.waiting_bytes == 0
+    assert context.written == [b"hello\x01", b"hello\x02", b"hello\x03\x04"]
+    assert stream.received == [b"a", b"b"]
+
+
+async def test_a_nudge_is_for_a_stream_that_has_something_to_say_by_itself() -> None:
+    stream, context = Numbers(), Context(leaves=False)
+    driving = asyncio.create_task(drive(stream, context, lambda error: None))
+    await breathe()
+    for _ in range(3):
+        stream.nudge()
+    await breathe()
+    stream.close()
+    stream.nudge()
+    await driving
+    assert context.written == [b"hello"]
+
+
+async def test_the_end_is_told_at_once_with_its_reason() -> None:
+    stream, context = Numbers(), Context(leaves=False)
+    context.fails_to_write = True
+    told: list[BaseException | None] = []
+    stream.put(1, 10)
+    errors = await drive(stream, context, told.append)
+    assert told == errors
+    assert [type(error) for error in errors] == [asyncio.InvalidStateError]
+
+
+async def test_who_sends_nothing_more_still_gets_what_waits() -> None:
+    stream, context = Numbers(), Context(b"a")
+    stream.put(1, 10)
+    assert await drive(stream, context, lambda error: None) == []
+    assert context.written == [b"hello\x01"]

@@ -1,0 +1,259 @@
+"""Who may call a node that speaks TLS, in each of its languages, and what the others hear."""
+
+import asyncio
+import contextlib
+import dataclasses
+import ssl
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import grpc
+import grpc.aio
+import pytest
+from aiohttp import web
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
+
+from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
+from kvorum_proto.net.certificate_names import Names
+from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
+from kvorum_proto.wire import grpc_stream, stream
+from kvorum_proto.wire.stream import SpeaksNoTls, StreamBroken
+from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
+from kvorum_server.transport.node_tls import DIALS
+from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
+from tests.kit.certificates import Authority
+from tests.kit.cluster import free_ports
+from tests.unit.server.clients.test_peers import Node
+from tests.unit.server.transport.listener_setup import listening
+
+pytestmark = pytest.mark.uvloop
+
+STATUS = "Cluster/Status"
+QUESTION = StatusRequest().SerializeToString()
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@contextlib.asynccontextmanager
+async def serving(files: TlsFiles, **options: str) -> AsyncIterator[Node]:
+    """Node n1 with these files."""
+    (port,) = free_ports(1)
+    node = Node("n1", 1, {"n1": f"127.0.0.1:{port}"})
+    node.config = dataclasses.replace(
+        node.config,
+        tls_ca=files.ca,
+        tls_certificate=files.certificate,
+        tls_key=files.key,
+        **options,  # type: ignore[arg-type]
+    )
+    node.pages = [web.get("/caller", _tell_caller)]
+    await node.start()
+    await node.http.start()
+    try:
+        yield node
+    finally:
+        await node.stop()
+    assert not node.failures
+
+
+async def _tell_caller(request: web.Request) -> web.Response:
+    caller = caller_of(request)
+    return web.Response(text=f"{caller.names.user} {caller.token} {caller.is_encrypted}")
+
+
+async def asked(transport: str, address: str, method: str = STATUS, tls: Tls | None = None) -> str:
+    """With which status a call is refused, and why; empty when it is answered."""
+    try:
+        opened = await DIALS[transport](address, method, tls=tls)
+    except StreamBroken as broken:
+        return str(broken)
+    try:
+        await opened.write(QUESTION)
+        answer = await opened.read()
+    except StreamBroken as broken:
+        return f"{broken.status}: {broken}"
+    finally:
+        await opened.close()
+    assert isinstance(answer, bytes)
+    StatusResponse.FromString(answer)
+    return ""
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+async def test_who_may_call(transport: str, authority: Authority) -> None:
+    nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
+    async with serving(authority.node("n1")) as node:
+        address = node.config.listen
+        assert await asked(transport, address, tls=ann) == ""
+        assert await asked(transport, address, tls=Tls(authority.node("n2"))) == ""
+        refusal = await asked(transport, address, tls=nobody)
+        assert refusal.startswith("UNAUTHENTICATED: this node wants a certificate")
+        assert "speaks TLS only" in await asked(transport, address)
+        reason = await asked(transport, address, "Peer/Exchange", tls=ann)
+        assert "only nodes open this stream" in reason
+    async with serving(authority.node("n1"), tls_client_certificates="optional") as node:
+        address = node.config.listen
+        assert await asked(transport, address, tls=nobody) == ""
+        reason = await asked(transport, address, "Peer/Exchange", tls=nobody)
+        assert "only nodes open this stream" in reason
+    async with serving(authority.node("n1"), tls_plain="accepted") as node:
+        assert await asked(transport, node.config.listen) == ""
+        assert await asked(transport, node.config.listen, tls=ann) == ""
+
+
+async def ask(
+    address: str, path: str, tls: ssl.SSLContext | None, *headers: str
+) -> tuple[int, str]:
+    """Asks by HTTP; status and text."""
+    host, _, port = address.rpartition(":")
+    reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)
+    lines = [f"GET {path} HTTP/1.1", f"Host: {address}", "Connection: close", *headers, "", ""]
+    writer.write("\r\n".join(lines).encode())
+    head, _, text = (await reader.read()).decode().partition("\r\n\r\n")
+    writer.close()
+    return int(head.split()[1]), text
+
+
+async def test_pages(authority: Authority) -> None:
+    nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
+    async with serving(authority.node("n1")) as node:
+        address = node.config.listen
+        status, text = await ask(address, "/livez", None)
+        assert status == 400
+        assert text == "this node speaks TLS only: give the CA of its nodes\n"
+        assert await ask(address, "/livez", nobody.client()) == (200, "ok\n")
+        status, text = await ask(address, "/metrics", nobody.client())
+        assert status == 401
+        assert "wants a certificate" in text
+        bearer, cookie = "Authorization: Bearer abc", f"Cookie: {TOKEN_COOKIE}=def"
+        assert await ask(address, "/caller", ann.client(), bearer) == (200, "ann abc True")
+        assert await ask(address, "/caller", ann.client(), cookie) == (200, "ann def True")
+
+
+async def test_health_is_told_to_who_has_no_certificate(authority: Authority) -> None:
+    async with serving(authority.node("n1")) as node:
+        credentials = grpc.ssl_channel_credentials(Path(authority.ca).read_bytes())
+        async with grpc.aio.secure_channel(node.config.listen, credentials) as channel:
+            check = health_pb2_grpc.HealthStub(channel).Check
+            answer = await check(health_pb2.HealthCheckRequest())
+            assert answer.status == health_pb2.HealthCheckResponse.NOT_SERVING
+
+
+async def test_the_inner_grpc_server_answers_nobody_else(authority: Authority) -> None:
+    """As a local process would, of the same user, that knows where its socket is."""
+    async with serving(authority.node("n1"), tls_plain="accepted") as node:
+        path = node.server._sockets.socket(GRPC_SOCKET)
+        async with grpc.aio.insecure_channel(f"unix:{path}") as channel:
+            calls: list[Callable[[], object]] = [
+                lambda: channel.unary_unary(f"/kvorum.v1.{STATUS}", None, None)(QUESTION),
+                lambda: health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest()),
+                lambda: (
+                    reflection_pb2_grpc.ServerReflectionStub(channel)
+                    .ServerReflectionInfo(
+                        iter([reflection_pb2.ServerReflectionRequest(list_services="")])
+                    )
+                    .read()
+                ),
+            ]
+            for call in calls:
+                with pytest.raises(grpc.aio.AioRpcError, match="port of this node") as refused:
+                    await call()  # type: ignore[misc]
+                assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
+
+
+async def test_new_certificates_are_taken_up_while_streams_go_on(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
+
+    async def tell(_: object, call: ServicerContext) -> None:
+        seen.append(call.caller)
+        while isinstance(frame := await call.read(), bytes):
+            await call.write(frame)
+
+    seen: list[RemoteCaller] = []
+    ann = Tls(authority.user("ann"))
+    server = Tls(authority.node("n1", file="server"))
+    async with listening({"Test/Tell": tell}, tls=server) as address:
+        first = await stream.dial(address, "Test/Tell", tls=ann, token="abc")
+        await first.write(b"a")
+        assert await first.read() == b"a"
+        authority.node("n2", file="server")
+        second = await stream.dial(address, "Test/Tell", tls=ann)
+        assert (first.names, second.names) == (Names(node="n1"), Names(node="n2"))
+        await first.write(b"b")
+        assert await first.read() == b"b"
+        await first.close()
+        await second.close()
+    assert seen == [
+        RemoteCaller(seen[0].address, is_encrypted=True, names=Names(user="ann"), token="abc")
+    ]
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+@pytest.mark.parametrize("fault", ["old key", "no key"])
+async def test_dialling_during_half_finished_renewal_uses_previous_files(
+    transport: str, fault: str, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
+    files, warnings = authority.node("n2"), list[str]()
+    tls = Tls(files, warnings.append)
+    authority.node("n2")
+    renewed, _ = tls.certificate_and_key()
+    assert renewed == Path(files.certificate).read_bytes()
+    if fault == "old key":
+        Path(authority.node("n2", file="next").certificate).replace(files.certificate)
+    else:
+        Path(files.key).unlink()
+    async with serving(authority.node("n1")) as node:
+        opened = await DIALS[transport](node.config.listen, STATUS, tls=tls, server_name=ANY_NODE)
+        await opened.write(QUESTION)
+        assert await opened.read() is not None
+        await opened.close()
+    assert tls.certificate_and_key()[0] == renewed
+    assert len(warnings) == 1
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+async def test_intermediate_ca_as_trust_anchor_excludes_its_siblings(
+    transport: str, tmp_path: Path
+) -> None:
+    root = Authority(tmp_path / "root", "Root")
+    ours, theirs = (Authority(tmp_path / name, name, root) for name in ("ours", "theirs"))
+    ann, impostor = ours.user("ann"), dataclasses.replace(theirs.user("ann"), ca=ours.ca)
+    async with serving(ours.node("n1")) as node:
+        assert await asked(transport, node.config.listen, tls=Tls(ann)) == ""
+        assert await asked(transport, node.config.listen, tls=Tls(impostor)) != ""
+    async with serving(theirs.node("n1")) as node:
+        assert "unknown CA" in await asked(transport, node.config.listen, tls=Tls(ann))
+
+
+async def test_each_machine_that_speaks_plain_is_told_once(authority: Authority) -> None:
+    async def tell(_: object, call: ServicerContext) -> None:
+        await call.read()
+        await call.write(b"done")
+
+    hosts: list[str] = []
+    admission = TlsPolicy(speaks_tls=True, plain_hosts=PlainHosts(hosts.append))
+    tls = Tls(authority.node("n1"))
+    async with listening({"Test/Tell": tell}, tls=tls, admission=admission) as address:
+        for client in (tls, None, None):
+            opened = await stream.dial(address, "Test/Tell", tls=client)
+            await opened.write(b"")
+            assert await opened.read() == b"done"
+            await opened.close()
+    assert hosts == ["127.0.0.1"]
+
+
+async def test_who_speaks_tls_hears_that_a_node_does_not(authority: Authority) -> None:
+    async with listening({}) as address:
+        for dial in (stream.dial, grpc_stream.dial):
+            with pytest.raises(SpeaksNoTls):
+                await dial(address, STATUS, tls=Tls(TlsFiles(ca=authority.ca)))
