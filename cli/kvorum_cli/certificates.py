@@ -17,6 +17,7 @@ import secrets
 import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -32,7 +33,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
 
 BACKDATED = timedelta(minutes=5)

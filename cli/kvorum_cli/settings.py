@@ -18,6 +18,7 @@ import math
 import os
 from collections import UserDict
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -27,7 +28,6 @@ import click
 from kvorum_cli.exits import OutputClosed, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.endpoints import parse_endpoint
 from kvorum_proto.user_files import expand_home
 

@@ -8,13 +8,13 @@ locks. Users can neither name them nor meet them in a range; a recipe says Recip
 import math
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from operator import index
 from typing import SupportsIndex, TypeAlias, Union
 
 from kvorum._errors import InvalidRequest, LimitExceeded
 from kvorum._types import Bytes
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.deferred_dataclass import dataclass
 
 RESERVED = b"\x00"
 """What reserved keys begin with."""

@@ -4,9 +4,8 @@ Keys and values come back as ``bytes`` whatever they were given as. Revisions ar
 that serves the key: 0 never names one; with one partition there is one group and one order.
 """
 
+from dataclasses import dataclass
 from typing import Literal, TypeAlias, Union
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 Bytes: TypeAlias = str | bytes
 """What is accepted where the cluster stores bytes: ``str`` is encoded as UTF-8."""

@@ -4,10 +4,9 @@
 nothing else to a Host, which is why the simulator tests the code that runs in production.
 """
 
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from kvorum_proto.command_pb2 import Error, Query, Submission
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.auditor import Act

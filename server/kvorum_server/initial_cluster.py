@@ -9,10 +9,10 @@ first frame between two nodes and in the bootstrap record of the cluster.
 import hashlib
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Self
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net import endpoints
 from kvorum_proto.net.endpoints import DnsName, parse_endpoint
 from kvorum_server.config import ConfigError

@@ -10,10 +10,10 @@ An expected refusal is a result like any other. Any exception that leaves ``appl
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submission
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.types import FEATURE_LEVEL, Entry, GroupId
 

@@ -11,11 +11,10 @@ another identity and therefore under another replica id: it can never vote as it
 
 import enum
 from collections.abc import Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from kvorum_proto import peer_pb2
-from kvorum_proto.deferred_dataclass import dataclass
 
 GroupId = int
 ReplicaId = int

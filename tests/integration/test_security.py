@@ -1,4 +1,4 @@
-"""Who may do what, on every way into a node: the table of ``transport/call_guard.py``, row by row."""
+"""Access control on every way into a node: the table of ``transport/call_guard.py``, by row."""
 
 import asyncio
 import json

@@ -58,7 +58,6 @@ IMPORTS = "from typing import Final; from kvorum_server.native_value import Nati
 
 def with_constructors(source: str) -> str:
     """A module whose plain dataclasses are classes with constructors, line for line."""
-    source = source.replace("from kvorum_proto.deferred_dataclass ", "from dataclasses ")
     lines = [*source.split("\n"), ""]
     for node in ast.parse(source).body:
         if isinstance(node, ast.ClassDef) and _is_plain_dataclass(node):

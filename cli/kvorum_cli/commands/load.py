@@ -15,7 +15,7 @@ import random
 from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle
 from time import perf_counter_ns
@@ -24,7 +24,6 @@ from typing import TypeVar
 from kvorum import AsyncClient, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum_cli.exits import stop_for
 from kvorum_cli.settings import Settings, open_client
-from kvorum_proto.deferred_dataclass import dataclass
 
 T = TypeVar("T")
 

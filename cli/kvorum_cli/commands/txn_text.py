@@ -11,7 +11,7 @@ import difflib
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
@@ -28,7 +28,6 @@ from kvorum import (
     Scan,
     Txn,
 )
-from kvorum_proto.deferred_dataclass import dataclass
 
 _WORD = re.compile(r'"(?P<quoted>(?:[^"\\]|\\.)*)"(?=\s|$)|(?P<bare>[^\s"]+)(?=\s|$)')
 _ESCAPE = re.compile(r"\\(x[0-9A-Fa-f]{2}|.)")

@@ -24,6 +24,7 @@ import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -31,7 +32,6 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, flaw_in_write_quorum
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import flaw_in_installation
 from kvorum_proto.user_files import private_opener

@@ -11,10 +11,10 @@ with a bar for those who are still catching up, until the change is done.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kvorum_cli.views.table import CATALOG_GROUP, side_by_side
-from kvorum_proto.deferred_dataclass import dataclass
 
 if TYPE_CHECKING:
     from rich.console import Console

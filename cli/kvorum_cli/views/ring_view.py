@@ -7,11 +7,11 @@ leaders say themselves. Nodes are in the order of their names, everywhere.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kvorum_cli.views.groups import known_groups
 from kvorum_cli.views.table import CATALOG_GROUP
-from kvorum_proto.deferred_dataclass import dataclass
 
 if TYPE_CHECKING:
     from kvorum import NodeStatus

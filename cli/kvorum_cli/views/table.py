@@ -14,9 +14,8 @@ from __future__ import annotations
 import io
 import sys
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType

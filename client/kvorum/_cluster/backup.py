@@ -21,6 +21,7 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
+from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -43,7 +44,6 @@ from kvorum._types import BackupSummary
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 

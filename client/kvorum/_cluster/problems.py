@@ -5,9 +5,9 @@ The same sentences stand in ``kvorum doctor`` and on the dashboard.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 
 from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, PeerStatus, Problem, Severity
-from kvorum_proto.deferred_dataclass import dataclass
 
 CATALOG_GROUP = 0
 LAG_MAX = 1000

@@ -6,6 +6,7 @@ the same protocol, and ends the stream.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from kvorum._operations import Get, Operation, Txn
@@ -30,7 +31,6 @@ from kvorum._types import (
     User,
 )
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchEvent
 
 T_co = TypeVar("T_co", covariant=True)

@@ -5,13 +5,13 @@ fails for a reason that time does not mend.
 import contextlib
 import os
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeAlias
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import Dialled, LookUp, Transport
 from kvorum._io.login import LoggedIn, Login
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import (
     WRONG_HOST,

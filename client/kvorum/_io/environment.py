@@ -10,14 +10,13 @@ operators.
 import dataclasses
 import random
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 
 from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
 from kvorum._io.connector import Connector
 from kvorum._io.login import Login
 from kvorum_proto.clock import boot_time
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import dial

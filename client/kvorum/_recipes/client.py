@@ -1,6 +1,7 @@
 """The client as recipes see it."""
 
 import asyncio
+from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from kvorum._io.caller import Caller
@@ -10,7 +11,6 @@ from kvorum._operations import RecipeKey
 from kvorum._recipes.contender import Contender
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
-from kvorum_proto.deferred_dataclass import dataclass
 
 
 @dataclass(slots=True, eq=False)

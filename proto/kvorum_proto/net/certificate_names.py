@@ -7,10 +7,9 @@ from a subject alternative name (SAN) that matches a :class:`SanPattern`, or fro
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.shorten import shorten
 
 NODE_SUFFIX = ".node.kvorum.internal"

@@ -15,10 +15,9 @@ without loading a client.
 """
 
 import re
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Literal, TypeAlias
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 DNS_PORT = 53
 FORMS = "host:port, dns:///name:port or srv:///name"

@@ -8,9 +8,8 @@ import os
 import ssl
 import time
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import NODE_SUFFIX
 
 LOOK_SECONDS = 1.0

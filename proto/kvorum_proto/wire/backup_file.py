@@ -27,13 +27,13 @@ are those of the operating system.
 import hashlib
 import struct
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import BinaryIO, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from kvorum_proto.backup_pb2 import BackupCount, BackupGroup, BackupHeader, BackupTrailer
-from kvorum_proto.deferred_dataclass import dataclass
 
 Parsed = TypeVar("Parsed", bound=Message)
 

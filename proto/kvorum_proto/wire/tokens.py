@@ -6,9 +6,8 @@ refuse what they say belongs elsewhere, so both must find the same for ever. The
 client library has to reproduce are in ``docs/operate/partitions.md``.
 """
 
+from dataclasses import dataclass
 from hashlib import blake2b
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 TOKENS = 1 << 64
 """Tokens are numbers below this one."""

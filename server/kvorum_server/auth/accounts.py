@@ -5,7 +5,7 @@ What a set of roles permits is told by ``rights.py``.
 """
 
 from collections.abc import Iterable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Self, TypeVar
 
 from kvorum_proto.backup_pb2 import BackupUsers
@@ -22,7 +22,6 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 

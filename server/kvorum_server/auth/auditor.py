@@ -6,7 +6,7 @@ values, no passwords.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
@@ -22,7 +22,6 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     Txn,
 )
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
 from kvorum_proto.wire.transaction_ids import text_of

@@ -2,10 +2,10 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Literal, Self
 
 from kvorum_proto.command_pb2 import Grant, Role
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.auth.subjects import FIRST_KEY, TO_THE_END, subject_of
 
 Capability = Literal["members", "backup", "users", "status"]

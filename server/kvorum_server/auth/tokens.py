@@ -9,8 +9,8 @@ nodes know alike whatever their clocks say.
 import hmac
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from dataclasses import dataclass
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.auth.accounts import AccountTable
 
 _CLAIMS = struct.Struct(">BQQQ")

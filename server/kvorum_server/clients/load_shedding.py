@@ -23,9 +23,9 @@ No I/O and no clock. Left out: weights of requests (a turn bounds what they may 
 ``replica/reads.py`` and ``replica/batching.py``), and shares by user instead of by connection.
 """
 
+from dataclasses import dataclass
 from typing import TypeAlias
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.replica.batching import retry_after_ms
 
 Connection: TypeAlias = int | str

@@ -6,10 +6,9 @@ It does no I/O, reads no clock and draws no random number of its own. The caller
 """
 
 import enum
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Protocol
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.types import Configuration, ConsensusMessage, Entry, HardState, ReplicaId
 
 

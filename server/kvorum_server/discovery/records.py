@@ -20,6 +20,7 @@ Who is healthy is not decided here: that is for who makes the :class:`View`.
 
 import ipaddress
 import struct
+from dataclasses import dataclass
 
 import dns.exception
 import dns.name
@@ -28,8 +29,6 @@ from dns.name import Name
 from dns.rdata import Rdata
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 TTL_SECONDS = 1
 """How long others may repeat an answer, also the answer that there is nothing."""

@@ -10,9 +10,8 @@ differs (see ``changes``).
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.kv_pb2 import EncodedWatchEvents, WatchEvent
 from kvorum_server.kv.changes import Change, Changes, Position
 from kvorum_server.kv.mvcc import fill_item

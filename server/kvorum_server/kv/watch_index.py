@@ -6,10 +6,8 @@ which watches are found depends on nothing but the order in which they came and 
 """
 
 from collections.abc import Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
-
-from kvorum_proto.deferred_dataclass import dataclass
 
 KEY_SPACE_END = b"\x00"
 """As the end of a range: everything from its key on."""

@@ -1,8 +1,8 @@
 """The validity periods of the certificate that a node uses and of its CA."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import format_serial
 from kvorum_proto.net.tls import Tls
 

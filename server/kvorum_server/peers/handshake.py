@@ -17,9 +17,8 @@ when all have reported (see ``placement/bootstrap.py``).
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.peer_pb2 import Bootstrap, LogPosition, PeerHello
 from kvorum_server.types import Contact
 

@@ -13,9 +13,9 @@ does not tell where that node is to be reached; behind an IP address it would be
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerFrame, PeerHello
 from kvorum_server.config import Config

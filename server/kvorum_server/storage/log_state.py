@@ -8,10 +8,9 @@ go.
 
 import struct
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import assert_never
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.storage.errors import CorruptRecord
 from kvorum_server.storage.record import (
     BootstrapRecord,

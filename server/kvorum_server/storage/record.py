@@ -35,12 +35,12 @@ Decoding takes bytes that a broken disk may have made: whatever they are, the an
 
 import enum
 import struct
+from dataclasses import dataclass
 from typing import assert_never
 
 from google.protobuf.message import DecodeError
 from google_crc32c import extend, implementation
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.storage.errors import CorruptRecord
 from kvorum_server.types import (
     Configuration,

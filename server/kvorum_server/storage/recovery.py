@@ -7,9 +7,8 @@ the repair. :func:`read_back` reads single logs out of one that is in use.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.storage.disk import Disk, LogDirectory
 from kvorum_server.storage.errors import CorruptRecord, WalDamage
 from kvorum_server.storage.extent import Extent, missing_after

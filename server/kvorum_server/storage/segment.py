@@ -18,11 +18,11 @@ follows it, so a frame that the disk put elsewhere, or that an older file left b
 
 import struct
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from google_crc32c import extend
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_server.storage.disk import DiskFile
 from kvorum_server.storage.errors import CorruptRecord, NewerFormat
 from kvorum_server.storage.log_state import LogState

@@ -2,9 +2,9 @@
 
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import TypeAlias
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import Names, names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_proto.wire import grpc_stream, stream

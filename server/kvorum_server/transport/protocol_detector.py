@@ -6,9 +6,9 @@ Who begins otherwise speaks HTTP/2, and so gRPC.
 """
 
 import asyncio
+from dataclasses import dataclass
 from typing import Protocol, cast
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.wire.stream import ANSWER, END, HEAD, MESSAGE_BYTES_MAX
 from kvorum_server.transport.connection import (
     FIRST_REQUEST_SECONDS,

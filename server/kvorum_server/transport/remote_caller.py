@@ -1,8 +1,8 @@
 """Who is at the other end of a connection, as far as the connection says."""
 
+from dataclasses import dataclass
 from ipaddress import ip_address
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import Names
 from kvorum_server.initial_cluster import split_address
 

@@ -1,8 +1,8 @@
 """Whether a node takes calls from somebody at all, before anybody asks for users and rights."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
-from kvorum_proto.deferred_dataclass import dataclass
 from kvorum_proto.net.certificate_names import SanPattern
 from kvorum_server.transport.remote_caller import RemoteCaller
 

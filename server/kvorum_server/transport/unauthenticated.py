@@ -8,8 +8,7 @@ any more goes on counting for the files that the process may open, which the log
 
 import ipaddress
 from collections.abc import Callable
-
-from kvorum_proto.deferred_dataclass import dataclass
+from dataclasses import dataclass
 
 STRANGERS_MAX = 256
 STRANGERS_BYTES_MAX = 64 << 20

@@ -25,7 +25,7 @@ from kvorum_server.consensus.progress import Progress, ProgressState
 from kvorum_server.consensus.quorum import quorum_index
 from kvorum_server.consensus.reads import ReadRounds
 from kvorum_server.consensus.ready import ReadReady
-from kvorum_server.multigroup import replica_manager as host
+from kvorum_server.multigroup import replica_manager
 from kvorum_server.multigroup.leadership import hand_over
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import (
@@ -116,7 +116,7 @@ def break_off_the_handover(patch: pytest.MonkeyPatch) -> None:
     ) -> bool:
         return replica.consensus.transferee is None and hand_over(replica, connected, target)
 
-    patch.setattr(host, "hand_over", hand_over_once)
+    patch.setattr(replica_manager, "hand_over", hand_over_once)
 
 
 # --- Logs ---
