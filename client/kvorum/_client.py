@@ -11,10 +11,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property, partial
+from functools import partial
+from importlib.util import find_spec
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, get_args
+from typing import Self, get_args
 
+from kvorum._cluster.backup import BackupMethods
+from kvorum._cluster.identity import IdentityMethods
+from kvorum._cluster.members import MemberMethods
+from kvorum._cluster.methods import ClusterMethods
+from kvorum._cluster.partitions import PartitionMethods
+from kvorum._cluster.users import UserMethods
 from kvorum._core.balancing import Balancing
 from kvorum._core.endpoints import DEFAULT_ENDPOINTS, parse_endpoints
 from kvorum._errors import InvalidRequest
@@ -23,34 +30,26 @@ from kvorum._io.channel import Transport
 from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
 from kvorum._io.login import login_of
+from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._kv.key_value import KeyValue
-from kvorum._on_demand import MethodsOf
+from kvorum._kv.lease_commands import LeaseMethods
+from kvorum._recipes.methods import RecipeMethods
+from kvorum._transactions.transactions import TransactionMethods
 from kvorum._types import Bytes
 
-if TYPE_CHECKING:
-    from kvorum._cluster import backup as _backup
-    from kvorum._cluster import identity as _identity
-    from kvorum._cluster import members as _members
-    from kvorum._cluster import methods as _cluster
-    from kvorum._cluster import partitions as _partitions
-    from kvorum._cluster import users as _users
-    from kvorum._kv import lease_commands as _lease_commands
-    from kvorum._recipes import methods as _recipe_methods
-    from kvorum._recipes.client import RecipeClient
-    from kvorum._transactions import transactions as _transactions
-else:
-    _backup = MethodsOf("kvorum._cluster.backup")
-    _identity = MethodsOf("kvorum._cluster.identity")
-    _members = MethodsOf("kvorum._cluster.members")
-    _cluster = MethodsOf("kvorum._cluster.methods")
-    _partitions = MethodsOf("kvorum._cluster.partitions")
-    _users = MethodsOf("kvorum._cluster.users")
-    _lease_commands = MethodsOf("kvorum._kv.lease_commands")
-    _recipe_methods = MethodsOf("kvorum._recipes.methods")
-    _transactions = MethodsOf("kvorum._transactions.transactions")
 
-
-class AsyncClient(KeyValue):
+class AsyncClient(
+    RecipeMethods,
+    TransactionMethods,
+    LeaseMethods,
+    BackupMethods,
+    ClusterMethods,
+    PartitionMethods,
+    MemberMethods,
+    UserMethods,
+    IdentityMethods,
+    KeyValue,
+):
     """A client of one cluster, for one event loop at a time; many tasks may share it.
 
     When its loop is closed it begins anew on the next one, which ``asyncio.run`` makes each time.
@@ -135,14 +134,6 @@ class AsyncClient(KeyValue):
         )
         super().__init__(caller)
 
-    @cached_property
-    def _recipes(self) -> RecipeClient:
-        from kvorum._recipes.client import RecipeClient
-
-        return RecipeClient(self._caller)
-
-    # --- Life ---
-
     async def __aenter__(self) -> Self:
         self._caller.connections.pump()
         return self
@@ -165,67 +156,6 @@ class AsyncClient(KeyValue):
             self._recipes.leases.close()
         await self._caller.connections.close()
 
-    # --- Changing keys that others change ---
-    update = _recipe_methods.update
-    optimistic = _recipe_methods.optimistic
-    counter = _recipe_methods.counter
-    view = _recipe_methods.view
-
-    transaction = _transactions.transaction
-    run_transaction = _transactions.run_transaction
-    transaction_outcome = _transactions.transaction_outcome
-    transactions = _transactions.transactions
-
-    # --- Coordination ---
-    lease = _recipe_methods.lease
-
-    grant_lease = _lease_commands.grant_lease
-    keep_alive = _lease_commands.keep_alive
-    revoke_lease = _lease_commands.revoke_lease
-    lease_info = _lease_commands.lease_info
-    leases = _lease_commands.leases
-    lock = _recipe_methods.lock
-    read_write_lock = _recipe_methods.read_write_lock
-    semaphore = _recipe_methods.semaphore
-    election = _recipe_methods.election
-    queue = _recipe_methods.queue
-    party = _recipe_methods.party
-    barrier = _recipe_methods.barrier
-    double_barrier = _recipe_methods.double_barrier
-
-    # --- The cluster ---
-
-    backup = _backup.backup
-
-    compact = _cluster.compact
-    current_revision = _cluster.current_revision
-
-    partitions = _partitions.partitions
-    partition_of = _partitions.partition_of
-    members = _members.members
-    membership = _members.membership
-    add_member = _members.add_member
-    replace_member = _members.replace_member
-    promote_member = _members.promote_member
-    remove_member = _members.remove_member
-    drain_member = _members.drain_member
-    move_member = _members.move_member
-    raise_level = _members.raise_level
-    transfer_leadership = _members.transfer_leadership
-    accounts = _users.accounts
-    add_user = _users.add_user
-    set_password = _users.set_password
-    remove_user = _users.remove_user
-    add_role = _users.add_role
-    remove_role = _users.remove_role
-    grant = _users.grant
-    revoke = _users.revoke
-    enable_auth = _users.enable_auth
-    disable_auth = _users.disable_auth
-    rotate_token_key = _users.rotate_token_key
-    whoami = _identity.whoami
-    revoke_certificate = _users.revoke_certificate
-
     async def endpoints(self) -> tuple[str, ...]:
         """The addresses of all nodes known: those given, those that DNS names, and the members.
 
@@ -233,18 +163,10 @@ class AsyncClient(KeyValue):
         """
         return await self._caller.connections.addresses()
 
-    status = _cluster.status
-
-    cluster_status = _cluster.cluster_status
-
-    compare_states = _cluster.compare_states
-
     @staticmethod
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
         if namespace is None:
             return Caller
-        from kvorum._io.namespaced_caller import NamespacedCaller
-
         return partial(NamespacedCaller, namespace)
 
 
@@ -252,8 +174,5 @@ def _check_transport(transport: str) -> None:
     if transport not in get_args(Transport):
         choices = ", ".join(map(repr, get_args(Transport)))
         raise InvalidRequest(f"transport is {transport!r}; it must be one of {choices}")
-    if transport == "grpc":
-        from importlib.util import find_spec
-
-        if find_spec("grpc") is None:
-            raise InvalidRequest("transport 'grpc' needs grpcio: pip install 'kvorum[grpc]'")
+    if transport == "grpc" and find_spec("grpc") is None:
+        raise InvalidRequest("transport 'grpc' needs grpcio: pip install 'kvorum[grpc]'")

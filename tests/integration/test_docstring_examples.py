@@ -56,7 +56,12 @@ def all_examples() -> Iterator[tuple[str, str]]:
         public = getattr(kvorum, name)
         documented = {name: public}
         if inspect.isclass(public):
-            members = {key: value for key, value in vars(public).items() if key[0] != "_"}
+            members = {
+                key: value
+                for base in public.__mro__
+                for key, value in vars(base).items()
+                if key[0] != "_"
+            }
             documented |= {f"{name}.{key}": value for key, value in members.items()}
         for place, value in documented.items():
             for code in examples_of(value):

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from kvorum import TLS, AsyncClient, PermissionDenied, Unauthenticated, Watch
-from kvorum._cluster import identity as identity_module
+from kvorum._cluster.identity import IdentityMethods
 from kvorum_cli.main import run
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
@@ -43,7 +43,7 @@ async def test_user_without_password_needs_its_own_certificate(
                 await call
     async with with_certificate(cluster, "team", user="team", transport=transport) as kv:
         await kv.put("team/a", "1")
-        identity = await identity_module.whoami(kv)
+        identity = await IdentityMethods.whoami(kv)
         assert (identity.user, identity.method) == ("team", "certificate")
 
 

@@ -85,29 +85,32 @@ async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def backup(
-    self: KeyValue,
-    file: BackupFile,
-    *,
-    source: str = "",
-    without: Collection[int] = (),
-    progress: Callable[[int, int], None] | None = None,
-    timeout: float | None = None,
-) -> BackupSummary:
-    """Writes the whole state of the cluster into a file, opened for writing bytes.
+class BackupMethods(KeyValue):
+    """Backup methods of `AsyncClient`."""
 
-    It holds one moment of the whole cluster, with every write that was acknowledged before the
-    call; with several partitions writers wait for some milliseconds while it begins. ``source``
-    names the node to read from, a follower perhaps, as far as it holds the partitions; by default
-    the leaders. ``without`` has the groups of partitions that are lost for good: they are saved as
-    empty, so that the rest can be restored. ``progress`` is called with items and bytes so far.
-    ``timeout`` is for each step, not for the whole; a node may be silent for 15 seconds in any
-    case.
+    async def backup(
+        self,
+        file: BackupFile,
+        *,
+        source: str = "",
+        without: Collection[int] = (),
+        progress: Callable[[int, int], None] | None = None,
+        timeout: float | None = None,
+    ) -> BackupSummary:
+        """Writes the whole state of the cluster into a file, opened for writing bytes.
 
-    After an error the file is of no use, and reading it says so. Raises Busy when the node serves
-    its limit of backups, InvalidRequest for a source that is no node.
-    """
-    return await _Backup(self._caller, file, source, without, progress, timeout).run()
+        It holds one moment of the whole cluster, with every write that was acknowledged before the
+        call; with several partitions writers wait for some milliseconds while it begins. ``source``
+        names the node to read from, a follower perhaps, as far as it holds the partitions; by default
+        the leaders. ``without`` has the groups of partitions that are lost for good: they are saved as
+        empty, so that the rest can be restored. ``progress`` is called with items and bytes so far.
+        ``timeout`` is for each step, not for the whole; a node may be silent for 15 seconds in any
+        case.
+
+        After an error the file is of no use, and reading it says so. Raises Busy when the node serves
+        its limit of backups, InvalidRequest for a source that is no node.
+        """
+        return await _Backup(self._caller, file, source, without, progress, timeout).run()
 
 
 class _Backup:

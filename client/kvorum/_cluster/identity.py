@@ -13,55 +13,58 @@ from kvorum_proto.wire.stream import StreamBroken
 NODE_SECONDS_MIN = 1.0
 
 
-async def whoami(self: KeyValue, *, timeout: float | None = None) -> Identity:
-    """Return the user that this client acts as, and whether auth is enabled.
+class IdentityMethods(KeyValue):
+    """Identity methods of `AsyncClient`."""
 
-    Args:
-        timeout: The deadline in seconds.
+    async def whoami(self, *, timeout: float | None = None) -> Identity:
+        """Return the user that this client acts as, and whether auth is enabled.
 
-    Returns:
-        The user with its permissions. Its name is empty if the credentials prove no user.
+        Args:
+            timeout: The deadline in seconds.
 
-    Raises:
-        Unauthenticated: The password or token is invalid, or the client names a user that its
-            certificate does not.
-        Malformed: The reachable nodes run a release that does not have this call.
-        Unavailable: No node responded in time.
-    """
-    caller, loop = self._caller, asyncio.get_running_loop()
-    deadline = loop.time() + caller.seconds(timeout)
-    caller.connections.pump()
-    query, login = WhoAmIRequest(), caller.environment.login
-    if login is not None and login.password is not None:
-        query.login.user, query.login.password = login.user, login.password
-    rounds = 0
-    while True:
-        addresses, failures = await caller.connections.addresses(), {}
-        for address in addresses:
-            remaining = deadline - loop.time()
-            # A node that hangs must leave time for the others.
-            seconds = min(remaining, max(remaining / len(addresses), NODE_SECONDS_MIN))
-            try:
-                response = await request(
-                    caller.environment.dial,
-                    address,
-                    "Auth/WhoAmI",
-                    query.SerializeToString(),
-                    seconds,
-                )
-            except StreamBroken as broken:
-                if not isinstance(error := failure_of(broken, ""), Unavailable):
-                    raise error from None
-                failures[address] = broken
-            else:
-                return _identity_of(WhoAmIResponse.FromString(response))
-        if any(broken.status == UNIMPLEMENTED for broken in failures.values()):
-            raise Malformed("the nodes do not support whoami; upgrade kvorum-server")
-        rounds += 1
-        await caller.back_off(rounds, max(0.0, deadline - loop.time()))
-        if loop.time() >= deadline:
-            reasons = "; ".join(f"{address} {broken}" for address, broken in failures.items())
-            raise Unavailable(f"no endpoint could serve whoami: {reasons}")
+        Returns:
+            The user with its permissions. Its name is empty if the credentials prove no user.
+
+        Raises:
+            Unauthenticated: The password or token is invalid, or the client names a user that its
+                certificate does not.
+            Malformed: The reachable nodes run a release that does not have this call.
+            Unavailable: No node responded in time.
+        """
+        caller, loop = self._caller, asyncio.get_running_loop()
+        deadline = loop.time() + caller.seconds(timeout)
+        caller.connections.pump()
+        query, login = WhoAmIRequest(), caller.environment.login
+        if login is not None and login.password is not None:
+            query.login.user, query.login.password = login.user, login.password
+        rounds = 0
+        while True:
+            addresses, failures = await caller.connections.addresses(), {}
+            for address in addresses:
+                remaining = deadline - loop.time()
+                # A node that hangs must leave time for the others.
+                seconds = min(remaining, max(remaining / len(addresses), NODE_SECONDS_MIN))
+                try:
+                    response = await request(
+                        caller.environment.dial,
+                        address,
+                        "Auth/WhoAmI",
+                        query.SerializeToString(),
+                        seconds,
+                    )
+                except StreamBroken as broken:
+                    if not isinstance(error := failure_of(broken, ""), Unavailable):
+                        raise error from None
+                    failures[address] = broken
+                else:
+                    return _identity_of(WhoAmIResponse.FromString(response))
+            if any(broken.status == UNIMPLEMENTED for broken in failures.values()):
+                raise Malformed("the nodes do not support whoami; upgrade kvorum-server")
+            rounds += 1
+            await caller.back_off(rounds, max(0.0, deadline - loop.time()))
+            if loop.time() >= deadline:
+                reasons = "; ".join(f"{address} {broken}" for address, broken in failures.items())
+                raise Unavailable(f"no endpoint could serve whoami: {reasons}")
 
 
 def _identity_of(response: WhoAmIResponse) -> Identity:

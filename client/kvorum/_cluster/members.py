@@ -21,148 +21,143 @@ from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 NAME = "the name of the member"
 
 
-async def members(self: KeyValue, *, timeout: float | None = None) -> tuple[Member, ...]:
-    """The nodes of the cluster, as its catalog knows them; those that are leaving included."""
-    return await _ask(self._caller, MEMBERS, timeout)
+class MemberMethods(KeyValue):
+    """Membership methods of `AsyncClient`."""
+
+    async def members(self, *, timeout: float | None = None) -> tuple[Member, ...]:
+        """The nodes of the cluster, as its catalog knows them; those that are leaving included."""
+        return await _ask(self._caller, MEMBERS, timeout)
+
+    async def membership(self, *, timeout: float | None = None) -> Membership:
+        """The nodes of the cluster, those that are expected, and how far its groups have followed."""
+        return await _ask(self._caller, MEMBERSHIP, timeout)
+
+    async def add_member(
+        self,
+        name: str,
+        address: str,
+        *,
+        learner: bool = False,
+        timeout: float | None = None,
+    ) -> None:
+        """A node of this name, reached at ``host:port``, may join: start it with ``--join`` then.
+
+        A *learner* receives everything and does not vote until :meth:`promote_member`. Raises
+        InvalidRequest with the reason when the cluster refuses: the name or address is taken, or there
+        would be too many voters.
+        """
+        address = parse_address(address)
+        submission = Submission()
+        submission.add_member.name = as_text(name, NAME)
+        submission.add_member.address = address
+        submission.add_member.learner = learner
+        await _change(self._caller, submission, timeout)
+
+    async def replace_member(
+        self,
+        name: str,
+        *,
+        new_name: str = "",
+        address: str = "",
+        timeout: float | None = None,
+    ) -> None:
+        """A new node takes the places of a member, which leaves when the new one has caught up.
+
+        Without ``new_name`` and ``address`` the new node has those of the old one: a machine that lost
+        its disk and comes back empty. Start it with ``--join``. Raises InvalidRequest with the reason
+        when the cluster refuses.
+        """
+        if not address:
+            address = (await _member(self, name, timeout)).address
+        address = parse_address(address)
+        submission = Submission()
+        submission.replace_member.name = as_text(name, NAME)
+        submission.replace_member.new_name = as_text(new_name or name, NAME)
+        submission.replace_member.address = address
+        await _change(self._caller, submission, timeout)
+
+    async def promote_member(self, name: str, *, timeout: float | None = None) -> None:
+        """A learner shall vote. Raises InvalidRequest when nobody has that name, or too many vote."""
+        submission = Submission()
+        submission.promote_member.name = as_text(name, NAME)
+        await _change(self._caller, submission, timeout)
+
+    async def remove_member(self, name: str, *, timeout: float | None = None) -> None:
+        """A member leaves, or a node is expected no more.
+
+        Raises InvalidRequest with the reason when a group could not do without it now. The identity
+        of a removed node never comes back: its data directory is of no use to this cluster any more.
+        """
+        submission = Submission()
+        submission.remove_member.name = as_text(name, NAME)
+        await _change(self._caller, submission, timeout)
+
+    async def drain_member(
+        self, name: str, *, undo: bool = False, timeout: float | None = None
+    ) -> None:
+        """A member gives its partitions to others and stays a member; with ``undo`` it may hold some
+        again.
+
+        For clusters with several partitions. Raises InvalidRequest with the reason when the others
+        could not hold everything.
+        """
+        submission = Submission()
+        submission.drain_member.name = as_text(name, NAME)
+        submission.drain_member.undo = undo
+        await _change(self._caller, submission, timeout)
+
+    async def move_member(self, name: str, address: str, *, timeout: float | None = None) -> None:
+        """A member is reached at another ``host:port`` from now on; it keeps its data and its vote.
+
+        A node that is started with its new address says so itself. This is for one that cannot be
+        reached for it. Raises InvalidRequest when nobody has that name.
+        """
+        member = await _member(self, name, timeout)
+        submission = Submission()
+        submission.set_member.identity = member.identity
+        submission.set_member.name = member.name
+        submission.set_member.address = parse_address(address)
+        submission.set_member.supported_level = member.supported_level
+        submission.set_member.zone = member.zone
+        submission.set_member.weight = member.weight
+        await _change(self._caller, submission, timeout)
+
+    async def raise_level(self, level: int, *, timeout: float | None = None) -> None:
+        """The cluster may use everything that programs of this feature level know.
+
+        For the end of an upgrade: from then on no older program can be a member, and there is no way
+        back. Raises InvalidRequest with the name of a member that does not support the level.
+        Nothing changes if the cluster is at ``level`` or above.
+        """
+        if level < 1:
+            raise InvalidRequest(f"feature levels begin at 1, not {level}")
+        submission = Submission()
+        submission.raise_level.level = as_whole(level, "level", UINT32_MAX)
+        await _change(self._caller, submission, timeout)
+
+    async def transfer_leadership(
+        self, group: int, target: str = "", *, timeout: float | None = None
+    ) -> None:
+        """Asks the leader of a group to hand over to the node of that name (default: the best one).
+
+        Returns when the leader has been told; look at :meth:`cluster_status` for the outcome. Raises
+        InvalidRequest for a group that is neither the catalog (0) nor a partition.
+        """
+        target = as_text(target, NAME)
+        if group != CATALOG_GROUP:
+            group = (await self._caller.table("transfer_leadership", timeout or None)).known(group)
+        addresses = await self._caller.connections.addresses()
+        seconds, cluster_id = (
+            self._caller.seconds(timeout or None),
+            self._caller.dispatcher.cluster_id,
+        )
+        await _status.transfer_leadership(
+            self._caller.environment.dial, addresses, group, target, seconds, cluster_id
+        )
 
 
-async def membership(self: KeyValue, *, timeout: float | None = None) -> Membership:
-    """The nodes of the cluster, those that are expected, and how far its groups have followed."""
-    return await _ask(self._caller, MEMBERSHIP, timeout)
-
-
-async def add_member(
-    self: KeyValue,
-    name: str,
-    address: str,
-    *,
-    learner: bool = False,
-    timeout: float | None = None,
-) -> None:
-    """A node of this name, reached at ``host:port``, may join: start it with ``--join`` then.
-
-    A *learner* receives everything and does not vote until :meth:`promote_member`. Raises
-    InvalidRequest with the reason when the cluster refuses: the name or address is taken, or there
-    would be too many voters.
-    """
-    address = parse_address(address)
-    submission = Submission()
-    submission.add_member.name = as_text(name, NAME)
-    submission.add_member.address = address
-    submission.add_member.learner = learner
-    await _change(self._caller, submission, timeout)
-
-
-async def replace_member(
-    self: KeyValue,
-    name: str,
-    *,
-    new_name: str = "",
-    address: str = "",
-    timeout: float | None = None,
-) -> None:
-    """A new node takes the places of a member, which leaves when the new one has caught up.
-
-    Without ``new_name`` and ``address`` the new node has those of the old one: a machine that lost
-    its disk and comes back empty. Start it with ``--join``. Raises InvalidRequest with the reason
-    when the cluster refuses.
-    """
-    if not address:
-        address = (await _member(self, name, timeout)).address
-    address = parse_address(address)
-    submission = Submission()
-    submission.replace_member.name = as_text(name, NAME)
-    submission.replace_member.new_name = as_text(new_name or name, NAME)
-    submission.replace_member.address = address
-    await _change(self._caller, submission, timeout)
-
-
-async def promote_member(self: KeyValue, name: str, *, timeout: float | None = None) -> None:
-    """A learner shall vote. Raises InvalidRequest when nobody has that name, or too many vote."""
-    submission = Submission()
-    submission.promote_member.name = as_text(name, NAME)
-    await _change(self._caller, submission, timeout)
-
-
-async def remove_member(self: KeyValue, name: str, *, timeout: float | None = None) -> None:
-    """A member leaves, or a node is expected no more.
-
-    Raises InvalidRequest with the reason when a group could not do without it now. The identity
-    of a removed node never comes back: its data directory is of no use to this cluster any more.
-    """
-    submission = Submission()
-    submission.remove_member.name = as_text(name, NAME)
-    await _change(self._caller, submission, timeout)
-
-
-async def drain_member(
-    self: KeyValue, name: str, *, undo: bool = False, timeout: float | None = None
-) -> None:
-    """A member gives its partitions to others and stays a member; with ``undo`` it may hold some
-    again.
-
-    For clusters with several partitions. Raises InvalidRequest with the reason when the others
-    could not hold everything.
-    """
-    submission = Submission()
-    submission.drain_member.name = as_text(name, NAME)
-    submission.drain_member.undo = undo
-    await _change(self._caller, submission, timeout)
-
-
-async def move_member(
-    self: KeyValue, name: str, address: str, *, timeout: float | None = None
-) -> None:
-    """A member is reached at another ``host:port`` from now on; it keeps its data and its vote.
-
-    A node that is started with its new address says so itself. This is for one that cannot be
-    reached for it. Raises InvalidRequest when nobody has that name.
-    """
-    member = await _member(self, name, timeout)
-    submission = Submission()
-    submission.set_member.identity = member.identity
-    submission.set_member.name = member.name
-    submission.set_member.address = parse_address(address)
-    submission.set_member.supported_level = member.supported_level
-    submission.set_member.zone = member.zone
-    submission.set_member.weight = member.weight
-    await _change(self._caller, submission, timeout)
-
-
-async def raise_level(self: KeyValue, level: int, *, timeout: float | None = None) -> None:
-    """The cluster may use everything that programs of this feature level know.
-
-    For the end of an upgrade: from then on no older program can be a member, and there is no way
-    back. Raises InvalidRequest with the name of a member that does not support the level.
-    Nothing changes if the cluster is at ``level`` or above.
-    """
-    if level < 1:
-        raise InvalidRequest(f"feature levels begin at 1, not {level}")
-    submission = Submission()
-    submission.raise_level.level = as_whole(level, "level", UINT32_MAX)
-    await _change(self._caller, submission, timeout)
-
-
-async def transfer_leadership(
-    self: KeyValue, group: int, target: str = "", *, timeout: float | None = None
-) -> None:
-    """Asks the leader of a group to hand over to the node of that name (default: the best one).
-
-    Returns when the leader has been told; look at :meth:`cluster_status` for the outcome. Raises
-    InvalidRequest for a group that is neither the catalog (0) nor a partition.
-    """
-    target = as_text(target, NAME)
-    if group != CATALOG_GROUP:
-        group = (await self._caller.table("transfer_leadership", timeout or None)).known(group)
-    addresses = await self._caller.connections.addresses()
-    seconds, cluster_id = self._caller.seconds(timeout or None), self._caller.dispatcher.cluster_id
-    await _status.transfer_leadership(
-        self._caller.environment.dial, addresses, group, target, seconds, cluster_id
-    )
-
-
-async def _member(client: KeyValue, name: str, timeout: float | None) -> Member:
-    present = {member.name: member for member in await members(client, timeout=timeout)}
+async def _member(client: MemberMethods, name: str, timeout: float | None) -> Member:
+    present = {member.name: member for member in await client.members(timeout=timeout)}
     if name not in present:
         known = ", ".join(sorted(present))
         raise InvalidRequest(f"no member is named {name!r}; the members are {known}")

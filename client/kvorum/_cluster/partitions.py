@@ -9,21 +9,23 @@ from kvorum._operations import as_key
 from kvorum._types import Bytes, Partition
 
 
-async def partitions(self: KeyValue, *, timeout: float | None = None) -> tuple[Partition, ...]:
-    """All partitions in the order of their tokens, and who serves them as far as is known here."""
-    table = await self._caller.table("partitions", timeout)
-    return tuple(_describe(self._caller.dispatcher, table, group) for group in table.groups)
+class PartitionMethods(KeyValue):
+    """Partition lookup methods of `AsyncClient`."""
 
+    async def partitions(self, *, timeout: float | None = None) -> tuple[Partition, ...]:
+        """All partitions in the order of their tokens, and who serves them as far as is known here."""
+        table = await self._caller.table("partitions", timeout)
+        return tuple(_describe(self._caller.dispatcher, table, group) for group in table.groups)
 
-async def partition_of(self: KeyValue, key: Bytes, *, timeout: float | None = None) -> Partition:
-    """The partition that a key belongs to. Keys with the same ``{tag}`` share one.
+    async def partition_of(self, key: Bytes, *, timeout: float | None = None) -> Partition:
+        """The partition that a key belongs to. Keys with the same ``{tag}`` share one.
 
-    Example::
+        Example::
 
-        assert await kv.partition_of("cart/{42}") == await kv.partition_of("{42}/orders")
-    """
-    table = await self._caller.table("partition_of", timeout)
-    return _describe(self._caller.dispatcher, table, table.group_of(as_key(key)))
+            assert await kv.partition_of("cart/{42}") == await kv.partition_of("{42}/orders")
+        """
+        table = await self._caller.table("partition_of", timeout)
+        return _describe(self._caller.dispatcher, table, table.group_of(as_key(key)))
 
 
 def _describe(dispatcher: Dispatcher, table: RoutingTable, group: int) -> Partition:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import TYPE_CHECKING, Literal, SupportsIndex
+from typing import Literal, SupportsIndex
 
 from kvorum._core import scan as _scan
 from kvorum._core.results import (
@@ -24,7 +24,9 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
+from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.txn_reads import complete_reads
+from kvorum._kv.watch import Places, Watch
 from kvorum._operations import (
     UINT32_MAX,
     Compare,
@@ -51,9 +53,6 @@ from kvorum._types import (
 )
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
-
-if TYPE_CHECKING:
-    from kvorum._kv.watch import Places, Watch
 
 STALENESS_MS_MAX = 1_000_000_000
 TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
@@ -91,8 +90,6 @@ class KeyValue:
         if previous:
             message.previous = True
         if lease is not None or ttl is not None:
-            from kvorum._kv.lease import grant_in
-
             write_lifetime(message, lease, ttl)
             table = await self._caller.table("put", None)
             await grant_in(table.group_of(message.key), lease)
@@ -265,8 +262,6 @@ class KeyValue:
         write_txn(submission.txn, txn)
         table = await self._caller.table("txn", timeout)
         group = table.group_of_txn(submission.txn)
-        from kvorum._kv.lease import grant_all
-
         await grant_all(group, txn)
         route = self._caller.dispatcher.route(group)
         deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout)
@@ -463,8 +458,6 @@ class KeyValue:
             raise InvalidRequest("give either a key or a range, not both")
         if only not in (None, "put", "delete"):
             raise InvalidRequest(f'only is {only!r}; it must be "put" or "delete"')
-        from kvorum._kv.watch import Watch
-
         wanted = WatchCreate(
             key=first,
             range_end=range_end,

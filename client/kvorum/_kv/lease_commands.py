@@ -21,147 +21,141 @@ T = TypeVar("T")
 KEYS_PER_PAGE = 1000
 
 
-async def grant_lease(
-    self: KeyValue, ttl: float, *, lease: int = 0, timeout: float | None = None
-) -> int:
-    """Grant a lease in every partition. The caller renews it with `keep_alive`.
+class LeaseMethods(KeyValue):
+    """Lease-by-id methods of `AsyncClient`."""
 
-    Args:
-        ttl: The time to live in seconds.
-        lease: The id, or 0 for a random one. Choose an id below 2**53; see `keep_alive`.
-        timeout: The deadline in seconds.
+    async def grant_lease(self, ttl: float, *, lease: int = 0, timeout: float | None = None) -> int:
+        """Grant a lease in every partition. The caller renews it with `keep_alive`.
 
-    Returns:
-        The id of the lease.
+        Args:
+            ttl: The time to live in seconds.
+            lease: The id, or 0 for a random one. Choose an id below 2**53; see `keep_alive`.
+            timeout: The deadline in seconds.
 
-    Raises:
-        LeaseExists: The id is in use.
-        UnknownOutcome: Some partitions may have granted the lease. Grant one with another id;
-            this one expires after `ttl`.
-    """
-    command = Submission()
-    command.lease_grant.lease = lease = as_int64(lease, "lease") or _new_id(self._caller)
-    command.lease_grant.ttl_ms = as_ttl_ms(ttl)
-    request = _Broadcast(self._caller, timeout)
-    granted, errors = await request.send(command, LEASE_GRANT)
-    if not errors:
-        return lease
-    error = first_error(errors)
-    # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
-    if granted and not await request.revoke(lease, granted):
-        raise partly_applied(f"the grant of lease {lease}", error) from error
-    raise error
+        Returns:
+            The id of the lease.
 
-
-async def keep_alive(self: KeyValue, lease: int, *, timeout: float | None = None) -> float:
-    """Renew a lease once.
-
-    If the lease has ended in one partition, it is revoked in the others. Ids from 2**53 on are
-    exempt: `lease` and the locks use them, and grant them only in the partitions that need them.
-
-    Args:
-        lease: The id of the lease.
-        timeout: The deadline in seconds.
-
-    Returns:
-        The number of seconds for which the lease lives from now.
-
-    Raises:
-        LeaseNotFound: The lease has expired or was revoked.
-        UnknownOutcome: Some partitions did not confirm the renewal. Retry the call.
-    """
-    command = Submission()
-    command.lease_keep_alive.leases.append(as_int64(lease, "lease"))
-    request = _Broadcast(self._caller, timeout)
-    results, errors = await request.send(command, LEASE_KEEP_ALIVE)
-    renewed = {group: ttl_ms for group, (ttl_ms,) in results.items() if ttl_ms}
-    if 0 < len(renewed) < len(results) and await request.needs_all_groups(lease, renewed):
-        await request.revoke(lease, renewed)  # if this fails, the rest expires after its ttl
-        raise LeaseNotFound(f"lease {lease} has ended in some partitions; grant a new one")
-    if errors:
+        Raises:
+            LeaseExists: The id is in use.
+            UnknownOutcome: Some partitions may have granted the lease. Grant one with another id;
+                this one expires after `ttl`.
+        """
+        command = Submission()
+        command.lease_grant.lease = lease = as_int64(lease, "lease") or _new_id(self._caller)
+        command.lease_grant.ttl_ms = as_ttl_ms(ttl)
+        request = _Broadcast(self._caller, timeout)
+        granted, errors = await request.send(command, LEASE_GRANT)
+        if not errors:
+            return lease
         error = first_error(errors)
-        raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error
-    if not renewed:
-        raise LeaseNotFound(f"there is no lease {lease}; it was revoked or its time is over")
-    return min(renewed.values()) / 1000
+        # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
+        if granted and not await request.revoke(lease, granted):
+            raise partly_applied(f"the grant of lease {lease}", error) from error
+        raise error
 
+    async def keep_alive(self, lease: int, *, timeout: float | None = None) -> float:
+        """Renew a lease once.
 
-async def revoke_lease(self: KeyValue, lease: int, *, timeout: float | None = None) -> int:
-    """End a lease and delete its keys.
+        If the lease has ended in one partition, it is revoked in the others. Ids from 2**53 on are
+        exempt: `lease` and the locks use them, and grant them only in the partitions that need them.
 
-    Args:
-        lease: The id of the lease.
-        timeout: The deadline in seconds.
+        Args:
+            lease: The id of the lease.
+            timeout: The deadline in seconds.
 
-    Returns:
-        The number of keys that were deleted immediately. A lease with thousands of keys needs a
-        moment longer to delete the rest.
+        Returns:
+            The number of seconds for which the lease lives from now.
 
-    Raises:
-        LeaseNotFound: No partition has the lease.
-        UnknownOutcome: The lease may have ended in some partitions only. Retry the call.
-    """
-    command = Submission()
-    command.lease_revoke.lease = as_int64(lease, "lease")
-    deleted, errors = await _Broadcast(self._caller, timeout).send(command, LEASE_REVOKE)
-    if failures := [error for error in errors if not isinstance(error, LeaseNotFound)]:
-        error = first_error(failures)
-        raise partly_applied(f"the revocation of lease {lease}", error) if deleted else error
-    if not deleted:
-        raise errors[0]
-    return sum(deleted.values())
+        Raises:
+            LeaseNotFound: The lease has expired or was revoked.
+            UnknownOutcome: Some partitions did not confirm the renewal. Retry the call.
+        """
+        command = Submission()
+        command.lease_keep_alive.leases.append(as_int64(lease, "lease"))
+        request = _Broadcast(self._caller, timeout)
+        results, errors = await request.send(command, LEASE_KEEP_ALIVE)
+        renewed = {group: ttl_ms for group, (ttl_ms,) in results.items() if ttl_ms}
+        if 0 < len(renewed) < len(results) and await request.needs_all_groups(lease, renewed):
+            await request.revoke(lease, renewed)  # if this fails, the rest expires after its ttl
+            raise LeaseNotFound(f"lease {lease} has ended in some partitions; grant a new one")
+        if errors:
+            error = first_error(errors)
+            raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error
+        if not renewed:
+            raise LeaseNotFound(f"there is no lease {lease}; it was revoked or its time is over")
+        return min(renewed.values()) / 1000
 
+    async def revoke_lease(self, lease: int, *, timeout: float | None = None) -> int:
+        """End a lease and delete its keys.
 
-async def lease_info(
-    self: KeyValue, lease: int, *, timeout: float | None = None
-) -> LeaseInfo | None:
-    """What the cluster knows of a lease, its keys included; None when there is none."""
-    table = await self._caller.table("lease", timeout)
-    parts = [await _part_info(self, lease, group, timeout) for group in table.groups]
-    info = _as_one([part for part in parts if part is not None])
-    if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
-        return replace(info, ending=True)  # it has ended in some partitions
-    return info
+        Args:
+            lease: The id of the lease.
+            timeout: The deadline in seconds.
+
+        Returns:
+            The number of keys that were deleted immediately. A lease with thousands of keys needs a
+            moment longer to delete the rest.
+
+        Raises:
+            LeaseNotFound: No partition has the lease.
+            UnknownOutcome: The lease may have ended in some partitions only. Retry the call.
+        """
+        command = Submission()
+        command.lease_revoke.lease = as_int64(lease, "lease")
+        deleted, errors = await _Broadcast(self._caller, timeout).send(command, LEASE_REVOKE)
+        if failures := [error for error in errors if not isinstance(error, LeaseNotFound)]:
+            error = first_error(failures)
+            raise partly_applied(f"the revocation of lease {lease}", error) if deleted else error
+        if not deleted:
+            raise errors[0]
+        return sum(deleted.values())
+
+    async def lease_info(self, lease: int, *, timeout: float | None = None) -> LeaseInfo | None:
+        """What the cluster knows of a lease, its keys included; None when there is none."""
+        table = await self._caller.table("lease", timeout)
+        parts = [await self._lease_info_in_group(lease, group, timeout) for group in table.groups]
+        info = _as_one([part for part in parts if part is not None])
+        if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
+            return replace(info, ending=True)  # it has ended in some partitions
+        return info
+
+    async def _lease_info_in_group(
+        self, lease: int, group: int, timeout: float | None
+    ) -> LeaseInfo | None:
+        """What one group knows of a lease, with its keys from all pages."""
+        route = self._caller.dispatcher.route(group)
+        keys: list[bytes] = []
+        next_key = b""
+        while True:
+            query = Query()
+            query.lease.lease, query.lease.limit = as_int64(lease, "lease"), KEYS_PER_PAGE
+            query.lease.key = next_key
+            info, next_key = await self._caller.query(route, query, LEASE, timeout)
+            if info is None:
+                return None
+            keys += info.keys
+            if not next_key:
+                return replace(info, keys=tuple(keys))
+
+    async def leases(self, *, timeout: float | None = None) -> tuple[LeaseInfo, ...]:
+        """All leases of the cluster in the order of their ids, without the names of their keys."""
+        table = await self._caller.table("leases", timeout)
+        found: dict[int, list[LeaseInfo]] = {}
+        for group in table.groups:
+            more, query = True, Query()
+            query.leases.SetInParent()
+            while more:
+                route = self._caller.dispatcher.route(group)
+                page, more = await self._caller.query(route, query, LEASES, timeout)
+                for info in page:
+                    found.setdefault(info.id, []).append(info)
+                    query = Query()
+                    query.leases.after = info.id
+        return tuple(one for _, parts in sorted(found.items()) if (one := _as_one(parts)))
 
 
 def _new_id(caller: Caller) -> int:
     return caller.environment.randomness.getrandbits(SHOWN_LEASE_BITS) or 1
-
-
-async def _part_info(
-    self: KeyValue, lease: int, group: int, timeout: float | None
-) -> LeaseInfo | None:
-    """What one group knows of a lease, with its keys from all pages."""
-    route = self._caller.dispatcher.route(group)
-    keys: list[bytes] = []
-    next_key = b""
-    while True:
-        query = Query()
-        query.lease.lease, query.lease.limit = as_int64(lease, "lease"), KEYS_PER_PAGE
-        query.lease.key = next_key
-        info, next_key = await self._caller.query(route, query, LEASE, timeout)
-        if info is None:
-            return None
-        keys += info.keys
-        if not next_key:
-            return replace(info, keys=tuple(keys))
-
-
-async def leases(self: KeyValue, *, timeout: float | None = None) -> tuple[LeaseInfo, ...]:
-    """All leases of the cluster in the order of their ids, without the names of their keys."""
-    table = await self._caller.table("leases", timeout)
-    found: dict[int, list[LeaseInfo]] = {}
-    for group in table.groups:
-        more, query = True, Query()
-        query.leases.SetInParent()
-        while more:
-            route = self._caller.dispatcher.route(group)
-            page, more = await self._caller.query(route, query, LEASES, timeout)
-            for info in page:
-                found.setdefault(info.id, []).append(info)
-                query = Query()
-                query.leases.after = info.id
-    return tuple(one for _, parts in sorted(found.items()) if (one := _as_one(parts)))
 
 
 def _as_one(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:

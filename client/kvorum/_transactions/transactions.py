@@ -348,98 +348,139 @@ class BlockingTransaction(BlockingContext[Transaction]):
     increment = plain(Transaction.increment)
 
 
-def transaction(
-    self: KeyValue, *, protocol: Protocol = "2pc", timeout: float | None = None
-) -> Transaction:
-    """Reads and writes over any keys that happen at one moment, or not at all: ``async with``.
+class TransactionMethods(KeyValue):
+    """Transaction methods of `AsyncClient`."""
 
-    What you write is kept until the block ends, and committed then; an exception inside gives it
-    up. The end raises Conflict when something that was read has changed, Locked when others had
-    locked it until the timeout, TransactionAborted when the time was over: nothing was written
-    then, begin again (``run_transaction`` does). After UnknownOutcome ask ``transaction_outcome``.
+    def transaction(
+        self, *, protocol: Protocol = "2pc", timeout: float | None = None
+    ) -> Transaction:
+        """Reads and writes over any keys that happen at one moment, or not at all: ``async with``.
 
-    ``timeout`` is for each read and for the commit. That is also how long others may have to wait
-    for a client that dies while it commits; with ``protocol="3pc"`` they do not, and every commit
-    over several partitions takes a round trip more.
+        What you write is kept until the block ends, and committed then; an exception inside gives it
+        up. The end raises Conflict when something that was read has changed, Locked when others had
+        locked it until the timeout, TransactionAborted when the time was over: nothing was written
+        then, begin again (``run_transaction`` does). After UnknownOutcome ask ``transaction_outcome``.
 
-    Example::
+        ``timeout`` is for each read and for the commit. That is also how long others may have to wait
+        for a client that dies while it commits; with ``protocol="3pc"`` they do not, and every commit
+        over several partitions takes a round trip more.
 
-        await kv.put_many({"account/a": "100", "account/b": "0"})
-        async with kv.transaction() as t:
-            balance = int((await t.get("account/a")).value)
-            t.put("account/a", str(balance - 10))
-            t.increment("account/b", by=10)
-        assert (await kv.get("account/b")).value == b"10"
-    """
-    return Transaction(self._caller, protocol, self._caller.seconds(timeout))
+        Example::
 
+            await kv.put_many({"account/a": "100", "account/b": "0"})
+            async with kv.transaction() as t:
+                balance = int((await t.get("account/a")).value)
+                t.put("account/a", str(balance - 10))
+                t.increment("account/b", by=10)
+            assert (await kv.get("account/b")).value == b"10"
+        """
+        return Transaction(self._caller, protocol, self._caller.seconds(timeout))
 
-async def run_transaction(
-    self: KeyValue,
-    function: Callable[[Transaction], Awaitable[T]],
-    *,
-    protocol: Protocol = "2pc",
-    attempts_max: int = ATTEMPTS_MAX,
-    timeout: float | None = None,
-) -> T:
-    """Runs a coroutine function in a transaction, again if others were faster; answers what it
-    answers.
+    async def run_transaction(
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        protocol: Protocol = "2pc",
+        attempts_max: int = ATTEMPTS_MAX,
+        timeout: float | None = None,
+    ) -> T:
+        """Runs a coroutine function in a transaction, again if others were faster; answers what it
+        answers.
 
-    The function gets the transaction and may be called many times, so it should do nothing else.
-    The first retries follow a random pause. Later ones queue for their keys, so that every
-    client makes progress on a contended key.
+        The function gets the transaction and may be called many times, so it should do nothing else.
+        The first retries follow a random pause. Later ones queue for their keys, so that every
+        client makes progress on a contended key.
 
-    Raises the last Conflict, Locked or TransactionAborted after ``attempts_max`` attempts or when
-    ``timeout`` leaves no time for another commit, and UnknownOutcome at once: the transaction may
-    be committed. What the function raises ends it, and nothing is written.
+        Raises the last Conflict, Locked or TransactionAborted after ``attempts_max`` attempts or when
+        ``timeout`` leaves no time for another commit, and UnknownOutcome at once: the transaction may
+        be committed. What the function raises ends it, and nothing is written.
 
-    Example::
+        Example::
 
-        async def move(t):
-            box = await t.get("box/1")
-            if box is not None:
-                t.put("box/2", box.value)
-                t.delete("box/1")
-            return box
+            async def move(t):
+                box = await t.get("box/1")
+                if box is not None:
+                    t.put("box/2", box.value)
+                    t.delete("box/1")
+                return box
 
-        await kv.put("box/1", "a hat")
-        assert (await kv.run_transaction(move)).value == b"a hat"
-        assert (await kv.get("box/1")) is None
-    """
-    if attempts_max < 1:
-        raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-    caller, attempts, late_reads, refusal = self._caller, 1, 0, None
-    attempted: dict[int, TransactionPart] = {}
-    with closing(Retries(caller, caller.seconds(timeout))) as retries:
-        while True:
-            may_repeat = attempts < attempts_max
-            t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
-            try:
-                if late_reads < LATE_READS_MAX or retries.ticket:
-                    async with t:
-                        return await function(t)
-                async with early_locks(caller, attempted, t._timeout) as release, t:
-                    answer = await function(t)
-                    if t._parts.writes:
-                        release()
-                    return answer
-            except (Conflict, Locked, TransactionAborted) as error:
-                refusal, attempted = error, t._attempted
-                late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
-                if not may_repeat or not await retries.wait(attempted):
+            await kv.put("box/1", "a hat")
+            assert (await kv.run_transaction(move)).value == b"a hat"
+            assert (await kv.get("box/1")) is None
+        """
+        if attempts_max < 1:
+            raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
+        caller, attempts, late_reads, refusal = self._caller, 1, 0, None
+        attempted: dict[int, TransactionPart] = {}
+        with closing(Retries(caller, caller.seconds(timeout))) as retries:
+            while True:
+                may_repeat = attempts < attempts_max
+                t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
+                try:
+                    if late_reads < LATE_READS_MAX or retries.ticket:
+                        async with t:
+                            return await function(t)
+                    async with early_locks(caller, attempted, t._timeout) as release, t:
+                        answer = await function(t)
+                        if t._parts.writes:
+                            release()
+                        return answer
+                except (Conflict, Locked, TransactionAborted) as error:
+                    refusal, attempted = error, t._attempted
+                    late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
+                    if not may_repeat or not await retries.wait(attempted):
+                        raise
+                    attempts += 1
+                except DeadlineExceeded as error:
+                    if refusal is not None and retries.budget.is_exhausted:
+                        raise refusal from error  # it says what was in the way
                     raise
-                attempts += 1
-            except DeadlineExceeded as error:
-                if refusal is not None and retries.budget.is_exhausted:
-                    raise refusal from error  # it says what was in the way
-                raise
+
+    async def transaction_outcome(
+        self, transaction: str, *, timeout: float | None = None
+    ) -> Outcome:
+        """How a transaction ended, by its ``id``: after UnknownOutcome, or found in a log.
+
+        "pending" means that it may yet be committed; it is decided at the latest when its time is over.
+        "unknown" means that the cluster has forgotten it, by default ten minutes later.
+        """
+        identity = identity_of(transaction)
+        batch = CommandBatch()
+        batch.submissions.add().recover.transaction.CopyFrom(identity)
+        table = await self._caller.table("transaction", timeout)
+        route = self._caller.dispatcher.route(table.known(identity.primary))
+        call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
+        return _OUTCOMES[await self._caller.finish(call)]
+
+    async def transactions(self, *, timeout: float | None = None) -> tuple[TransactionInfo, ...]:
+        """The transactions that are not over everywhere, oldest first; seldom any for long.
+
+        Every group is asked at about the same time: what ends meanwhile may look as if it went on.
+        """
+        table = await self._caller.table("transactions", timeout)
+        query = Query()
+        query.transactions.SetInParent()
+        calls = [
+            self._caller.start_query(
+                self._caller.dispatcher.route(group), query, TRANSACTIONS, timeout
+            )
+            for group in table.groups
+        ]
+        found: dict[str, TransactionInfo] = {}
+        for group, parts in zip(table.groups, await self._caller.finish_all(calls), strict=True):
+            for part in parts:
+                name = text_of(part.transaction)
+                log_time = await self._caller.log_time(part.transaction.primary, timeout)
+                info = described(part, group, log_time)
+                found[name] = joined(found[name], info) if name in found else info
+        return tuple(sorted(found.values(), key=lambda info: -info.age))
 
 
-_run_transaction = blocking(run_transaction)
+_run_transaction = blocking(TransactionMethods.run_transaction)
 
 
 def blocking_run_transaction(
-    self: Blocking[KeyValue],
+    self: Blocking[TransactionMethods],
     function: Callable[[BlockingTransaction], T],
     *,
     protocol: Protocol = "2pc",
@@ -458,45 +499,4 @@ def blocking_run_transaction(
     )
 
 
-functools.update_wrapper(blocking_run_transaction, run_transaction)
-
-
-async def transaction_outcome(
-    self: KeyValue, transaction: str, *, timeout: float | None = None
-) -> Outcome:
-    """How a transaction ended, by its ``id``: after UnknownOutcome, or found in a log.
-
-    "pending" means that it may yet be committed; it is decided at the latest when its time is over.
-    "unknown" means that the cluster has forgotten it, by default ten minutes later.
-    """
-    identity = identity_of(transaction)
-    batch = CommandBatch()
-    batch.submissions.add().recover.transaction.CopyFrom(identity)
-    table = await self._caller.table("transaction", timeout)
-    route = self._caller.dispatcher.route(table.known(identity.primary))
-    call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
-    return _OUTCOMES[await self._caller.finish(call)]
-
-
-async def transactions(
-    self: KeyValue, *, timeout: float | None = None
-) -> tuple[TransactionInfo, ...]:
-    """The transactions that are not over everywhere, oldest first; seldom any for long.
-
-    Every group is asked at about the same time: what ends meanwhile may look as if it went on.
-    """
-    table = await self._caller.table("transactions", timeout)
-    query = Query()
-    query.transactions.SetInParent()
-    calls = [
-        self._caller.start_query(self._caller.dispatcher.route(group), query, TRANSACTIONS, timeout)
-        for group in table.groups
-    ]
-    found: dict[str, TransactionInfo] = {}
-    for group, parts in zip(table.groups, await self._caller.finish_all(calls), strict=True):
-        for part in parts:
-            name = text_of(part.transaction)
-            log_time = await self._caller.log_time(part.transaction.primary, timeout)
-            info = described(part, group, log_time)
-            found[name] = joined(found[name], info) if name in found else info
-    return tuple(sorted(found.values(), key=lambda info: -info.age))
+functools.update_wrapper(blocking_run_transaction, TransactionMethods.run_transaction)

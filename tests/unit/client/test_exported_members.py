@@ -8,6 +8,8 @@ import kvorum
 from kvorum import AsyncClient, Client
 from kvorum._blocking_client import Client as DefinedClient
 from kvorum._client import AsyncClient as DefinedAsyncClient
+from kvorum._cluster.methods import ClusterMethods
+from kvorum._recipes.methods import RecipeMethods
 
 
 def public_names(owner: type) -> set[str]:
@@ -53,3 +55,8 @@ def test_options_are_named(name: str) -> None:
     for parameter in inspect.signature(getattr(AsyncClient, name)).parameters.values():
         if parameter.name in {"timeout", "previous", "revision", "limit", "prefix", "atomic"}:
             assert parameter.kind is parameter.KEYWORD_ONLY or name == "compact"
+
+
+def test_client_methods_are_plain_functions_for_static_tools() -> None:
+    assert inspect.getattr_static(AsyncClient, "lock") is RecipeMethods.lock
+    assert inspect.getattr_static(AsyncClient, "status") is ClusterMethods.status

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, Unavailable
-from kvorum._cluster.members import add_member, remove_member
+from kvorum._cluster.members import MemberMethods
 from kvorum._core.call import CommandCall, Outcome, failure_at_deadline
 from tests.kit.cluster import NOBODY
 
@@ -25,8 +25,8 @@ async def test_an_address_that_is_none_is_refused(address: str, reason: str) -> 
 
 
 def test_the_methods_of_the_client_are_those_of_the_module() -> None:
-    assert AsyncClient.add_member is add_member
-    assert AsyncClient.remove_member is remove_member
+    assert AsyncClient.add_member is MemberMethods.add_member
+    assert AsyncClient.remove_member is MemberMethods.remove_member
 
 
 async def test_without_a_cluster_nothing_is_changed_and_nothing_is_unknown() -> None:

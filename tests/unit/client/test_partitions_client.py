@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, Partition
-from kvorum._cluster.partitions import partition_of
+from kvorum._cluster.partitions import PartitionMethods
 from tests.unit.client.client_watch_node import node_and_client
 
 HALF = 1 << 63
@@ -57,4 +57,4 @@ async def test_the_name_of_a_member_is_text() -> None:
 
 
 def test_the_method_of_the_client_is_that_of_the_module() -> None:
-    assert AsyncClient.partition_of is partition_of
+    assert AsyncClient.partition_of is PartitionMethods.partition_of

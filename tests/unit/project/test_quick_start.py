@@ -42,7 +42,7 @@ def loaded(program: str) -> set[str]:
         (
             "from kvorum_cli.main import run\n"
             f"run(['get', 'a', '--endpoints', {NOBODY!r}, '--timeout', '0.01'])",
-            (*SLOW, *OF_ONE_VERB, *RARE_PARTS, "difflib"),
+            (*SLOW, *OF_ONE_VERB, "kvorum_proto.net.lookup", "difflib"),
         ),
         ("import kvorum", (*SLOW, *RARE_PARTS, "asyncio")),
         (

@@ -154,6 +154,8 @@ def dotted(node: ast.AST) -> str:
 def functions_are_short(source: Source) -> Iterator[str]:
     for function in source.functions:
         length = (function.end_lineno or function.lineno) - function.lineno + 1
+        if ast.get_docstring(function):  # only code counts
+            length -= (function.body[0].end_lineno or 0) - function.body[0].lineno + 1
         if length > FUNCTION_LINES_MAX:
             yield source.at(
                 function,
