@@ -44,18 +44,21 @@ find_python = for python in $(1); do \
 	done; \
 	test -n "$$python" || { echo "$(3)" >&2; exit 1; }
 
-# Not quiet: whoever tries kvorum for the first time sees that something happens.
+# Runs a command with its output in the file $(1), and prints that file only if the command fails.
+logged = { $(2); } >$(1) 2>&1 || { cat $(1) >&2; exit 1; }
+
 $(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 	@$(call find_python,$(PYTHONS),99,kvorum needs Python 3.11 or newer with its venv module \
 	  (on Debian and Ubuntu: apt-get install python3-venv).); \
 	echo "Installing the server into $(VENV) with $$("$$python" --version) ..."; \
 	"$$python" -m venv $(VENV)
-	@KVORUM_COMPILE=0 $(BIN)/python $(subst --quiet,,$(PIP_INSTALL)) --constraint requirements/dev.txt \
-	  --editable '.[server]' $(BUILD_TOOLS)
+	@echo "Downloading its dependencies (log: $(VENV)/install.log) ..."
+	@$(call logged,$(VENV)/install.log,KVORUM_COMPILE=0 $(BIN)/python $(subst --quiet,,$(PIP_INSTALL)) \
+	  --constraint requirements/dev.txt --editable '.[server]' $(BUILD_TOOLS))
 	@touch $@
 
-# Node and protocol out of a wheel; client and command line are those of the editable installation.
-# What could not be compiled is not up to date: there may be a compiler the next time.
+# The server and protocol packages come from a wheel; client and CLI from the editable installation.
+# A build without compiled modules is not marked as done, so that the next run tries again.
 $(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
 	@rm -rf $(COMPILED).new
 	@$(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
@@ -64,8 +67,8 @@ $(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_
 	@! ls $(COMPILED)/*.so >/dev/null 2>&1 || touch $@
 
 $(INSTALLED): $(SERVER)
-	@echo "Installing what developers need into $(VENV) ..."
-	@$(BIN)/python $(PIP_INSTALL) -r requirements/dev.txt
+	@echo "Installing the development tools into $(VENV) ..."
+	@$(call logged,$(VENV)/install.log,$(BIN)/python $(PIP_INSTALL) -r requirements/dev.txt)
 	@touch $@
 
 $(PROTO_READY): requirements/proto.txt
@@ -93,7 +96,7 @@ $(OLDEST_READY): pyproject.toml requirements/dev.txt tools/build/hatch_build.py 
 	@$(OLDEST_VENV)/bin/python -c 'from kvorum_server.compilation import is_compiled; assert is_compiled()'
 	@touch $@
 
-# What is measured is what a wheel would install, its turns compiled if there is a C compiler.
+# Benchmarks run an installed wheel, with the core compiled if there is a C compiler.
 $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
 	"$$python" -m venv $(BENCH_VENV)
@@ -123,14 +126,18 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 	@$(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
 .PHONY: test
-test: $(INSTALLED) ## Run the tests: unit, scripts, contract, simulator seeds, real processes (ARGS="-m slow" ...)
+test: $(INSTALLED) ## Run the quick tests, about five minutes on two cores (ARGS="-k name" ...)
 	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(ARGS)
 
-# mypyc gives some Python another meaning. Client and command line are never compiled.
+.PHONY: test-all
+test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
+	@$(BIN)/pytest --numprocesses auto --dist loadfile $(ARGS)
+
+# mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
 .PHONY: compiled
 compiled: $(INSTALLED) $(BUILT) ## Run unit tests, scripts, contracts and seeds on the compiled core
 	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
-	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow and not interpreted" \
+	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not interpreted" \
 	  --override-ini pythonpath="$(COMPILED) ." --ignore-glob '*/test_cli*' \
 	  tests/unit tests/scripts tests/contract tests/simulator/test_simulator.py $(ARGS)
 
@@ -140,14 +147,14 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 	  tests/integration/test_client.py tests/integration/test_compilation.py -k 'not up_'
 
 .PHONY: check
-check: $(INSTALLED) proto-check ## Judge format, lint, types, imports and generated code; changes nothing
+check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing
 	@$(BIN)/ruff format --check --quiet . || { echo "Not formatted: run 'make fix'." >&2; exit 1; }
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
 .PHONY: fix
-fix: $(INSTALLED) ## Rewrite what a machine can: format, imports, lint, tables of the docs
+fix: $(INSTALLED) ## Format the code, fix lint errors and regenerate the tables in the docs
 	@$(BIN)/ruff check --fix --quiet . || true
 	@$(BIN)/ruff format --quiet .
 	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py
@@ -171,7 +178,7 @@ simulate: $(INSTALLED) ## Run the simulator on SEEDS=200 seeds
 	@$(BIN)/python -m tests.simulator --seeds $(SEEDS) $(ARGS)
 
 .PHONY: chaos
-chaos: $(INSTALLED) ## Strike at real nodes in network namespaces; needs root (ARGS="--minutes 60 --nodes 5")
+chaos: $(INSTALLED) ## Inject faults into real nodes in network namespaces; needs root (ARGS="--minutes 60 --nodes 5")
 	@$(BIN)/python -m tests.chaos $(ARGS)
 
 .PHONY: campaign
@@ -179,7 +186,7 @@ campaign: $(INSTALLED) ## Run 5,000 seeds on all cores, then every mutant (ARGS=
 	@$(BIN)/python -m tests.simulator.campaign $(ARGS)
 
 .PHONY: bench
-bench: $(BENCH_READY) ## Measure on this machine, beside what else is installed (ARGS="failover" ...)
+bench: $(BENCH_READY) ## Run the benchmarks, with etcd and others if installed (ARGS="failover" ...)
 	@$(BENCH_VENV)/bin/python -m bench $(ARGS)
 
 .PHONY: wheels
@@ -187,7 +194,7 @@ wheels: $(WHEELS_READY) ## Build compiled wheels for Python 3.11 to 3.13 into di
 	@$(WHEELS_VENV)/bin/python tools/build/build_wheels.py
 
 .PHONY: lock
-lock: ## Take the newest versions that pyproject.toml allows into requirements/dev.txt
+lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.txt
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
 	fresh=$$(mktemp -d) && trap 'rm -rf "$$fresh"' EXIT && "$$python" -m venv "$$fresh" && \
 	"$$fresh/bin/python" $(PIP_INSTALL) --upgrade pip && \

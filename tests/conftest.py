@@ -26,6 +26,17 @@ from tests.chaos.topology import NAME_PREFIX
 
 SMALL_BYTES = 64 << 10
 
+SLOW_PATHS = (
+    "tests/chaos/",
+    "tests/deploy/",
+    "tests/simulator/mutants/",
+    "tests/simulator/scenarios/",
+    "tests/simulator/test_campaign.py",
+    "tests/simulator/test_cores.py",
+    "tests/simulator/test_state_damage.py",
+)
+"""Integration tests that start their own nodes are slow as well."""
+
 settings.register_profile("kvorum", deadline=None)
 settings.load_profile("kvorum")
 
@@ -37,6 +48,21 @@ def pytest_asyncio_loop_factories(
     if item.get_closest_marker("uvloop"):
         return {"uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.new_event_loop}
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`."""
+    for item in items:
+        if _is_slow(item) and not item.get_closest_marker("essential"):
+            item.add_marker(pytest.mark.slow)
+
+
+def _is_slow(item: pytest.Item) -> bool:
+    path = item.path.relative_to(item.config.rootpath).as_posix()
+    if path.startswith("tests/integration/"):
+        return "shared_cluster" not in getattr(item, "fixturenames", ())
+    return path.startswith(SLOW_PATHS)
 
 
 signal.signal(signal.SIGINT, signal.default_int_handler)

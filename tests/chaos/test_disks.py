@@ -59,6 +59,7 @@ async def refused(kv: AsyncClient) -> bool:
     return False
 
 
+@pytest.mark.essential
 async def test_a_leader_without_space_refuses_writes_serves_reads_and_recovers(
     tmp_path: Path,
 ) -> None:

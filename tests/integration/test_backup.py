@@ -97,6 +97,7 @@ class Load:
 
 
 @pytest.mark.parametrize("reads", ["leader", "follower"])
+@pytest.mark.essential
 async def test_a_backup_under_load_is_exactly_the_state_at_its_revision(
     tmp_path: Path, reads: str
 ) -> None:

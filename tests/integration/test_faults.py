@@ -103,6 +103,7 @@ async def test_a_cluster_behind_proxies_for_http2_loses_its_leader(tmp_path: Pat
 
 
 @pytest.mark.parametrize("consensus", PROTOCOLS)
+@pytest.mark.essential
 async def test_the_leader_is_killed_under_load(consensus: str, tmp_path: Path) -> None:
     history = History()
     options = ["--consensus", consensus]
@@ -118,6 +119,7 @@ async def test_the_leader_is_killed_under_load(consensus: str, tmp_path: Path) -
 
 
 @each_protocol
+@pytest.mark.essential
 async def test_all_nodes_are_killed_and_every_acknowledged_write_is_there(
     consensus: str, tmp_path: Path
 ) -> None:
@@ -162,6 +164,7 @@ async def test_all_nodes_are_killed_and_every_acknowledged_write_is_there(
 
 
 @each_protocol
+@pytest.mark.essential
 async def test_a_follower_that_missed_more_than_the_log_holds_gets_a_snapshot(
     consensus: str, tmp_path: Path
 ) -> None:
@@ -188,6 +191,7 @@ async def test_a_follower_that_missed_more_than_the_log_holds_gets_a_snapshot(
             assert len(stale) == 100
 
 
+@pytest.mark.essential
 async def test_a_leader_that_was_stopped_for_three_seconds_answers_nothing_stale(
     tmp_path: Path,
 ) -> None:

@@ -120,6 +120,7 @@ async def identity_of_cluster(node: NodeProcess) -> str:
         return (await client.status(node.address)).cluster_id.hex()
 
 
+@pytest.mark.essential
 async def test_a_node_with_a_damaged_log_is_quarantined_and_replaced(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await fill(cluster)

@@ -29,6 +29,7 @@ def security(authority: Authority) -> TLS:
 
 
 @pytest.mark.parametrize("transport", get_args(Transport))
+@pytest.mark.essential
 async def test_a_cluster_over_tls(transport: Transport, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     cluster = Cluster(tmp_path, options=["--peer-transport", transport])

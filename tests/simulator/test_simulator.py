@@ -17,7 +17,11 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 pytestmark = pytest.mark.timeout(600)
 
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
-SEEDS = [(seed, weather) for weather, seeds in FIXED_SEEDS.items() for seed in seeds]
+SEEDS = [
+    pytest.param((seed, weather), marks=[pytest.mark.slow] * (seed % 3 == 0))
+    for weather, seeds in FIXED_SEEDS.items()
+    for seed in seeds
+]
 
 
 @pytest.fixture(scope="module")

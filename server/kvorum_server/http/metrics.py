@@ -79,8 +79,10 @@ def _of_requests(instruments: Instruments) -> Iterator[Metric]:
     refusals = CounterMetricFamily(
         "kvorum_refusals", "Requests that were refused, by the code of the error.", labels=("code",)
     )
-    for code, count in instruments.refusals.items():
-        refusals.add_metric((ErrorCode.Name(code).lower(),), count)
+    # Every code has a series from the start, or rate() would miss its first rejections.
+    for name, code in ErrorCode.items():
+        if code:
+            refusals.add_metric((name.lower(),), instruments.refusals[code])
     yield refusals
 
 

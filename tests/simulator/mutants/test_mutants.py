@@ -21,34 +21,14 @@ from tests.simulator.workers import Hunt, Outcome, hunt, run_one, usable_cores, 
 
 CONTROL_SEEDS = (1,)
 
-A_FEW = {
-    "acknowledge_across_a_gap",
-    "apply_the_clock_of_the_node",
-    "confirm_what_is_only_appended",
-    "forget_the_vote",
-    "forget_whom_one_has_met",
-    "hold_what_has_expired",
-    "keep_the_shares_of_the_answered",
-    "leader_counts_itself_before_sync",
-    "never_relieve_a_slow_client",
-}
-"""One mistake for each part of the product; all others are looked for by ``-m slow``."""
+BROKEN = [pytest.param(each, id=each.name) for each in MUTANTS]
 
-BROKEN = [
-    pytest.param(each, id=each.name, marks=[pytest.mark.slow] * (each.name not in A_FEW))
-    for each in MUTANTS
-]
-
-WEATHER_OF_A_FEW = {
-    (each.profile.__name__, each.scenario) for each in MUTANTS if each.name in A_FEW
-}
 WEATHER = [
-    pytest.param(place, id=" ".join(place).strip(), marks=[pytest.mark.slow] * (not is_needed))
+    pytest.param(place, id=" ".join(place).strip())
     for place in sorted(
         {(each.__name__, "") for each in PROFILES}
         | {(each.profile.__name__, each.scenario) for each in MUTANTS if each.scenario}
     )
-    for is_needed in (place in WEATHER_OF_A_FEW,)
 ]
 """Every profile, and what is played under it."""
 

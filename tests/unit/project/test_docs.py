@@ -166,5 +166,8 @@ def test_every_make_target_is_listed_by_help() -> None:
 @pytest.mark.parametrize(("given", "asked"), [("CONSENSUS=paxos", " --consensus paxos"), ("", "")])
 def test_make_up_passes_the_protocol_on(given: str, asked: str) -> None:
     command = ["make", "--no-print-directory", "--dry-run", "up", *filter(None, [given])]
-    shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    # An enclosing `make test ARGS=...` exports its variables, which `make up` would use too.
+    inherited = ("ARGS", "CONSENSUS", "MAKEFLAGS")
+    env = {name: value for name, value in os.environ.items() if name not in inherited}
+    shown = subprocess.check_output(command, cwd=ROOT, env=env, text=True)
     assert shown.splitlines()[-1].strip() == f".venv/bin/kvorum up{asked}"
