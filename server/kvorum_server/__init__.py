@@ -1,1 +1,1 @@
-"""One node of a kvorum cluster; start with docs/develop/architecture.md, or with ``host.py``."""
+"""A kvorum node. Start with docs/develop/architecture.md or ``multigroup/replica_manager.py``."""

@@ -1,10 +1,12 @@
-"""``kvorum-server``: one node as a process.
+"""Entry point of ``kvorum-server``, which runs one node.
 
-Options, logging, the event loop and the exit code; everything else is in ``node.py``, and in
-``offline`` for the tools that work on data directories (``kvorum-server restore``). Whatever an
-operator can put right, a wrong option, a port in use, a damaged directory, is one line on standard
-error and an exit code, never a traceback: 2 for a wrong option, 1 for everything else, 0 for a stop
-that was asked for. Assertions guard the data, so a process without them refuses to start.
+This module handles options, logging, the event loop and the exit code. The node itself is in
+``node/``, and the tools for data directories (``kvorum-server restore``) are in ``offline/``.
+
+An error that an operator can fix, such as an invalid option, a port in use or a corrupt directory,
+is reported as one line on standard error, without a traceback. The exit code is 2 for an invalid
+option, 1 for any other error and 0 for a requested shutdown. The server does not start with
+assertions disabled, because they protect the data.
 """
 
 import asyncio
@@ -20,10 +22,11 @@ from kvorum_server.options import load
 
 
 def main() -> None:
-    """Entry point of the console script; the exit code tells how the node ended."""
+    """Run the server or an offline tool, and exit with its exit code."""
     if not __debug__:
         sys.exit(
-            "kvorum-server: assertions are off (python -O); they guard the data: leave them on"
+            "kvorum-server: assertions are off (python -O), but they protect the data; run "
+            "without -O"
         )
     # RocksDB has no option for file modes, and its files hold the values and the token key.
     os.umask(0o077)
@@ -34,20 +37,20 @@ def main() -> None:
     try:
         config = load(sys.argv[1:], os.environ, warnings.append)
     except ConfigError as error:
-        sys.exit(_line(error, 2))
+        sys.exit(_report_error(error, 2))
     _require_extra()
     sys.exit(serve(config, warnings))
 
 
 def _require_extra() -> None:
-    """Ends the process when only client and command line are installed."""
-    if flaw := flaw_in_installation():
-        sys.exit(_line(flaw, 1))
+    """Exit with an error if only the client and the CLI are installed."""
+    if problem := flaw_in_installation():
+        sys.exit(_report_error(problem, 1))
 
 
 def serve(config: Config, warnings: Sequence[str] = ()) -> int:
-    """Runs a node until it is told to stop; its exit code. Logs the warnings first."""
-    # gRPC's own lines say again, in its words, what a node says in one of ours.
+    """Log `warnings`, run a node until it shuts down, and return its exit code."""
+    # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from kvorum_server.node import limits
     from kvorum_server.node.logs import configure, get_logger
@@ -60,17 +63,18 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     config, notes = limits.that_work(config)
     for note in notes:
         get_logger().warning("limit changed", node=config.name, reason=note)
-    # A finished fsync waits for the interpreter behind a busy loop: 6 ms with the default of 5 ms.
+    # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's
+    # default interval of 5 ms.
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)
     try:
         return _run(Node(config).run())
     except ConfigError as error:
-        return _line(error, 2)
+        return _report_error(error, 2)
     except StorageError as error:
-        return _line(error, 1)
+        return _report_error(error, 1)
 
 
-def _line(error: Exception | str, code: int) -> int:
+def _report_error(error: Exception | str, code: int) -> int:
     print(f"kvorum-server: {shorten(str(error))}", file=sys.stderr, flush=True)
     return code
 

@@ -1,11 +1,11 @@
-"""Whether the core of this node was compiled when it was installed; ``hatch_build.py`` does it."""
+"""Detect whether the core was compiled at installation (by ``tools/build/hatch_build.py``)."""
 
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec
 
 
 def is_compiled() -> bool:
-    """Whether the turns of this node run as C; what is interpreted does the same, slower."""
+    """Return whether the core runs as a C extension. The interpreted core is only slower."""
     core = find_spec("kvorum_server.multigroup.replica_manager")
     assert core is not None
     assert core.origin is not None
@@ -13,7 +13,7 @@ def is_compiled() -> bool:
 
 
 def compilation_warning(compiled: bool | None = None) -> str:
-    """What an interpreted node costs, and what to do; empty where it is compiled.
+    """Return a warning with the remedy if the core is interpreted, else an empty string.
 
     >>> compilation_warning(compiled=True)
     ''
@@ -21,7 +21,7 @@ def compilation_warning(compiled: bool | None = None) -> str:
     if is_compiled() if compiled is None else compiled:
         return ""
     return (
-        "the core of this node is interpreted, so requests take more processor time and a busy "
-        "node serves fewer; where there is a C compiler with Python's headers, install kvorum "
-        "again, not editable, with KVORUM_COMPILE=required and pip's --no-cache-dir"
+        "the core of this node is interpreted, so requests use more CPU time and throughput is "
+        "lower; install a C compiler and Python's headers, then reinstall kvorum (not editable) "
+        "with KVORUM_COMPILE=required and pip's --no-cache-dir"
     )

@@ -1,12 +1,12 @@
-"""Every number and switch of a node, in one frozen value, parsed and validated once at start.
+"""All options of a node, in one immutable value that is parsed and validated at startup.
 
-A field's unit stands last in its name. ``metadata["help"]`` is the text of ``kvorum-server
---help`` and of ``docs/operate/configuration.md``; a test compares them. The same names serve as
-flags (``--tick-ms``), environment variables (``KVORUM_TICK_MS``) and TOML keys (``tick_ms``); flags
-win over the environment, which wins over the file.
+A field's name includes its unit. ``metadata["help"]`` is the text shown by ``kvorum-server --help``
+and in ``docs/operate/configuration.md``; a test compares the two. Each name is available as a flag
+(``--tick-ms``), an environment variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). Flags
+override the environment, which overrides the file.
 
-Limits are here and not in the code that obeys them, so that the simulator can shrink them (a
-batch of one command, a segment of 4 KiB) and make rare paths common.
+Limits are defined here, not in the code that enforces them, so that the simulator can shrink them
+(a batch of one command, a 4 KiB segment) to exercise rare paths.
 """
 
 import dataclasses
@@ -27,9 +27,7 @@ UINT64_MAX = (1 << 64) - 1
 
 
 class ConfigError(ValueError):
-    """An option is missing, unknown or has an impossible value; the message names it and the
-    remedy.
-    """
+    """An option is missing, unknown or invalid. The message names the option and the remedy."""
 
 
 def _option(default: Any, help: str, minimum: int | None = None) -> Any:
@@ -44,336 +42,390 @@ class Config:
     25
     """
 
-    # Identity and place
+    # Identity and cluster
     name: str = _option("n1", "Name of this node, unique in the cluster.")
-    data: Path = _option(Path("kvorum-data"), "Directory that this node keeps everything in.")
-    listen: str = _option("127.0.0.1:7400", "host:port where clients and peers connect.")
+    data: Path = _option(Path("kvorum-data"), "Directory in which this node stores all its data.")
+    listen: str = _option("127.0.0.1:7400", "host:port to listen on for clients and peers.")
     advertise: str = _option(
         "",
-        "host:port where others reach this node; a member that has moved corrects it in the "
-        "cluster. None: as the cluster knows it.",
+        "host:port at which others reach this node. If it changes, the member updates its address "
+        "in the cluster. Empty = the address recorded in the cluster.",
     )
     initial_cluster: str = _option(
         "",
-        "The nodes of a new cluster, name=host:port,... with the addresses under which they reach "
-        "each other; the first named one starts it.",
+        "Nodes of a new cluster and their peer addresses, as name=host:port,... The first node "
+        "bootstraps the cluster.",
     )
     join: str = _option(
         "",
-        "host:port,... of members of a running cluster that this node joins; it must be expected "
-        "there (kvorum member add). A member looks there for the others when it has lost most.",
+        "host:port,... of members of a running cluster to join. Add the node first with kvorum "
+        "member add. An existing member also tries these addresses when it cannot reach most of "
+        "its peers.",
     )
     discovery_srv: str = _option(
         "",
-        "In place of initial_cluster and join: the DNS name of SRV records that name the nodes of "
-        "the cluster, such as _kvorum._tcp.example.org; srv://HOST:PORT/NAME asks that DNS server.",
+        "DNS name of the SRV records that list the cluster's nodes, such as "
+        "_kvorum._tcp.example.org. Replaces initial_cluster and join. Use srv://HOST:PORT/NAME to "
+        "query a specific DNS server.",
     )
     discovery_nodes: int = _option(
-        3, "With discovery_srv a new cluster begins when the records name so many nodes.", 1
+        3, "Number of nodes that discovery_srv must list before a new cluster is bootstrapped.", 1
     )
     zone: str = _option(
         "",
-        "Failure domain of this node, such as a rack or a data centre; replicas of a partition are "
-        "in different ones.",
+        "Failure domain of this node, such as a rack or a data centre. Replicas of a partition "
+        "are spread across zones.",
     )
-    weight: int = _option(1, "How much this node holds beside others: 2 = twice as much.", 1)
-    partitions: int = _option(1, "Partitions of a new cluster; fixed for its life.", 1)
-    replicas: int = _option(3, "Replicas of each partition of a new cluster.", 1)
+    weight: int = _option(
+        1, "Relative share of replicas placed on this node; 2 = twice as many.", 1
+    )
+    partitions: int = _option(
+        1, "Number of partitions of a new cluster; cannot be changed later.", 1
+    )
+    replicas: int = _option(3, "Number of replicas of each partition of a new cluster.", 1)
     consensus: str = _option(
-        "", "How a new cluster agrees, for its life: raft, unless paxos (Multi-Paxos) is asked for."
+        "",
+        "Consensus protocol of a new cluster: raft (the default) or paxos (Multi-Paxos); "
+        "cannot be changed later.",
     )
     write_quorum: int = _option(
         0,
-        "With paxos: replicas of a partition that have a write when it is acknowledged, in a new "
-        "cluster; 0 = more than half.",
+        "For a new paxos cluster: number of replicas that must store a write before it is "
+        "acknowledged; 0 = a majority.",
         0,
     )
     initial_level: int = _option(
         0,
         "Highest feature level at which a new cluster starts, so that an older release can still "
-        "run it; 0 = the highest that all initial nodes support.",
+        "run it; 0 = the highest level that all initial nodes support.",
         0,
     )
 
     peer_transport: str = _option(
         "frames",
-        "How this node reaches the others: frames, or grpc where only HTTP/2 gets through, such as "
-        "a mesh. Both kinds work together.",
+        "Transport for connections to peers: frames, or grpc if the network passes only HTTP/2, "
+        "as some service meshes do. A cluster can mix both.",
     )
     http_listen: str = _option(
         "",
-        "host:port where this node answers /livez, /readyz and /metrics and nothing else, beside "
-        "its own port; none: nowhere.",
+        "Additional host:port that serves only /livez, /readyz and /metrics; empty = disabled.",
     )
 
     http_hosts: str = _option(
         "",
-        "Names, NAME,..., under which browsers may reach the dashboard beside those of the nodes: "
-        "that of a proxy, for instance.",
+        "Additional host names (NAME,...) at which browsers may open the dashboard, such as the "
+        "name of a proxy. The nodes' own names are always allowed.",
     )
 
     # TLS
     tls_certificate: str = _option(
         "",
-        "PEM file with the certificate of this node, followed by those that link it to its CA. The "
-        "port then speaks TLS, and so do the streams between nodes; none: plain TCP.",
+        "PEM file with this node's certificate, followed by any intermediate certificates. "
+        "Enables TLS for client and peer connections; empty = plain TCP.",
     )
-    tls_key: str = _option("", "PEM file with the key of that certificate, without a password.")
-    tls_ca: str = _option(
-        "", "PEM file with the CAs whose certificates this node takes, from nodes and clients."
-    )
+    tls_key: str = _option("", "PEM file with the certificate's unencrypted private key.")
+    tls_ca: str = _option("", "PEM file with the CAs used to verify node and client certificates.")
     tls_client_certificates: str = _option(
         "required",
-        "Whether clients need a certificate, too: required, or optional. Nodes always do.",
+        "Whether clients must present a certificate: required or optional. Nodes must always "
+        "present one.",
     )
     tls_user_san: str = _option(
         "",
-        "Patterns that take the user name from a client certificate's subject alternative name, "
-        "separated by commas; * is the name, as in URI:spiffe://example.org/* or "
-        "DNS:*.example.org. If none matches, the common name is used.",
+        "Comma-separated patterns that extract the user name from a client certificate's subject "
+        "alternative name; * matches the name, as in URI:spiffe://example.org/* or "
+        "DNS:*.example.org. If no pattern matches, the common name is used.",
     )
     tls_plain: str = _option(
         "refused",
-        "What becomes of who does not speak TLS: refused, or accepted while a running cluster "
-        "changes to TLS node by node.",
+        "How to treat plaintext connections: refused, or accepted during a rolling migration to "
+        "TLS.",
     )
 
     # Audit
     audit_log: str = _option(
         "",
-        "File that gets a line of JSON for each login, refusal and act of an administrator; none: "
-        "nothing is noted.",
+        "File that receives one JSON line for each login, denied request and administrative "
+        "action; empty = no audit log.",
     )
     audit_prefixes: str = _option(
-        "", "Prefixes of keys, PREFIX,..., whose writes stand there as well."
+        "", "Key prefixes (PREFIX,...) whose writes are also recorded in the audit log."
     )
 
     # DNS
     dns_listen: str = _option(
         "",
-        "host:port where this node answers questions of DNS about the cluster, over UDP and TCP; "
-        "none: nowhere.",
+        "host:port on which to serve DNS queries about the cluster, over UDP and TCP; empty = "
+        "disabled.",
     )
-    dns_zone: str = _option("kvorum.internal", "The DNS zone that the names of the cluster lie in.")
+    dns_zone: str = _option("kvorum.internal", "DNS zone that contains the cluster's names.")
     dns_answers_max: int = _option(
-        500, "Questions of DNS that are answered in a second; more are dropped.", 1
+        500, "Maximum DNS responses per second; further queries are dropped.", 1
     )
     dns_network_answers_max: int = _option(
         100,
-        "The same for one network of askers, 24 bits of IPv4 or 56 of IPv6; more are sent to TCP "
-        "or dropped.",
+        "Maximum DNS responses per second to one client network (IPv4 /24 or IPv6 /56); further "
+        "queries are redirected to TCP or dropped.",
         1,
     )
-    dns_connections_max: int = _option(64, "Askers over TCP at once.", 0)
+    dns_connections_max: int = _option(64, "Maximum concurrent DNS connections over TCP.", 0)
 
     # Time
     tick_ms: int = _option(
-        25, "Length of a tick; elections and heartbeats are counted in ticks.", 1
+        25, "Length of a tick, the unit of election timeouts and heartbeat intervals.", 1
     )
-    heartbeat_ticks: int = _option(4, "A leader sends a heartbeat every so many ticks.", 1)
-    election_ticks_min: int = _option(20, "Shortest election timeout.", 2)
-    election_ticks_max: int = _option(40, "Longest election timeout.", 3)
+    heartbeat_ticks: int = _option(4, "Interval between a leader's heartbeats.", 1)
+    election_ticks_min: int = _option(20, "Minimum election timeout.", 2)
+    election_ticks_max: int = _option(40, "Maximum election timeout.", 3)
     reconnect_wait_ms_max: int = _option(
-        30, "A follower that lost its connection to the leader waits a random time up to this.", 0
+        30,
+        "Maximum random delay before a follower that lost its connection to the leader "
+        "starts an election.",
+        0,
     )
 
     # Requests
-    key_bytes_max: int = _option(8 * KIB, "Longest key.", 1)
-    value_bytes_max: int = _option(1 * MIB, "Longest value.", 1)
-    request_bytes_max: int = _option(2 * MIB, "Largest single request.", 1)
-    transaction_operations_max: int = _option(128, "Operations and compares in one txn.", 1)
-    transaction_depth_max: int = _option(4, "Nesting of txn in txn.", 1)
-    range_keys_max: int = _option(1000, "Keys that one delete-range command may touch.", 1)
-    scan_page_keys_max: int = _option(1000, "Items in one answer to a scan.", 1)
-    scan_page_bytes_max: int = _option(1 * MIB, "Bytes in one answer to a scan.", 1)
-    scan_slice_rows: int = _option(4096, "Rows that a scan or count reads in one turn.", 1)
-    entry_commands_max: int = _option(1024, "Commands in one log entry (at most 1024).", 1)
+    key_bytes_max: int = _option(8 * KIB, "Maximum size of a key.", 1)
+    value_bytes_max: int = _option(1 * MIB, "Maximum size of a value.", 1)
+    request_bytes_max: int = _option(2 * MIB, "Maximum size of a single request.", 1)
+    transaction_operations_max: int = _option(128, "Maximum operations and compares in one txn.", 1)
+    transaction_depth_max: int = _option(4, "Maximum nesting depth of a txn.", 1)
+    range_keys_max: int = _option(1000, "Maximum keys that one delete-range command may delete.", 1)
+    scan_page_keys_max: int = _option(1000, "Maximum items in one page of a scan.", 1)
+    scan_page_bytes_max: int = _option(1 * MIB, "Maximum size of one page of a scan.", 1)
+    scan_slice_rows: int = _option(4096, "Maximum rows that a scan or count reads in one turn.", 1)
+    entry_commands_max: int = _option(1024, "Maximum commands in one log entry (at most 1024).", 1)
     entry_bytes_max: int = _option(
-        1 * MIB, "Bytes in one log entry; a larger command goes alone.", 1
+        1 * MIB, "Maximum size of a log entry; a larger command gets its own entry.", 1
     )
     apply_commands_max: int = _option(
-        4096, "Commands applied, and single keys read, in one turn.", 1
+        4096, "Maximum commands applied, and single keys read, in one turn.", 1
     )
-    inbox_events_max: int = _option(8192, "Events waiting for a turn; beyond, clients get BUSY.", 1)
+    inbox_events_max: int = _option(
+        8192, "Maximum events queued for the next turn; further requests get BUSY.", 1
+    )
     pending_commands_max: int = _option(
         16384,
-        "Requests in flight on a node, and commands in a group; above half of it a connection gets "
-        "no more than its share, beyond it BUSY.",
+        "Maximum requests in flight on a node, and commands in flight in a group. Above half of "
+        "this limit, each connection is held to its fair share; above the limit, requests get "
+        "BUSY.",
         1,
     )
     client_connections_max: int = _option(
-        1024, "Client streams on one node, from their hello on.", 1
+        1024, "Maximum client streams on one node, counted after the handshake.", 1
     )
     user_connections_max: int = _option(
-        0, "Client streams of one user on one node; 0 = only client_connections_max applies.", 0
+        0,
+        "Maximum client streams of one user on one node; 0 = only client_connections_max applies.",
+        0,
     )
     client_outbox_bytes_max: int = _option(
-        32 * MIB, "Replies waiting for one slow client before its stream is closed.", 1
+        32 * MIB,
+        "Maximum size of the replies queued for one slow client before its stream is closed.",
+        1,
     )
     replies_bytes_max: int = _option(
-        256 * MIB, "Replies waiting for all clients of a node; beyond, requests get BUSY.", 1
+        256 * MIB,
+        "Maximum size of the replies queued for all clients of a node; further requests get BUSY.",
+        1,
     )
     turn_reply_bytes_max: int = _option(
-        4 * MIB, "Bytes that queries are answered with in one turn; the rest waits for the next.", 1
+        4 * MIB,
+        "Maximum size of the query results produced in one turn; remaining queries wait "
+        "for the next turn.",
+        1,
     )
 
     # Watches
-    client_watches_max: int = _option(10_000, "Watches on one stream of a client.", 1)
-    watches_max: int = _option(100_000, "Watches on one node; beyond, new ones get BUSY.", 1)
+    client_watches_max: int = _option(10_000, "Maximum watches on one client stream.", 1)
+    watches_max: int = _option(100_000, "Maximum watches on one node; further watches get BUSY.", 1)
     user_watches_max: int = _option(
-        0, "Watches of one user on one node; 0 = only watches_max applies.", 0
+        0, "Maximum watches of one user on one node; 0 = only watches_max applies.", 0
     )
     watch_progress_interval_ms: int = _option(
-        10_000, "Time after which a client is told again how far its watches have come.", 1
+        10_000, "Interval between progress notifications for a client's watches.", 1
     )
     watch_silence_ms_max: int = _option(
         5000,
-        "A replica that is cut off from its leader for so long sends its watches elsewhere.",
+        "Time without contact to the leader after which a replica ends its watches, so that "
+        "clients resume them on another node.",
         1,
     )
 
     # Sessions
-    session_idle_ms: int = _option(600_000, "Log time after which an unused session dies.", 1)
-    session_window: int = _option(4096, "Sequences of a session beyond its acknowledged ones.", 1)
-    session_bytes_max: int = _option(8 * MIB, "Stored results of one session.", 1)
-    sessions_max: int = _option(100_000, "Sessions of a group.", 1)
+    session_idle_ms: int = _option(600_000, "Log time after which an unused session expires.", 1)
+    session_window: int = _option(4096, "Maximum unacknowledged sequence numbers of a session.", 1)
+    session_bytes_max: int = _option(
+        8 * MIB, "Maximum size of the stored results of one session.", 1
+    )
+    sessions_max: int = _option(100_000, "Maximum sessions in a group.", 1)
     user_sessions_max: int = _option(
-        0, "Sessions of one user in a partition; 0 = only sessions_max applies.", 0
+        0, "Maximum sessions of one user in a partition; 0 = only sessions_max applies.", 0
     )
     request_id_retention_ms: int = _option(
-        300_000, "Log time for which a group remembers a request id and its answer.", 1
+        300_000, "Log time for which a group retains a request id and its result.", 1
     )
     request_ids_bytes_max: int = _option(
-        64 * MIB, "Request ids and answers that a group remembers; beyond, they are refused.", 1
+        64 * MIB,
+        "Maximum size of the request ids and results that a group retains; further "
+        "requests with an id are rejected.",
+        1,
     )
 
     # Leases
-    lease_ttl_ms_min: int = _option(1000, "Shortest time to live of a lease or key.", 1)
+    lease_ttl_ms_min: int = _option(1000, "Minimum time to live of a lease or key.", 1)
     lease_ttl_ms_max: int = _option(
-        31_536_000_000, "Longest time to live of a lease or key; a year.", 1
+        31_536_000_000, "Maximum time to live of a lease or key; the default is one year.", 1
     )
     leases_max: int = _option(
-        100_000, "Leases of a group; a key with a time to live of its own has one.", 1
+        100_000, "Maximum leases in a group; a key with its own time to live counts as one.", 1
     )
     user_leases_max: int = _option(
-        0, "Leases of one user in a partition; 0 = only leases_max applies.", 0
+        0, "Maximum leases of one user in a partition; 0 = only leases_max applies.", 0
     )
-    lease_keys_max: int = _option(10_000, "Keys of one lease.", 1)
-    lease_keep_alives_max: int = _option(1000, "Leases that one keep-alive renews.", 1)
+    lease_keys_max: int = _option(10_000, "Maximum keys attached to one lease.", 1)
+    lease_keep_alives_max: int = _option(1000, "Maximum leases renewed by one keep-alive.", 1)
 
     # Transactions across partitions
     transaction_keys_max: int = _option(
-        1000, "Keys and ranges that a transaction reads or writes in one partition.", 1
+        1000, "Maximum keys and ranges that a transaction reads or writes in one partition.", 1
     )
     transaction_ms_max: int = _option(
-        60_000, "Longest time that a transaction may ask for to be committed.", 1
+        60_000, "Maximum commit timeout that a transaction may request.", 1
     )
     transaction_patience_ms: int = _option(
-        500, "Age of a lock at which a partition asks how its transaction ended.", 1
+        500, "Age of a lock at which its partition queries the outcome of the transaction.", 1
     )
     transaction_outcome_retention_ms: int = _option(
-        600_000, "Log time for which the outcome of a transaction can be asked for.", 1
+        600_000, "Log time for which the outcome of a transaction can be queried.", 1
     )
     transactions_max: int = _option(
-        10_000, "Transactions that hold locks in a group or were decided there and go on.", 1
+        10_000,
+        "Maximum unfinished transactions in a group: those that hold locks there or were "
+        "decided there.",
+        1,
     )
 
     # Log, checkpoints, snapshots
     log_bytes_max: int = _option(
         64 * MIB,
-        "Log kept in memory, shared by all partitions of a node; beyond: checkpoint and cut.",
+        "Maximum size of the in-memory log, shared by all partitions of a node; above it, the "
+        "node takes a checkpoint and compacts the log.",
         1,
     )
     log_inflight_bytes_max: int = _option(
         16 * MIB,
-        "Log bytes that a leader appends before they are committed, and bytes of requests in "
-        "flight on a node, shared like pending_commands_max.",
+        "Maximum size of a leader's uncommitted log entries, and of the requests in flight on a "
+        "node; shared among connections like pending_commands_max.",
         1,
     )
-    log_tail_entries: int = _option(1000, "Entries that a cut leaves for slow followers.", 0)
-    segment_bytes: int = _option(16 * MIB, "Size of a write-ahead-log segment.", 4 * KIB)
-    claim_idle_ms: int = _option(50, "Silence after which a bare durable claim is written.", 1)
-    checkpoint_bytes: int = _option(32 * MIB, "Log bytes between two checkpoints.", 1)
-    checkpoint_entries: int = _option(100_000, "Entries between two checkpoints.", 1)
-    checkpoint_age_ms: int = _option(
-        300_000, "Time between two checkpoints while there are writes.", 1
+    log_tail_entries: int = _option(
+        1000, "Entries kept for slow followers when the log is compacted.", 0
     )
-    snapshot_chunk_bytes: int = _option(256 * KIB, "Size of a chunk of a snapshot.", 1)
-    snapshot_window: int = _option(4, "Chunks of a snapshot on the way at once.", 1)
+    segment_bytes: int = _option(16 * MIB, "Size of a write-ahead-log segment.", 4 * KIB)
+    claim_idle_ms: int = _option(
+        50,
+        "Idle time after which the write-ahead log writes a record that only marks earlier "
+        "records as durable.",
+        1,
+    )
+    checkpoint_bytes: int = _option(32 * MIB, "Log bytes written between checkpoints.", 1)
+    checkpoint_entries: int = _option(100_000, "Log entries written between checkpoints.", 1)
+    checkpoint_age_ms: int = _option(
+        300_000, "Maximum time between checkpoints while there are writes.", 1
+    )
+    snapshot_chunk_bytes: int = _option(256 * KIB, "Size of a snapshot chunk.", 1)
+    snapshot_window: int = _option(4, "Maximum chunks of a snapshot in flight.", 1)
     snapshot_bytes_per_second: int = _option(
         8 * MIB,
-        "Speed at which a node sends snapshots to newcomers, all together, unless they would come "
-        "too late. More moves partitions sooner, less leaves more to clients.",
+        "Total rate at which a node sends snapshots to new replicas; exceeded if a replica could "
+        "not catch up otherwise. A higher rate moves partitions sooner; a lower rate leaves more "
+        "capacity for clients.",
         1,
     )
     snapshot_timeout_ticks: int = _option(
-        400, "A snapshot transfer or backup without progress fails.", 1
+        400, "Time without progress after which a snapshot transfer or backup fails.", 1
     )
     backup_streams_max: int = _option(
         64,
-        "Partitions that a node serves to backups at once; beyond: BUSY. A backup takes all "
-        "partitions of the cluster together.",
+        "Maximum partitions that a node streams to backups concurrently; further requests get "
+        "BUSY. A backup streams all partitions of the cluster at the same time.",
         0,
     )
     backup_slice_rows: int = _option(
-        500, "Rows that a backup reads before everything else gets its turn.", 1
+        500, "Rows that a backup reads before it yields to other work.", 1
     )
 
     # Replication
-    append_bytes_max: int = _option(1 * MIB, "Bytes in one append message.", 1)
+    append_bytes_max: int = _option(1 * MIB, "Maximum size of one append message.", 1)
     learner_lag_entries_max: int = _option(
-        100, "A learner this close to the end of the log may become a voter.", 0
+        100, "Maximum lag at which a learner can be promoted to voter.", 0
     )
     moving_groups_max: int = _option(
-        4, "Partitions that change their nodes at the same time, where there are several.", 1
+        4,
+        "Maximum partitions that move between nodes concurrently, in a cluster with "
+        "several partitions.",
+        1,
     )
     node_absence_ms_max: int = _option(
         600_000,
-        "Where there are several partitions: a node that is away for longer loses its replicas to "
-        "others, if there are enough, and gets some again when it is back; 0 = never.",
+        "In a cluster with several partitions: time after which the replicas of an unreachable "
+        "node move to other nodes, if there are enough. The node receives replicas again when it "
+        "returns; 0 = never.",
         0,
     )
     preferred_leader_wait_ms: int = _option(
         5000,
-        "Time for which the node that should lead a partition, or the catalog, must be fit before "
-        "the lead is handed to it.",
+        "Time for which the preferred leader of a partition or the catalog must be healthy before "
+        "leadership is transferred to it.",
         0,
     )
-    append_inflight_max: int = _option(64, "Append messages on the way to one follower.", 1)
+    append_inflight_max: int = _option(64, "Maximum append messages in flight to one follower.", 1)
     peer_outbox_bytes_max: int = _option(
-        64 * MIB, "Bytes waiting for one peer; beyond, messages are dropped (Raft repeats them).", 1
+        64 * MIB,
+        "Maximum bytes queued for one peer; further messages are dropped and Raft resends them.",
+        1,
     )
 
     # State
     history_revisions_max: int = _option(
-        1_000_000, "Old revisions kept; older ones are compacted; 0 = never by count.", 0
+        1_000_000,
+        "Number of old revisions to keep; older ones are compacted; 0 = no limit by count.",
+        0,
     )
     history_age_ms: int = _option(
         3_600_000, "Age after which revisions are compacted; 0 = never.", 0
     )
-    compaction_slice_rows: int = _option(1000, "Event rows cleared away in one turn.", 1)
+    compaction_slice_rows: int = _option(1000, "Event rows that compaction deletes in one turn.", 1)
     disk_reserve_bytes: int = _option(
-        256 * MIB, "Free disk space below which writes are refused.", 0
+        256 * MIB, "Free disk space below which writes are rejected.", 0
     )
     state_hash_interval_ms: int = _option(
-        600_000, "Log time between two comparisons of the replicas' states; 0 = never.", 0
+        600_000, "Log time between consistency checks of the replicas' states; 0 = never.", 0
     )
-    state_hash_slice_rows: int = _option(1000, "Rows that a comparison reads in one tick.", 1)
-    memtable_bytes: int = _option(32 * MIB, "RocksDB write buffer.", 64 * KIB)
+    state_hash_slice_rows: int = _option(
+        1000, "Rows that a consistency check reads in one tick.", 1
+    )
+    memtable_bytes: int = _option(32 * MIB, "Size of the RocksDB write buffer.", 64 * KIB)
     row_cache_bytes: int = _option(
-        64 * MIB, "Cache of current rows, shared by all partitions of a node.", 0
+        64 * MIB, "Size of the cache of current rows, shared by all partitions of a node.", 0
     )
-    block_cache_bytes: int = _option(64 * MIB, "RocksDB block cache.", 0)
+    block_cache_bytes: int = _option(64 * MIB, "Size of the RocksDB block cache.", 0)
 
-    # Shell
+    # Process
     switch_interval_us: int = _option(
-        100, "Python's thread switch interval: how long a finished fsync may wait for the loop.", 1
+        100,
+        "Python's thread switch interval, which bounds how long a completed fsync waits "
+        "for the event loop.",
+        1,
     )
-    shutdown_grace_ms: int = _option(4000, "Longest graceful shutdown after SIGTERM.", 1)
-    log_level: str = _option("info", "debug, info, warning or error.")
-    log_format: str = _option("console", "console or json.")
+    shutdown_grace_ms: int = _option(
+        4000, "Maximum duration of a graceful shutdown after SIGTERM.", 1
+    )
+    log_level: str = _option("info", "Minimum log level: debug, info, warning or error.")
+    log_format: str = _option("console", "Log format: console or json.")
     slow_request_ms: int = _option(
-        1000, "A request that takes longer is logged, with where the time went; 0 = never.", 0
+        1000, "Requests that take longer are logged with the duration of each phase; 0 = never.", 0
     )
 
     def __post_init__(self) -> None:
@@ -405,12 +457,13 @@ class Config:
         _check_tls(self)
         if self.entry_commands_max > 1024:
             raise ConfigError(
-                f"entry_commands_max is {self.entry_commands_max}; session ids leave room for 1024"
+                f"entry_commands_max is {self.entry_commands_max}; it must be at most 1024, the "
+                "limit of the session id format"
             )
 
     @property
     def protocol(self) -> str:
-        """How a cluster agrees that this node founds."""
+        """The consensus protocol of a cluster that this node bootstraps."""
         return self.consensus or PROTOCOL_DEFAULT
 
     @property
@@ -420,10 +473,10 @@ class Config:
 
     @property
     def audited_prefixes(self) -> tuple[bytes, ...]:
-        """Those of the keys whose writes are noted."""
+        """The key prefixes whose writes are recorded in the audit log."""
         written = self.audit_prefixes.split(",")
-        # Spaces around a comma separate. The form as written counts too, because keys may have
-        # spaces and an audit must not skip any.
+        # Spaces around a comma are stripped. The unstripped form is kept too, because keys may
+        # contain spaces and the audit log must not miss them.
         prefixes = dict.fromkeys(form for one in written for form in (one.strip(), one) if form)
         return tuple(prefix.encode() for prefix in prefixes)
 
@@ -434,7 +487,7 @@ class Config:
 
 
 def _check_tls(config: Config) -> None:
-    """Raises ConfigError for options that would leave a node half open."""
+    """Raise ConfigError if the TLS options are incomplete or invalid."""
     files = {
         "tls_certificate": config.tls_certificate,
         "tls_key": config.tls_key,
@@ -448,9 +501,9 @@ def _check_tls(config: Config) -> None:
             ("tls_user_san", ""),
         ):
             if getattr(config, name) != default:
-                raise ConfigError(f"{name} is for a node with TLS: give it {', '.join(files)}, too")
+                raise ConfigError(f"{name} requires TLS: also set {', '.join(files)}")
     elif missing:
-        raise ConfigError(f"TLS needs {', '.join(files)}: give {' and '.join(missing)}, too")
+        raise ConfigError(f"TLS needs {', '.join(files)}: also set {' and '.join(missing)}")
     try:
         parse_san_patterns(config.tls_user_san)
     except ValueError as error:

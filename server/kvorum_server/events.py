@@ -1,7 +1,8 @@
-"""What goes into a turn and what comes out: the whole surface between a Host and its shell.
+"""The inputs (events) and outputs (effects) of a turn: ``effects = manager.turn(now, events)``.
 
-``effects = host.turn(now, events)``. The production shell (``node.py``) and the simulator speak
-nothing else to a Host, which is why the simulator tests the code that runs in production.
+The production shell (``node/``) and the simulator both drive a ReplicaManager through these values,
+so the simulator tests the code that runs in production. The shell also reads the manager's state
+directly, for example to report status.
 """
 
 from dataclasses import dataclass, field
@@ -19,11 +20,11 @@ from kvorum_server.types import Envelope, GroupId, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """A tick has passed. ``free_bytes`` is the free disk space, as the shell last saw it."""
+    """A tick has passed. ``free_bytes`` is the most recently measured free disk space."""
 
     free_bytes: int
     engine_is_behind: bool = False
-    """Whether the engine has more rows in memory than it should before they are on disk."""
+    """Whether the engine holds too many unflushed rows in memory."""
     volume_bytes: int = 0
     """The size of the volume; 0 = unknown."""
 
@@ -38,7 +39,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class PeerConnected:
-    """A stream with a peer stands."""
+    """A stream to a peer is established."""
 
     peer: NodeId
     accepts_plaintext: bool | None = False
@@ -47,7 +48,7 @@ class PeerConnected:
 
 @dataclass(frozen=True, slots=True)
 class PeerDisconnected:
-    """The stream with a peer broke: a hint, not a verdict."""
+    """The stream to a peer was lost. The peer may still be running."""
 
     peer: NodeId
 
@@ -61,9 +62,9 @@ class Proposed:
     ids: tuple[int, ...]
     commands: bytes
     urgent: bool = False
-    """They renew leases and go first, however much there is to do."""
+    """Whether the commands renew leases, which take priority regardless of load."""
     identity: Identity | None = None
-    """The user who asks, if rights count."""
+    """The requesting user, if auth is enabled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +80,9 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class WatchesAsked:
-    """What a client wants of its watches: to begin some, to end some, to hear how far they are in
-    some groups. Their ids rise on a connection.
+    """A client's requests to create watches, cancel watches or report progress in some groups.
+
+    Watch ids increase within a connection.
     """
 
     connection: int
@@ -92,21 +94,21 @@ class WatchesAsked:
 
 @dataclass(frozen=True, slots=True)
 class Disconnected:
-    """A client stream ended: its answers have no taker."""
+    """A client stream closed, so its pending replies can be dropped."""
 
     connection: int
 
 
 @dataclass(frozen=True, slots=True)
 class BackpressureOn:
-    """Much waits for a client: its queries and watches should wait, too, until it is relieved."""
+    """A client's send queue is full. Its queries and watches pause until BackpressureOff."""
 
     connection: int
 
 
 @dataclass(frozen=True, slots=True)
 class BackpressureOff:
-    """A client has taken what had waited for it."""
+    """A client's send queue has drained."""
 
     connection: int
 
@@ -120,9 +122,7 @@ class Appended:
 
 @dataclass(frozen=True, slots=True)
 class Flushed:
-    """The engine flush of this number is done: what was written before it was asked for is
-    durable.
-    """
+    """This engine flush completed. All rows written before it was requested are durable."""
 
     flush: int
 
@@ -136,7 +136,7 @@ class Bootstrapped:
 
 @dataclass(frozen=True, slots=True)
 class JoinRequested:
-    """A node that belongs to no cluster yet has said hello and wants to join this one."""
+    """A node that is not in any cluster has connected and requests to join this one."""
 
     identity: NodeId
     name: str
@@ -148,7 +148,7 @@ class JoinRequested:
 
 @dataclass(frozen=True, slots=True)
 class TransferAsked:
-    """An operator wants another leader; ``target`` None = the most caught-up voter."""
+    """An operator requests a leader transfer. ``target`` None = the most up-to-date voter."""
 
     group: GroupId
     target: NodeId | None
@@ -156,12 +156,12 @@ class TransferAsked:
 
 @dataclass(frozen=True, slots=True)
 class CompareAsked:
-    """An operator wants the replicas of the groups that this node leads to compare their states."""
+    """An operator requests a consistency check of the groups that this node leads."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """The node is about to stop: hand over leaderships, admit nothing."""
+    """The node is shutting down: transfer leaderships and reject new requests."""
 
 
 Event = (
@@ -189,7 +189,7 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Records for the write-ahead log. Several writes may share one sync, never change order."""
+    """Records for the write-ahead log. Writes may share one sync but are never reordered."""
 
     number: int
     records: tuple[Record, ...]
@@ -197,7 +197,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """Answers for one client connection and group: encoded Results, in the order of the ids."""
+    """Encoded Results for one client connection and group, in the order of ``ids``."""
 
     connection: int
     group: GroupId
@@ -210,21 +210,21 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """What a turn has for the watches of one connection. The marks stand behind the events."""
+    """A turn's output for the watches of one connection. Progress is sent after the events."""
 
     connection: int
     events: list[tuple[int, bytes]] = field(default_factory=list)
-    """Watch, and encoded WatchEvents without its id; in the order of the log."""
+    """Pairs of watch id and encoded WatchEvents (without the id), in log order."""
     progress: dict[GroupId, tuple[int, int]] = field(default_factory=dict)
-    """Up to which revision all watches of the connection have had everything, and the newest of
-    them.
+    """Per group: the revision up to which all of the connection's watches have received every
+    event, and the id of the newest of those watches.
     """
     ended: list[tuple[int, Error]] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
 class Transition:
-    """Something worth a log line, as data: the shell prints it."""
+    """A state change for the shell to log."""
 
     name: str
     group: GroupId
@@ -234,41 +234,44 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """Requests of one operation that came in the same turn and were answered in this one: for the
-    figures of the node. Moments are those of their turns, see ``Host.turn``; 0 = none.
+    """Metrics for requests of one operation that arrived together and completed in this turn.
+
+    Timestamps are those of the turns (see ``ReplicaManager.turn``); 0 = not applicable.
     """
 
     group: GroupId
     operation: str
     arrived_at: float
     taken_at: float
-    """The turn that took them in."""
+    """When a turn started to process the requests."""
     durable_at: float
-    """When the leader's own disk had the commands."""
+    """When the commands were durable on the leader's disk."""
     agreed_at: float
-    """When they were committed, or the queries could look at the state."""
+    """When the commands were committed, or the queries could read the state."""
     example: Submission | Query
-    """One of them."""
+    """One of the requests."""
     count: int = 0
     refused: int = 0
 
 
 @dataclass(slots=True)
 class Effects:
-    """What the shell has to do after a turn; the order of the fields is the order of doing."""
+    """The work that the shell must do after a turn, in the order of the fields."""
 
     messages: dict[NodeId, list[Envelope]] = field(default_factory=dict)
-    """May leave at once: what promises something was held back until its write was durable."""
+    """Safe to send immediately. A message that depends on a write appears only once that is
+    durable.
+    """
     append: Write | None = None
     replies: list[Reply] = field(default_factory=list)
     watched: list[Watched] = field(default_factory=list)
     flush: int | None = None
-    """Flush the engine in a thread, then say Flushed with this number."""
+    """If set, flush the engine in a thread and then report Flushed with this number."""
     transitions: list[Transition] = field(default_factory=list)
     served: list[Served] = field(default_factory=list)
     acts: list[Act] = field(default_factory=list)
-    """For the audit log."""
+    """Records for the audit log."""
     refusals: dict[int, int] = field(default_factory=dict)
-    """How many clients were refused something, by the code of the error."""
+    """Number of rejected client requests, by error code."""
     again: bool = False
-    """Work is left (a long scan, a snapshot, a backlog): take another turn even without events."""
+    """Whether work remains (a scan, snapshot or backlog) that needs a turn even without events."""

@@ -1,9 +1,9 @@
-"""The text that names the nodes of a new cluster, and the addresses in it.
+"""Parse the ``initial_cluster`` option, node names and addresses.
 
-``n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400`` is typed once per node, by people: two nodes
-that were given different texts would found two clusters that take each other for one. The text is
-therefore parsed strictly, brought into one canonical form, and the hash of that form travels in the
-first frame between two nodes and in the bootstrap record of the cluster.
+An operator enters a string such as ``n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400`` on each
+node. Nodes with different strings could bootstrap two clusters and mistake them for one. The string
+is therefore parsed strictly and normalized. The hash of the canonical form is part of the peer
+handshake and of the cluster's bootstrap record.
 """
 
 import hashlib
@@ -24,12 +24,11 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class InitialCluster:
-    """The nodes of a new cluster, (name, address) each, in the order in which they were named.
+    """The (name, address) pairs of a new cluster, in the order given.
 
-    The order of the names is part of the meaning and survives: the first-named node starts the
-    cluster. White space around names and addresses, and a comma at the end, mean nothing and do not
-    survive. Names of hosts are not resolved: an address means what it means on the node that dials
-    it.
+    The order matters, because the first node bootstraps the cluster. Whitespace around names and
+    addresses and a trailing comma are ignored. Host names are not resolved here; each node resolves
+    them when it connects.
 
     >>> cluster = InitialCluster.parse("n1=10.0.0.1:7400, n2=[::1]:7400,")
     >>> cluster.members
@@ -44,20 +43,20 @@ class InitialCluster:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Reads ``name=host:port,...``; raises :class:`ConfigError` naming the wrong part."""
+        """Parse ``name=host:port,...``. Raise :class:`ConfigError` that names the invalid part."""
         parts = [part.strip() for part in text.split(",")]
         if parts[-1] == "":
             parts.pop()
         if not parts:
             raise ConfigError("it names no node; it must be name=host:port,...")
         members = tuple(_parse_member(part) for part in parts)
-        _refuse_duplicates("name", (name for name, _ in members))
-        _refuse_duplicates("address", (address for _, address in members))
+        _reject_duplicates("name", (name for name, _ in members))
+        _reject_duplicates("address", (address for _, address in members))
         return cls(members)
 
     @property
     def text(self) -> str:
-        """The canonical form: equal texts, and only those, found the same cluster."""
+        """The canonical form. Nodes bootstrap the same cluster only if this string is equal."""
         return ",".join(f"{name}={address}" for name, address in self.members)
 
     @property
@@ -77,7 +76,7 @@ class InitialCluster:
 
 
 def parse_addresses(text: str) -> tuple[str, ...]:
-    """The addresses of ``host:port,...``; raises :class:`ConfigError` naming the wrong one.
+    """Parse ``host:port,...``. Raise :class:`ConfigError` that names the invalid address.
 
     >>> parse_addresses("10.0.0.1:7400, 10.0.0.2:7400,")
     ('10.0.0.1:7400', '10.0.0.2:7400')
@@ -85,14 +84,14 @@ def parse_addresses(text: str) -> tuple[str, ...]:
     addresses = tuple(part.strip() for part in text.split(",") if part.strip())
     for address in addresses:
         split_address(address)
-    _refuse_duplicates("address", addresses)
+    _reject_duplicates("address", addresses)
     return addresses
 
 
 def discovery_name(text: str) -> DnsName:
-    """The SRV records that name the nodes; raises :class:`ConfigError` when ``text`` names none.
+    """Parse the name of the discovery SRV records. Raise :class:`ConfigError` if it is invalid.
 
-    They are looked up in ``discovery/search.py``; here is only how their name is written.
+    The lookup itself is in ``discovery/search.py``.
 
     >>> discovery_name("_kvorum._tcp.example.org").name
     '_kvorum._tcp.example.org'
@@ -104,21 +103,21 @@ def discovery_name(text: str) -> DnsName:
     except ValueError as error:
         raise ConfigError(str(error)) from None
     if isinstance(found, str) or found.kind != "srv":
-        raise ConfigError(f"{text!r} names no SRV records, such as _kvorum._tcp.example.org")
+        raise ConfigError(f"{text!r} is not an SRV record name, such as _kvorum._tcp.example.org")
     return found
 
 
 def check_name(name: str) -> None:
-    """Raises :class:`ConfigError` unless ``name`` can stand for a node in texts and tables."""
+    """Raise :class:`ConfigError` unless `name` is a valid node name."""
     if not _NAME.fullmatch(name):
         raise ConfigError(
-            f"{name!r} is no name of a node; it must be 1 to 64 letters, digits, dots, dashes and "
-            "underscores, with a letter or digit at both ends"
+            f"{name!r} is not a valid node name; it must be 1 to 64 letters, digits, dots, dashes "
+            "and underscores, with a letter or digit at both ends"
         )
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host, without brackets, and port; raises :class:`ConfigError` when it is something else.
+    """Return the host (without brackets) and port. Raise :class:`ConfigError` if invalid.
 
     >>> split_address("localhost:7400"), split_address("[fe80::1]:7400")
     (('localhost', 7400), ('fe80::1', 7400))
@@ -126,14 +125,14 @@ def split_address(address: str) -> tuple[str, int]:
     parts = endpoints.split_address(address)
     if parts is None:
         raise ConfigError(
-            f"{address!r} is no address; it must be host:port, the port from 1 to 65535, an IPv6 "
-            "host in brackets"
+            f"{address!r} is not a valid address; it must be host:port, with a port from 1 to "
+            "65535 and an IPv6 host in brackets"
         )
     return parts
 
 
 def is_everywhere(address: str) -> bool:
-    """Whether an address to listen on stands for all of a machine, and for no place to reach it.
+    """Return whether `address` is a wildcard address, which peers cannot connect to.
 
     >>> is_everywhere("0.0.0.0:7400"), is_everywhere("[::]:7400"), is_everywhere("db1:7400")
     (True, True, False)
@@ -151,9 +150,9 @@ def _parse_member(part: str) -> tuple[str, str]:
     return name, address
 
 
-def _refuse_duplicates(kind: str, values: Iterable[str]) -> None:
+def _reject_duplicates(kind: str, values: Iterable[str]) -> None:
     seen: set[str] = set()
     for value in values:
         if value in seen:
-            raise ConfigError(f"the {kind} {value!r} stands in it twice")
+            raise ConfigError(f"the {kind} {value!r} appears twice")
         seen.add(value)

@@ -1,9 +1,8 @@
-"""How a Config comes about: flags over environment over a TOML file over defaults.
+"""Load a Config from flags, the environment, a TOML file and defaults, in that precedence.
 
 Every field of :class:`~kvorum_server.config.Config` is a flag (``--tick-ms``), an environment
-variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``); nothing else is an option, and no option
-has a second name. What is wrong is said in one line: where the value stood, what it is, what it
-must be.
+variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). There are no other options and no
+aliases. An error is one line that states the source of the value, the value and what is expected.
 """
 
 import argparse
@@ -31,9 +30,9 @@ from kvorum_server.initial_cluster import (
 
 PREFIX = "KVORUM_"
 DOTS_MAX = 100
-"""In one key. The options are flat, and a parser takes long for thousands."""
+"""Maximum dots in one TOML key. Options are flat, and parsing thousands of levels is slow."""
 FILE_BYTES_MAX = 1 << 20
-"""Of a TOML file: what is larger is something else, and takes minutes to be read as one."""
+"""Maximum size of the TOML file. A larger file is not a configuration and is slow to parse."""
 
 CLIENT_VARIABLES = frozenset(
     {
@@ -54,10 +53,10 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_USER",
     }
 )
-"""Read or set by the client library, the command line and the build, not by a node."""
+"""Variables that the client library, the CLI or the build use. A node ignores them."""
 
 GROUPS: Mapping[str, str] = {
-    "name": "Identity and place",
+    "name": "Identity and cluster",
     "http_listen": "Probes and metrics",
     "tls_certificate": "TLS",
     "audit_log": "Audit",
@@ -71,7 +70,7 @@ GROUPS: Mapping[str, str] = {
     "history_revisions_max": "State",
     "switch_interval_us": "Process",
 }
-"""Headings of the help text and of the documentation, by the first option under each."""
+"""Headings in the help text and the documentation, keyed by the first option of each section."""
 
 CHOICES: Mapping[str, tuple[str, ...]] = {
     "consensus": PROTOCOLS,
@@ -95,12 +94,12 @@ _SUFFIXES: Mapping[str, Mapping[str, int]] = {
 }
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
 _ZONE_LENGTH_MAX = 150
-"""Leaves room for the names below it."""
+"""Short enough for the names inside the zone to fit the DNS length limit."""
 
 
 def _check_zone(text: str) -> None:
     if len(text) > _ZONE_LENGTH_MAX or not _ZONE.fullmatch(text):
-        raise ConfigError("it is no DNS zone, such as kvorum.internal")
+        raise ConfigError("it must be a DNS zone name, such as kvorum.internal")
 
 
 _TEXT_CHECKS: Mapping[str, Callable[[str], object]] = {
@@ -120,13 +119,13 @@ _OPTIONS: Mapping[str, "dataclasses.Field[object]"] = {
 
 
 @dataclass(frozen=True, slots=True)
-class _Given:
-    """A value as somebody wrote it, and where it stood, in the words of an error message."""
+class _RawValue:
+    """A raw option value and its source, as named in error messages."""
 
     origin: str
     value: object
 
-    def refuse(self, expectation: str) -> ConfigError:
+    def invalid(self, expectation: str) -> ConfigError:
         return ConfigError(f"{self.origin} is {self.value!r}; it must be {expectation}")
 
 
@@ -135,10 +134,10 @@ def load(
     environment: Mapping[str, str],
     warn: Callable[[str], object] = lambda _: None,
 ) -> Config:
-    """The Config of a node from its command line (without the program's name) and environment.
+    """Return the Config for the command line (without the program name) and the environment.
 
-    Raises :class:`ConfigError` with one line for people; ``warn`` gets a line for what is odd and
-    no reason to stop. ``--help`` and ``--version`` print and raise ``SystemExit(0)``.
+    Raises :class:`ConfigError` with a one-line message. `warn` is called for each problem that does
+    not prevent startup. ``--help`` and ``--version`` print and raise ``SystemExit(0)``.
 
     >>> load(["--tick-ms", "10"], {"KVORUM_TICK_MS": "50", "KVORUM_LOG_BYTES_MAX": "1GiB"}).tick_ms
     10
@@ -153,8 +152,8 @@ def load(
         if values.get(name):
             values[name] = str(expand_home(str(given[name].value), warn))
     try:
-        config = Config(**values)  # type: ignore[arg-type]  # each was converted to its field's type
-        _check_place(config)
+        config = Config(**values)  # type: ignore[arg-type]  # each value has its field's type
+        _check_cluster_options(config)
     except ConfigError as error:
         raise ConfigError(_with_origins(str(error), given)) from None
     if config.audit_prefixes and not config.audit_log:
@@ -163,17 +162,17 @@ def load(
 
 
 def flag_of(name: str) -> str:
-    """The flag of an option: ``tick_ms`` -> ``--tick-ms``."""
+    """Return the flag of an option: ``tick_ms`` -> ``--tick-ms``."""
     return "--" + name.replace("_", "-")
 
 
 def variable_of(name: str) -> str:
-    """The environment variable of an option: ``tick_ms`` -> ``KVORUM_TICK_MS``."""
+    """Return the environment variable of an option: ``tick_ms`` -> ``KVORUM_TICK_MS``."""
     return PREFIX + name.upper()
 
 
 def unit_of(name: str) -> str:
-    """What the number of an option counts: bytes, ms, us, ticks, or number for plain counts.
+    """Return the unit of an option: bytes, ms, us, ticks, or number for plain counts.
 
     >>> unit_of("log_bytes_max"), unit_of("sessions_max")
     ('bytes', 'number')
@@ -182,7 +181,7 @@ def unit_of(name: str) -> str:
 
 
 def default_of(name: str) -> str:
-    """The default of an option as a user would write it; empty when it is empty.
+    """Return the default of an option, formatted as a user would write it.
 
     >>> default_of("log_bytes_max"), default_of("session_idle_ms"), default_of("name")
     ('64MiB', '10min', 'n1')
@@ -192,14 +191,14 @@ def default_of(name: str) -> str:
 
 
 def amount_of(name: str, value: int) -> str:
-    """A value of a numeric option as a user would write it, with the largest suffix that fits."""
+    """Format the value of a numeric option with the largest suffix that divides it evenly."""
     for suffix, factor in _SUFFIXES[unit_of(name)].items():
         if value > 0 and value % factor == 0:
             return f"{value // factor}{suffix}"
     return str(value)
 
 
-# --- The three places that values come from ---
+# --- Sources of values ---
 
 
 class _Parser(argparse.ArgumentParser):
@@ -207,31 +206,33 @@ class _Parser(argparse.ArgumentParser):
         raise ConfigError(message.removeprefix("argument "))
 
 
-def _from_flags(arguments: Sequence[str]) -> dict[str, _Given]:
+def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:
     known, unknown = _parser().parse_known_args(arguments)
     for argument in unknown:
         if not argument.startswith("-"):
-            raise ConfigError(f"{argument!r} is not expected: every option begins with --")
+            raise ConfigError(f"{argument!r} is not expected: options start with --")
         flag = argument.partition("=")[0]
         raise ConfigError(
-            f"{flag} is no option" + _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
+            f"{flag} is not an option" + _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
         )
-    return {name: _Given(flag_of(name), value) for name, value in vars(known).items()}
+    return {name: _RawValue(flag_of(name), value) for name, value in vars(known).items()}
 
 
 def _from_environment(
     environment: Mapping[str, str], warn: Callable[[str], object]
-) -> dict[str, _Given]:
-    """Variables that begin like ours may be somebody else's: an image has a ``KVORUM_VERSION``.
-    Only one that is nearly the name of an option is an error, others are worth a warning. Those of
-    the client are let be without one, and so are the addresses that Kubernetes puts into every
-    container beside a service called ``kvorum`` (``KVORUM_PORT_7400_TCP``...).
+) -> dict[str, _RawValue]:
+    """Return the options that are set in `environment`.
+
+    A ``KVORUM_`` variable may belong to other software, such as the ``KVORUM_VERSION`` of an image.
+    An unknown variable is therefore an error only if it resembles an option; otherwise it causes a
+    warning. Client variables are ignored silently, as are those that Kubernetes sets for a service
+    called ``kvorum`` (such as ``KVORUM_PORT_7400_TCP``).
     """
     names = {variable_of(name): name for name in [*_OPTIONS, "config"]}
-    given: dict[str, _Given] = {}
+    given: dict[str, _RawValue] = {}
     for variable, value in environment.items():
         if variable in names:
-            given[names[variable]] = _Given(variable, value)
+            given[names[variable]] = _RawValue(variable, value)
         elif (
             variable.startswith(PREFIX)
             and variable not in CLIENT_VARIABLES
@@ -240,12 +241,12 @@ def _from_environment(
             word = variable.removeprefix(PREFIX).lower()
             near = _nearest(word, names.values())
             if near:
-                raise ConfigError(f"{variable} is no option; did you mean {variable_of(near)}?")
-            warn(f"{variable} is no option and is ignored")
+                raise ConfigError(f"{variable} is not an option; did you mean {variable_of(near)}?")
+            warn(f"{variable} is not an option and is ignored")
     return given
 
 
-def _from_file(file: _Given) -> dict[str, _Given]:
+def _from_file(file: _RawValue) -> dict[str, _RawValue]:
     path = expand_home(str(file.value), lambda _: None)
     if path.is_file() and path.stat().st_size > FILE_BYTES_MAX:
         raise ConfigError(f"{file.origin}: {path} has more than {FILE_BYTES_MAX >> 20} MiB")
@@ -258,51 +259,50 @@ def _from_file(file: _Given) -> dict[str, _Given]:
         raise ConfigError(f"{file.origin}: cannot read {path}: {error.strerror}") from None
     except RecursionError:
         raise ConfigError(f"{file.origin}: {path} is nested too deep; options are flat") from None
-    except ValueError as error:  # no TOML, no UTF-8, or a number with thousands of digits
+    except ValueError as error:  # invalid TOML or UTF-8, or a number with thousands of digits
         raise ConfigError(f"{file.origin}: {path} is not TOML: {error}") from None
     for key, value in values.items():
         if isinstance(value, dict):
-            raise ConfigError(
-                f"[{key}] in {path} is a table; options stand at the top, without one"
-            )
+            raise ConfigError(f"[{key}] in {path} is a table; put options at the top level")
         if key not in _OPTIONS:
-            raise ConfigError(f"{key} in {path} is no option" + _suggestion(key, _OPTIONS))
-    return {key: _Given(f"{key} in {path}", value) for key, value in values.items()}
+            raise ConfigError(f"{key} in {path} is not an option" + _suggestion(key, _OPTIONS))
+    return {key: _RawValue(f"{key} in {path}", value) for key, value in values.items()}
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    """A node that starts with a typo in its configuration would run with a default that nobody
-    chose, so an unknown flag or key is an error that names the nearest option.
+    """Return the hint for an unknown flag or key: the closest option, or a pointer to ``--help``.
+
+    Unknown names are errors because a typo would otherwise leave the default in effect.
     """
     near = _nearest(word, candidates)
     return f"; did you mean {near}?" if near else "; kvorum-server --help lists all options"
 
 
 def _nearest(word: str, candidates: Iterable[str]) -> str:
-    """What somebody may have meant: ``data`` by ``datta`` or ``data_dir``; empty when nothing."""
+    """Return the closest candidate (``data`` for ``datta`` or ``data_dir``), or an empty string."""
     names = list(candidates)
     near = difflib.get_close_matches(word, names, n=1, cutoff=0.7)
     longer = (name for name in names if re.match(rf"{name}[_-]", word))
     return next(iter(near), next(longer, ""))
 
 
-# --- From what was written to what is meant ---
+# --- Conversion and validation ---
 
 
-def _convert(name: str, given: _Given) -> int | str | Path:
-    """Variables in paths are left to the shell."""
+def _convert(name: str, given: _RawValue) -> int | str | Path:
+    """Convert and validate a raw value. Environment variables in paths are not expanded."""
     if _OPTIONS[name].type is int:
         return _convert_amount(name, given)
     if not isinstance(given.value, str):
-        raise given.refuse("text in quotes")
+        raise given.invalid("a quoted string")
     if _OPTIONS[name].type is Path:
         if not given.value:
-            raise given.refuse("a path")
+            raise given.invalid("a path")
         return Path(given.value)
     if not given.value and not _OPTIONS[name].default:
         return ""
     if name in CHOICES and given.value not in CHOICES[name]:
-        raise given.refuse(" or ".join(CHOICES[name]))
+        raise given.invalid(" or ".join(CHOICES[name]))
     if name in _TEXT_CHECKS:
         try:
             _TEXT_CHECKS[name](given.value)
@@ -311,9 +311,11 @@ def _convert(name: str, given: _Given) -> int | str | Path:
     return given.value
 
 
-def _convert_amount(name: str, given: _Given) -> int:
-    """Sizes may be written with KiB, MiB or GiB and times with ms, s, min or h: ``64MiB``,
-    ``10min``. The unit without a suffix is the one in the option's name.
+def _convert_amount(name: str, given: _RawValue) -> int:
+    """Parse an integer with an optional suffix, such as ``64MiB`` or ``10min``.
+
+    Sizes accept KiB, MiB and GiB; times accept ms, s, min and h. Without a suffix, the unit is the
+    one in the option's name.
     """
     suffixes = _SUFFIXES[unit_of(name)]
     minimum = _OPTIONS[name].metadata["minimum"]
@@ -321,14 +323,14 @@ def _convert_amount(name: str, given: _Given) -> int:
     factor = {"": 1, **suffixes}.get(amount[2]) if amount else None
     if amount is None or factor is None or (value := int(amount[1]) * factor) < minimum:
         with_suffix = f", with or without {', '.join(suffixes)}" if suffixes else ""
-        raise given.refuse(f"an integer of at least {minimum}{with_suffix}")
+        raise given.invalid(f"an integer of at least {minimum}{with_suffix}")
     return value
 
 
-def _check_place(config: Config) -> None:
+def _check_cluster_options(config: Config) -> None:
     for other in ("initial_cluster", "join"):
         if config.discovery_srv and getattr(config, other):
-            raise ConfigError(f"discovery_srv finds the other nodes: leave out {other}")
+            raise ConfigError(f"discovery_srv cannot be combined with {other}; remove one of them")
     if not config.initial_cluster or config.join:
         return
     names = InitialCluster.parse(config.initial_cluster).addresses
@@ -339,7 +341,7 @@ def _check_place(config: Config) -> None:
         )
 
 
-def _with_origins(message: str, given: Mapping[str, _Given]) -> str:
+def _with_origins(message: str, given: Mapping[str, _RawValue]) -> str:
     origins = [entry.origin for name, entry in given.items() if re.search(rf"\b{name}\b", message)]
     return f"{message} (given: {', '.join(origins)})" if origins else message
 
@@ -351,32 +353,32 @@ def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="kvorum-server",
         usage="kvorum-server [--option value ...]",
-        description="One node of a kvorum cluster. `kvorum up` starts several on this machine.",
+        description="Run one node of a kvorum cluster. `kvorum up` starts a local cluster.",
         epilog=textwrap.dedent(f"""\
             Every option is also an environment variable ({variable_of("tick_ms")}=25) and a
-            key of the TOML file (tick_ms = 25). Flags win over the environment, which
-            wins over the file, which wins over the defaults, shown in brackets. BYTES may
-            be written with KiB, MiB or GiB, MS with ms, s, min or h: 64MiB, 10min.
+            key of the TOML file (tick_ms = 25). Flags override the environment, which
+            overrides the file. Defaults are shown in brackets. BYTES accepts the suffixes
+            KiB, MiB and GiB; MS accepts ms, s, min and h. Examples: 64MiB, 10min.
 
-            Tools for the data directory of a stopped node, each with a --help of its own:
-              kvorum-server verify   check it, changing nothing
-              kvorum-server recover  skip an entry, or found a new cluster on a lone survivor
-              kvorum-server restore  make it from a backup
-              kvorum-server token    make a way in where rights count and nobody is left"""),
+            Tools for the data directory of a stopped node (each has its own --help):
+              kvorum-server verify   check the directory without changing it
+              kvorum-server recover  skip an entry, or create a new cluster from one node
+              kvorum-server restore  create the directory from a backup
+              kvorum-server token    create a token when all credentials are lost"""),
         formatter_class=argparse.RawDescriptionHelpFormatter,
         argument_default=argparse.SUPPRESS,
         allow_abbrev=False,
         add_help=False,
     )
     general = parser.add_argument_group("General")
-    general.add_argument("--help", "-h", action="help", help="Show this text and stop.")
+    general.add_argument("--help", "-h", action="help", help="Show this help and exit.")
     general.add_argument(
         "--version",
         action="version",
         version=f"kvorum-server {metadata.version('kvorum')}",
-        help="Show the version and stop.",
+        help="Show the version and exit.",
     )
-    general.add_argument("--config", metavar="FILE", help="A TOML file with options.")
+    general.add_argument("--config", metavar="FILE", help="Read options from a TOML file.")
     group = general
     for name, option in _OPTIONS.items():
         if name in GROUPS:

@@ -1,12 +1,12 @@
-"""What a replica asks of the state that its log drives.
+"""The interface between a replica and its state machine.
 
-A state machine is a function of its log: ``apply`` sees nothing but the entry (its stamp is the
-only time there is) and the rows that earlier entries left. It writes rows through the turn's
-overlay, which the Host writes to the engine once per turn for all groups, applied index included.
-Tables kept in memory (sessions, for instance) are rebuilt from rows when the object is made, so
-that a snapshot of a group is nothing but the rows of its space.
+A state machine is a deterministic function of its log. ``apply`` sees only the entry and the rows
+written by earlier entries; the entry's stamp is its only clock. It writes rows to the turn's
+overlay. The ReplicaManager writes the overlay, including the applied index, to the engine once per
+turn for all groups. In-memory tables such as sessions are rebuilt from rows on construction, so the
+snapshot of a group consists only of the rows in its space.
 
-An expected refusal is a result like any other. Any exception that leaves ``apply`` stops the node.
+An expected rejection is an ordinary result. Any exception that escapes ``apply`` stops the node.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -18,7 +18,7 @@ from kvorum_server.storage.errors import StorageError
 from kvorum_server.types import FEATURE_LEVEL, Entry, GroupId
 
 HASH_FORMAT = 1
-"""Which rows make the hash of a state, and how (see ``state_hash.py``); raised with either."""
+"""Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change."""
 
 
 CATALOG_COMMANDS = frozenset(
@@ -26,22 +26,18 @@ CATALOG_COMMANDS = frozenset(
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
     if field.number >= 30
 )
-"""Commands of group 0 only: by the numbering of ``command.proto``, those from 30 on."""
+"""Commands that only group 0 accepts: field numbers 30 and above in ``command.proto``."""
 
 SEQUENTIAL_DIGITS = 16
-"""How much longer than asked for the key of a sequential put is."""
+"""Number of digits that a sequential put appends to the key."""
 
 
 class CatalogRejection(Exception):
-    """A command of the catalog that would change nothing or break something; the text names the
-    remedy.
-    """
+    """A catalog command is invalid or has no effect. The message states the remedy."""
 
 
 class UnknownLevel(StorageError):
-    """An entry of a feature level that this program does not know: the node stops before applying
-    it.
-    """
+    """An entry requires an unsupported feature level. The node stops before applying it."""
 
     def __init__(self, group: GroupId, entry: Entry) -> None:
         super().__init__(
@@ -52,9 +48,7 @@ class UnknownLevel(StorageError):
 
 @dataclass(frozen=True, slots=True)
 class MachineStatus:
-    """Figures for status pages. Log time is in milliseconds; revisions are 0 where there are
-    none.
-    """
+    """Metrics for status pages. Log time is in milliseconds; the catalog's revisions are 0."""
 
     applied_index: int
     applied_term: int
@@ -64,49 +58,50 @@ class MachineStatus:
     sessions: int
     leases: int
     transactions: int = 0
-    """Those that hold locks and are not decided yet, as far as this group knows."""
+    """Number of transactions that hold locks and whose outcome this group does not know yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """Something that the leader should ask another group, and what to propose here then."""
+    """A request that the leader should send to another group, and how to handle the response."""
 
     name: bytes
-    """Of what it is about: one that is under way is not begun again."""
+    """Identifies the request, so that it is not sent again while in flight."""
     group: GroupId
     question: Submission
     conclude: Callable[[Result], Submission | None]
-    """The command that the answer asks for; None: ask again later."""
+    """Returns the command to propose for a response, or None to retry later."""
     is_urgent: bool = True
-    """Whether somebody waits for that command; else it may wait for company."""
+    """Whether a client is waiting for that command. If not, it may be delayed for batching."""
 
 
 class RunningScan(Protocol):
-    """A query that reads many rows: one bounded slice a turn, on a view that does not move."""
+    """A query that reads many rows from a fixed view, one bounded slice per turn."""
 
     def advance(self) -> Result | None:
-        """Reads the next slice; the answer when it was the last, else None."""
+        """Read the next slice. Return the result after the last slice, else None."""
         ...
 
     def close(self) -> None:
-        """Gives the view back. Idempotent; ``advance`` does it with the last slice."""
+        """Release the view. Idempotent; ``advance`` calls it after the last slice."""
         ...
 
 
 class StateMachine(Protocol):
-    """The state of one group on one replica, resting on the rows of one space."""
+    """The state of one group on one replica, stored in the rows of one space."""
 
     hash_due: bool
-    """Whether the entry applied last asks for a hash of the state after it."""
+    """Whether the last applied entry requests a hash of the resulting state."""
 
     effort: int
-    """Keys that range operations of commands have met so far: what they cost beyond a put."""
+    """Total keys visited by range operations of commands, as a measure of their extra cost."""
 
     def admit(self, submission: Submission) -> Error | None:
-        """Refuses what must never reach the log: limits, key range, nesting, unknown arms.
+        """Return an error if `submission` must not enter the log, else None.
 
-        A function of the submission, the feature level and Config alone. Unknown *fields* are the
-        caller's to find (one check a frame).
+        Checks limits, key range, nesting and unknown oneof cases. The result depends only on the
+        submission, the feature level and Config. The caller checks for unknown *fields*, once per
+        frame.
         """
         ...
 
@@ -117,27 +112,27 @@ class StateMachine(Protocol):
         ...
 
     def lease_keys(self, lease: int) -> int:
-        """How many keys end with a lease; 0 when there is none."""
+        """Return the number of keys attached to `lease`, or 0 if it does not exist."""
         ...
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """The keys that end with a lease."""
+        """Return the keys attached to `lease`."""
         ...
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Applies the next entry; encoded Results, one per submission, in order.
+        """Apply the next entry and return one encoded Result per submission, in order.
 
-        ``submissions`` is what the leader parsed at admission; without it the payload is parsed
-        here (a batch that does not parse gives no results and changes nothing but the applied
-        index). Entries of other kinds move the applied index and log time only.
+        `submissions` is the payload as the leader parsed it at admission. If it is None, the
+        payload is parsed here; an unparsable batch has no results and only advances the applied
+        index. Entries without commands only advance the applied index and log time.
         """
         ...
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Answers a query from the applied state, after the turn's rows were written.
+        """Run `query` against the applied state. Call this after the turn's rows are written.
 
-        ``log_time`` (ms) is that of the group as this replica knows it; never less than the stamp
-        of the last applied entry. ``last_index`` is the end of this replica's log.
+        `log_time` (ms) is the group's log time on this replica, at least the stamp of the last
+        applied entry. `last_index` is the last index of this replica's log.
         """
         ...
 
@@ -151,24 +146,25 @@ class StateMachine(Protocol):
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """What its leader should ask other groups now, except what is under way; ``level`` is the
-        cluster's.
+        """Return the requests that the leader should send to other groups now.
+
+        Requests that are already in flight are skipped. `level` is the cluster's feature level.
         """
         ...
 
     def collect_garbage(self) -> bool:
-        """One bounded slice of physical clean-up; False when nothing is left to do."""
+        """Delete one bounded slice of obsolete rows. Return False if nothing is left to do."""
         ...
 
     def status(self) -> MachineStatus:
-        """Cheap; called for every reply frame."""
+        """Return the current status. Must be cheap, because it is called for every reply frame."""
         ...
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when memory and rows contradict each other."""
+        """Raise AssertionError if the in-memory tables and the rows are inconsistent."""
         ...
 
 
 def parse_batch(payload: bytes) -> list[Submission]:
-    """The submissions of an entry's payload; raises ``DecodeError`` on garbage."""
+    """Return the submissions in an entry's payload. Raise ``DecodeError`` if it is malformed."""
     return CommandBatch.FromString(payload).submissions[:]

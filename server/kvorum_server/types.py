@@ -1,12 +1,12 @@
-"""The values that travel between the parts of a node: entries, configurations, messages, envelopes.
+"""Values shared by the parts of a node: entries, configurations, messages and envelopes.
 
-Everything here is a frozen value without behaviour beyond its own consistency. Times are integers
-of milliseconds, sizes are bytes. Names are those of the Raft paper (Ongaro and Ousterhout, 2014);
-in Multi-Paxos code a ballot is a ``term`` and a slot is an ``index``.
+All values are immutable. Times are integer milliseconds and sizes are bytes. Names follow the Raft
+paper (Ongaro and Ousterhout, 2014); in Multi-Paxos code, a ballot is a ``term`` and a slot is an
+``index``.
 
-A *group* is a number (0 is the catalog); a *replica* id is unique in its group for ever and bound
-to one node *identity* (64 random bits). The same node that loses its disk comes back under
-another identity and therefore under another replica id: it can never vote as its old self.
+A *group* is identified by a number (0 is the catalog). A *replica* id is never reused in its group
+and is bound to one node *identity* (64 random bits). A node that loses its disk returns with a new
+identity and therefore a new replica id, so it can never vote as the old replica.
 """
 
 import enum
@@ -27,7 +27,7 @@ FEATURE_LEVEL = 5
 
 
 class EntryKind(enum.IntEnum):
-    """What the payload of an entry is. Values are on disk and on the wire: never renumber."""
+    """The type of an entry's payload. The values are stored and transmitted: never renumber."""
 
     NO_OP = 0
     COMMANDS = 1
@@ -36,10 +36,10 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One place of the log: a whole turn's commands of one group.
+    """A log entry. A COMMANDS entry contains one turn's commands for one group.
 
-    ``stamp`` is log time in milliseconds, never lower than the stamp of the entry before.
-    ``level`` is the feature level under which the payload must be applied.
+    ``stamp`` is the log time in milliseconds and never decreases along the log. ``level`` is the
+    feature level at which the payload must be applied.
     """
 
     index: int
@@ -52,9 +52,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What a replica must never forget: its term, its vote in that term (0 = none), its commit
-    index.
-    """
+    """A replica's persistent state: term, vote in that term (0 = none) and commit index."""
 
     term: int = 0
     vote: ReplicaId = 0
@@ -63,9 +61,7 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """A node that this one wants a stream with; before it has said who it is, ``name`` may be
-    empty and ``identity`` 0.
-    """
+    """A node to connect to. Before the handshake, ``name`` may be empty and ``identity`` 0."""
 
     address: str
     name: str = ""
@@ -82,7 +78,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Who belongs to a group. Joint (Raft paper, section 6) while ``outgoing`` is not empty.
+    """The membership of a group. It is joint (Raft paper, section 6) if ``outgoing`` is set.
 
     >>> initial = Configuration.initial((11, 22, 33))
     >>> initial.voters, initial.is_joint, initial.next_replica
@@ -97,9 +93,9 @@ class Configuration:
     members: tuple[Member, ...]
     next_replica: ReplicaId
     version: int = 0
-    """Version of the catalog's placement that it follows; a leader never goes back behind it."""
+    """Version of the catalog placement that this follows. A leader ignores older placements."""
     write_quorum: int = 0
-    """How many voters make a write durable (see ``consensus/quorum.py``); 0 = more than half."""
+    """Voters needed to commit a write (see ``consensus/quorum.py``); 0 = a majority."""
     _identities: dict[ReplicaId, NodeId] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -107,7 +103,7 @@ class Configuration:
         object.__setattr__(self, "_identities", identities)
 
     def __deepcopy__(self, _: object) -> "Configuration":
-        return self  # nothing in it changes; compiled, it could not be copied field by field
+        return self  # immutable, and the compiled class cannot be copied field by field
 
     @classmethod
     def initial(
@@ -117,7 +113,7 @@ class Configuration:
         *,
         write_quorum: int = 0,
     ) -> "Configuration":
-        """The first configuration of a group: replicas 1..n on these nodes, voters first."""
+        """Return a group's first configuration: replicas 1..n on these nodes, voters first."""
         members = tuple(
             Member(number, identity) for number, identity in enumerate(voters + learners, 1)
         )
@@ -137,24 +133,24 @@ class Configuration:
         return bool(self.outgoing)
 
     def all_voters(self) -> frozenset[ReplicaId]:
-        """Voters of both halves."""
+        """Return the incoming and outgoing voters."""
         return frozenset(self.voters) | frozenset(self.outgoing)
 
     def replicas(self) -> Iterator[ReplicaId]:
-        """Every replica that receives the log, in ascending order (voters, outgoing, learners)."""
+        """Iterate over all voters, outgoing voters and learners in ascending order."""
         return iter(sorted(self.all_voters() | frozenset(self.learners)))
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """The node that a replica is bound to; None when the replica is not a member."""
+        """Return the node of `replica`, or None if the replica is not a member."""
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
-        """The newest replica on a node; None when the node holds no member."""
+        """Return the newest replica on the node `identity`, or None if it has none."""
         replicas = [member.replica for member in self.members if member.identity == identity]
         return max(replicas, default=None)
 
     def has_lost(self, replica: ReplicaId) -> bool:
-        """Whether a replica was a member once and never will be again: ids are not used twice.
+        """Return whether `replica` was removed. Removal is permanent, as ids are not reused.
 
         >>> Configuration((1, 3), (), (), (Member(1, 11), Member(3, 33)), 4).has_lost(2)
         True
@@ -162,7 +158,7 @@ class Configuration:
         return replica < self.next_replica and replica not in self._identities
 
     def to_proto(self) -> peer_pb2.Configuration:
-        """The wire form."""
+        """Convert to the protobuf message."""
         return peer_pb2.Configuration(
             voters=self.voters,
             outgoing=self.outgoing,
@@ -175,7 +171,7 @@ class Configuration:
 
     @classmethod
     def from_proto(cls, proto: peer_pb2.Configuration) -> "Configuration":
-        """The value of a wire form."""
+        """Convert from the protobuf message."""
         return cls(
             tuple(proto.voters),
             tuple(proto.outgoing),
@@ -187,22 +183,18 @@ class Configuration:
         )
 
     def encode(self) -> bytes:
-        """The payload of a configuration entry."""
+        """Return the payload of a configuration entry."""
         return self.to_proto().SerializeToString(deterministic=True)
 
     @classmethod
     def decode(cls, payload: bytes) -> "Configuration":
-        """The inverse of :meth:`encode`; raises ``google.protobuf.message.DecodeError`` on
-        garbage.
-        """
+        """Parse a payload. Raise ``google.protobuf.message.DecodeError`` if it is malformed."""
         return cls.from_proto(peer_pb2.Configuration.FromString(payload))
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot stands for: the state after entry ``index`` of ``term``, at log time
-    ``stamp``.
-    """
+    """Describes a snapshot: the state after entry (``index``, ``term``) at log time ``stamp``."""
 
     index: int
     term: int
@@ -210,14 +202,15 @@ class SnapshotMeta:
     configuration: Configuration
 
 
-# --- Messages between replicas of a group: one value each; answers are named ...Response. ---
+# --- Messages between the replicas of a group ---
 
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Would you vote for me in ``term``? Changes nothing at the receiver (Ongaro's thesis, 9.6).
+    """Asks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6).
 
-    ``commit`` is told under Multi-Paxos only, here and in a VoteRequest.
+    It does not change the receiver's state. Here and in VoteRequest, only Multi-Paxos sets
+    ``commit``.
     """
 
     term: int
@@ -229,7 +222,7 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """Granted: carries the term that was asked for. Refused: the receiver's own term."""
+    """``term`` is the requested term if the pre-vote is granted, else the voter's own term."""
 
     term: int
     granted: bool
@@ -237,8 +230,9 @@ class PreVoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """RequestVote of the Raft paper. ``transfer``: ordered by the leader, stickiness does not
-    apply.
+    """RequestVote of the Raft paper.
+
+    ``transfer`` means that the leader requested this election, so leader stickiness does not apply.
     """
 
     term: int
@@ -251,7 +245,7 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """Under Multi-Paxos with the end of the voter's log; a Raft voter compares for itself."""
+    """The response to a VoteRequest. Only Multi-Paxos includes the voter's last log position."""
 
     term: int
     granted: bool
@@ -261,9 +255,9 @@ class VoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class LogRequest:
-    """Multi-Paxos: a candidate that was elected in ``term`` lacks something of the receiver's log.
+    """Multi-Paxos: a candidate elected in ``term`` requests missing entries from a voter.
 
-    (``last_index``, ``last_term``) is the last place of its own log at which both may agree.
+    (``last_index``, ``last_term``) is the last position at which the two logs may match.
     """
 
     term: int
@@ -273,7 +267,7 @@ class LogRequest:
 
 @dataclass(frozen=True, slots=True)
 class LogResponse:
-    """What the voter's log has after (``previous_index``, ``previous_term``), as much as fits."""
+    """The voter's entries after (``previous_index``, ``previous_term``), up to the size limit."""
 
     term: int
     previous_index: int
@@ -295,10 +289,11 @@ class AppendRequest:
 
 @dataclass(frozen=True, slots=True)
 class AppendResponse:
-    """Accepted: all up to ``matched_index`` is durable and equals the leader's log of ``term``.
+    """The response to an AppendRequest.
 
-    Refused: ``refused_index`` repeats the request's previous_index, (``hint_index``,
-    ``hint_term``) is the best guess of the last place where both logs agree.
+    If accepted, the log up to ``matched_index`` is durable and matches the log of the leader of
+    ``term``. If rejected, ``refused_index`` is the request's ``previous_index``, and
+    (``hint_index``, ``hint_term``) estimates the last position at which the logs match.
     """
 
     term: int
@@ -311,9 +306,7 @@ class AppendResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReadRound:
-    """Identity of a read-index round of one leader: never the same again, not even after a
-    restart.
-    """
+    """Identifies one of a leader's read-index rounds. It is unique even across restarts."""
 
     boot: int = 0
     counter: int = 0
@@ -324,9 +317,10 @@ NO_ROUND = ReadRound()
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatRequest:
-    """I lead ``term``. ``echo``: the follower's own send time of its newest answer seen here.
+    """A heartbeat from the leader of ``term``.
 
-    ``log_time`` is that of the group; 0 from nodes of release 0.1.
+    ``echo`` is the ``sent_at`` of the follower's latest response that the leader received.
+    ``log_time`` is the group's log time; release 0.1 sends 0.
     """
 
     term: int
@@ -345,12 +339,12 @@ class HeartbeatResponse:
     disk_full: bool = False
     watched: bool = False
     rebuilding: bool = False
-    """Whether the sender has lost its state; those of release 0.1.0 do not say it."""
+    """Whether the sender has lost its state. Release 0.1.0 does not report this."""
 
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """So much is committed, and no entries follow that would say so. Needs no answer."""
+    """Announces the commit index when no append would carry it. It has no response."""
 
     term: int
     commit: int
@@ -358,23 +352,21 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
-    """Campaign at once, I hand over to you (Ongaro's thesis, 3.10)."""
+    """Leader transfer: the receiver starts an election immediately (Ongaro's thesis, 3.10)."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderStepDown:
-    """The leader stops: do not wait for your election timeout."""
+    """The leader is shutting down, so followers need not wait for their election timeout."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A slice of a snapshot: rows without their space prefix; the checksum chains over all
-    chunks.
-    """
+    """A snapshot chunk. Rows omit their space prefix; the checksum covers all chunks so far."""
 
     term: int
     transfer: int
@@ -387,7 +379,7 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotResponse:
-    """The receiver wants chunk ``next_number`` of ``transfer``, or refuses the whole transfer."""
+    """Requests chunk ``next_number`` of ``transfer``, or rejects the whole transfer."""
 
     term: int
     transfer: int
@@ -397,7 +389,7 @@ class SnapshotResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaRemoved:
-    """The receiver of a message has removed the replica it was meant for, for good."""
+    """Reports that the target replica of a message was permanently removed."""
 
     replica: ReplicaId
 
@@ -412,7 +404,7 @@ class StateHash:
 
 @dataclass(frozen=True, slots=True)
 class StateDamage:
-    """A quorum has this hash at ``index``: a receiver that has another one is damaged."""
+    """A quorum has this hash at ``index``. A receiver with a different hash is corrupt."""
 
     term: int
     index: int
@@ -421,18 +413,17 @@ class StateDamage:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWanted:
-    """The sender has lost its state: it asks its leader for a snapshot although its log needs
-    none.
-    """
+    """Requests a snapshot from the leader because the sender lost its state, but not its log."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class GroupCall:
-    """A command that a node itself has for the leader of a group, as an encoded CommandBatch.
+    """A node's internal command for the leader of a group, as an encoded CommandBatch.
 
-    From node to node: its envelope names no replicas. See ``multigroup/group_requests.py``.
+    It is addressed to a node, so its envelope has no replica ids. See
+    ``multigroup/group_requests.py``.
     """
 
     number: int
@@ -441,7 +432,7 @@ class GroupCall:
 
 @dataclass(frozen=True, slots=True)
 class GroupAnswer:
-    """The answer to a GroupCall: an encoded Result."""
+    """The response to a GroupCall: an encoded Result."""
 
     number: int
     result: bytes
@@ -462,7 +453,7 @@ ConsensusMessage = (
     | TimeoutNow
     | LeaderStepDown
 )
-"""What the consensus object sends and steps."""
+"""The messages that ConsensusCore sends and receives."""
 
 Message = (
     ConsensusMessage
@@ -480,7 +471,7 @@ Message = (
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """A message on its way between two replicas of a group."""
+    """A message with its group, source replica and target replica."""
 
     group: GroupId
     source_replica: ReplicaId
@@ -489,16 +480,16 @@ class Envelope:
 
 
 class OperatorLog(Protocol):
-    """Where things go that an operator should know."""
+    """A structured logger for operators."""
 
     def info(self, event: str, /, **details: str | int | float) -> object:
-        """Something has gone as it should."""
+        """Log a normal event."""
         ...
 
     def warning(self, event: str, /, **details: str | int | float) -> object:
-        """Something may need a hand."""
+        """Log an event that may require operator action."""
         ...
 
     def error(self, event: str, /, **details: str | int | float) -> object:
-        """Something does need a hand."""
+        """Log an event that requires operator action."""
         ...
