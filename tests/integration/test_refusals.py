@@ -90,7 +90,7 @@ async def test_numbers_that_are_too_large_for_their_fields_are_changed(tmp_path:
 def test_a_variable_of_an_image_is_worth_a_warning(tmp_path: Path) -> None:
     ended = run_program(SERVER, "--data", str(tmp_path / "data"), KVORUM_VERSION="1.2")
     warning, line = ended.stderr.splitlines()
-    assert "KVORUM_VERSION is no option and is ignored" in warning
+    assert "KVORUM_VERSION is not an option and is ignored" in warning
     assert "initial_cluster is missing" in line, "it came as far as without the variable"
 
 
@@ -104,7 +104,7 @@ def test_a_variable_of_an_image_is_worth_a_warning(tmp_path: Path) -> None:
             ["--initial-cluster", "n1=127.0.0.1:7400", "--write-quorum", "1"],
             "a write quorum of 1 needs --consensus paxos",
         ),
-        (["--initial-cluster", "n1=h"], "'h' is no address; it must be host:port"),
+        (["--initial-cluster", "n1=h"], "'h' is not a valid address; it must be host:port"),
         (["--data", f"{__file__}/data"], f"cannot use {__file__}/data/log as data directory"),
         (["--data", "x" * 300], "cannot use x.*: File name too long"),
     ],

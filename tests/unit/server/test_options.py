@@ -104,7 +104,7 @@ def test_toml_values_of_another_type_are_refused(literal: str, tmp_path: Path) -
     number = write(tmp_path / "number.toml", f"tick_ms = {literal}\n")
     text = write(tmp_path / "text.toml", f"name = {literal}\n")
     assert "it must be an integer of at least 1" in complaint(["--config", number])
-    assert "it must be text in quotes" in complaint(["--config", text])
+    assert "it must be a quoted string" in complaint(["--config", text])
 
 
 def test_a_size_suffix_means_nothing_on_a_time() -> None:
@@ -115,19 +115,19 @@ def test_a_size_suffix_means_nothing_on_a_time() -> None:
 
 def test_unknown_options_are_refused_with_the_nearest_one(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "tick-ms = 5\n")
-    assert complaint(["--tick-m", "5"]) == "--tick-m is no option; did you mean --tick-ms?"
-    assert complaint(["--tickms=5"]) == "--tickms is no option; did you mean --tick-ms?"
+    assert complaint(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
+    assert complaint(["--tickms=5"]) == "--tickms is not an option; did you mean --tick-ms?"
     assert complaint([], {"KVORUM_TICKMS": "5"}) == (
-        "KVORUM_TICKMS is no option; did you mean KVORUM_TICK_MS?"
+        "KVORUM_TICKMS is not an option; did you mean KVORUM_TICK_MS?"
     )
     assert complaint(["--config", file]) == (
-        f"tick-ms in {file} is no option; did you mean tick_ms?"
+        f"tick-ms in {file} is not an option; did you mean tick_ms?"
     )
 
 
 def test_an_option_that_resembles_none_points_to_the_help() -> None:
-    assert complaint(["--zzz"]) == "--zzz is no option; kvorum-server --help lists all options"
-    assert complaint(["serve"]) == "'serve' is not expected: every option begins with --"
+    assert complaint(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
+    assert complaint(["serve"]) == "'serve' is not expected: options start with --"
 
 
 def test_a_flag_without_its_value_is_refused() -> None:
@@ -158,7 +158,7 @@ def test_variables_of_the_client_and_of_kubernetes_are_let_be(variable: str) -> 
 def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None:
     warnings: list[str] = []
     assert load([], {variable: "1.2"}, warnings.append) == Config()
-    assert warnings == [f"{variable} is no option and is ignored"]
+    assert warnings == [f"{variable} is not an option and is ignored"]
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
     ],
 )
 def test_a_variable_that_is_nearly_an_option_is_refused(variable: str, meant: str) -> None:
-    assert complaint([], {variable: "x"}) == f"{variable} is no option; did you mean {meant}?"
+    assert complaint([], {variable: "x"}) == f"{variable} is not an option; did you mean {meant}?"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -184,7 +184,7 @@ def test_the_file_may_come_from_windows(encoding: str, tmp_path: Path) -> None:
 
 def test_a_table_in_the_file_is_refused(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "[time]\ntick_ms = 5\n")
-    assert "options stand at the top" in complaint(["--config", file])
+    assert "put options at the top level" in complaint(["--config", file])
 
 
 def test_a_file_that_is_absent_or_no_toml_is_named(tmp_path: Path) -> None:

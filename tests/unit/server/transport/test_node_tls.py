@@ -63,9 +63,9 @@ def test_without_the_options_there_is_no_tls() -> None:
 @pytest.mark.parametrize(
     ("flags", "complaint"),
     [
-        (["--tls-certificate", "a"], "give tls_key and tls_ca, too"),
-        (["--tls-ca", "a"], "give tls_certificate and tls_key, too"),
-        (["--tls-plain", "accepted"], "tls_plain is for a node with TLS"),
+        (["--tls-certificate", "a"], "also set tls_key and tls_ca"),
+        (["--tls-ca", "a"], "also set tls_certificate and tls_key"),
+        (["--tls-plain", "accepted"], "tls_plain requires TLS"),
         (["--tls-client-certificates", "optional"], "tls_client_certificates is for a node"),
         (["--tls-plain", "sometimes"], "must be refused or accepted"),
     ],
