@@ -49,6 +49,7 @@ NEVER_APPENDED = frozenset(
         command_pb2.WRONG_GROUP,
         command_pb2.DISK_FULL,
         command_pb2.TOO_STALE,
+        command_pb2.UNAUTHENTICATED,  # on a stream that was opened before auth was enabled
     )
 )
 """The node refused; nothing was logged."""
