@@ -1,4 +1,4 @@
-# A node, and the command line. From the root of the repository:
+# Image with the server and the CLI. Build it from the repository root:
 #
 #   docker build --tag kvorum:0.3 --file deploy/Dockerfile .
 
@@ -9,7 +9,7 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
 COPY . .
-# As machines without a compiler run it: --build-arg KVORUM_COMPILE=0
+# For an interpreted build, pass --build-arg KVORUM_COMPILE=0.
 ARG KVORUM_COMPILE=required
 RUN pip wheel --no-deps --wheel-dir /wheels .
 
@@ -31,7 +31,7 @@ USER 10001:10001
 WORKDIR /var/lib/kvorum
 VOLUME /var/lib/kvorum
 EXPOSE 7400
-# Speaks TLS where the variable KVORUM_TLS_CA says that the node does.
+# The health check uses TLS if KVORUM_TLS_CA is set.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["python", "-c", "\
 import os, ssl; from http.client import HTTPConnection, HTTPSConnection; \
 tls = 'KVORUM_TLS_CA' in os.environ; \

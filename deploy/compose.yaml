@@ -3,7 +3,7 @@
 #   docker compose --file deploy/compose.yaml up --detach
 #   docker compose --file deploy/compose.yaml exec n1 kvorum user passwd admin
 #
-# The dashboard of the cluster is at https://127.0.0.1:7400/, Prometheus at :9090, Grafana at :3000.
+# The cluster dashboard is at https://127.0.0.1:7400/, Prometheus at :9090, Grafana at :3000.
 
 name: kvorum
 
@@ -15,8 +15,8 @@ x-kvorum: &kvorum
   environment:
     KVORUM_INITIAL_CLUSTER: n1=n1:7400,n2=n2:7400,n3=n3:7400
     KVORUM_TLS_CA: /tls/ca.pem
-    KVORUM_TLS_CLIENT_CERTIFICATES: optional # browsers come with a password
-    # For `docker compose exec n1 kvorum ...`; the nodes name their own certificates below.
+    KVORUM_TLS_CLIENT_CERTIFICATES: optional # browsers log in with a password
+    # For `docker compose exec n1 kvorum ...`. The nodes override the certificate with flags below.
     KVORUM_ENDPOINTS: n1:7400,n2:7400,n3:7400
     KVORUM_TLS_CERTIFICATE: /tls/admin.pem
     KVORUM_TLS_KEY: /tls/admin.key
@@ -33,7 +33,7 @@ x-node: &node
     certificates: {condition: service_completed_successfully}
 
 services:
-  # Each `up` renews the certificates; nodes take them up without a restart.
+  # Each `up` renews the certificates. The nodes reload them without a restart.
   certificates:
     <<: *kvorum
     entrypoint: [sh, -euc]
@@ -46,7 +46,7 @@ services:
         chmod a+x . && chmod a+r prometheus.key
     volumes: ["tls:/var/lib/kvorum"]
 
-  # Who may do what: admin everything, prometheus may look, all others nothing.
+  # Enables auth: admin has full access, prometheus can read metrics, and others have no access.
   users:
     <<: *kvorum
     entrypoint: [sh, -euc]

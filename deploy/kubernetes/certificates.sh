@@ -1,13 +1,14 @@
 #!/bin/sh
-# Makes a certificate for each pod and one for you as the user admin, and prints the Secret with them:
+# Creates a certificate for each pod and for the user admin, and prints a Secret that holds them:
 #
 #   deploy/kubernetes/certificates.sh 3 | kubectl apply --filename -
 #
-# Again for more pods, and to renew them before a year is over: nodes take them up by themselves. The
-# second argument is the namespace. ./kvorum-certs/ca.key signs them all; no pod gets it.
+# The arguments are the number of pods and, optionally, the namespace. Run the script again to add
+# pods, and within a year to renew the certificates; the nodes reload them automatically. The CA key
+# stays in ./kvorum-certs/ca.key and is not part of the Secret.
 set -eu
-pods=${1:?how many pods}
-case $pods in *[!0-9]*) echo "certificates.sh: '$pods' is no number of pods" >&2; exit 2 ;; esac
+pods=${1:?pass the number of pods}
+case $pods in *[!0-9]*) echo "certificates.sh: '$pods' is not a valid number of pods" >&2; exit 2 ;; esac
 namespace=${2:-default}
 
 test -e kvorum-certs/ca.key || kvorum cert ca >&2
@@ -24,5 +25,5 @@ while [ "$number" -lt "$pods" ]; do
 done
 kvorum cert client admin --force >&2
 add admin
-# shellcheck disable=SC2086 # one word for each file
+# shellcheck disable=SC2086 # $files must split into one argument per file
 kubectl create secret generic kvorum-tls --namespace "$namespace" $files --dry-run=client --output yaml

@@ -1,4 +1,4 @@
-# Machines that are drained take one node after the other, so that a quorum stays.
+# Evict one pod at a time when machines are drained, so that the cluster keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

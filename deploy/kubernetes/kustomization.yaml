@@ -1,7 +1,7 @@
 # kubectl apply --kustomize deploy/kubernetes
 #
-# Other images, namespaces, sizes and storage classes belong into an overlay that has this folder
-# among its resources.
+# To change the image, namespace, sizes or storage class, create an overlay that lists this
+# directory in its resources.
 
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -1,5 +1,5 @@
-# Only pods of the same namespace may connect. Add here who else shall, Prometheus in a namespace of
-# its own for instance.
+# Only pods in the same namespace may connect. Add other clients here, such as Prometheus in another
+# namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

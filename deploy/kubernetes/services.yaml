@@ -1,4 +1,4 @@
-# Gives each pod a name, kvorum-0.kvorum, under which nodes and clients of the library find it.
+# Gives each pod a DNS name, such as kvorum-0.kvorum, for peers and the client library.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,14 +6,14 @@ metadata:
   labels: {app.kubernetes.io/name: kvorum}
 spec:
   clusterIP: None
-  # The first nodes have to meet before any of them is ready.
+  # The initial nodes must connect to each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: kvorum}
   ports:
-    - name: kvorum # nodes look for _kvorum._tcp.kvorum
+    - name: kvorum # nodes resolve _kvorum._tcp.kvorum
       port: 7400
 ---
-# One address for programs in other languages, and for the dashboard: any ready node will do.
+# One address for clients in other languages and for the dashboard. Any ready node can serve them.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,12 +5,12 @@ metadata:
   labels: {app.kubernetes.io/name: kvorum}
 spec:
   serviceName: kvorum
-  # A new cluster begins with as many nodes as KVORUM_DISCOVERY_NODES says. Later nodes join when
-  # they are expected: first `kvorum member add`, then a higher number here.
+  # A new cluster bootstraps with KVORUM_DISCOVERY_NODES nodes. To add a node later, run `kvorum
+  # member add` and then raise this number.
   replicas: 3
-  # A cluster begins when all of its first nodes are there.
+  # The bootstrap needs all initial nodes to run at the same time.
   podManagementPolicy: Parallel
-  # An upgrade gives each node this time to catch up before the next one is replaced.
+  # During an upgrade, each node gets this time to catch up before the next one is replaced.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: kvorum}
@@ -34,7 +34,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: kvorum}
-        # Two nodes on one machine would be lost together.
+        # Two nodes on one machine would fail together.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
@@ -49,7 +49,7 @@ spec:
           env:
             - name: KVORUM_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Empty before Kubernetes 1.33, which does not tell pods their zone.
+            # Empty before Kubernetes 1.33, which does not expose the zone to pods.
             - name: KVORUM_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: KVORUM_DISCOVERY_SRV
@@ -58,7 +58,8 @@ spec:
               value: "3"
             - name: KVORUM_TLS_CA
               value: /tls/ca.pem
-            # For `kubectl exec kvorum-0 -- kvorum ...`; the node itself goes by its arguments.
+            # For `kubectl exec kvorum-0 -- kvorum ...`. The node overrides the certificate with
+            # flags.
             - name: KVORUM_ENDPOINTS
               value: srv:///_kvorum._tcp.kvorum
             - name: KVORUM_TLS_CERTIFICATE
@@ -70,7 +71,7 @@ spec:
           ports:
             - name: kvorum
               containerPort: 7400
-          # Reading a long log may take minutes, and so may the others of a new cluster.
+          # Replaying a long log, or waiting for the other initial nodes, can take minutes.
           startupProbe:
             httpGet: {path: /livez, port: kvorum, scheme: HTTPS}
             periodSeconds: 5
@@ -100,7 +101,7 @@ spec:
             - name: tmp
               mountPath: /tmp
       volumes:
-        # Made by certificates.sh.
+        # Created by certificates.sh.
         - name: tls
           secret: {secretName: kvorum-tls, defaultMode: 0440}
         - name: tmp

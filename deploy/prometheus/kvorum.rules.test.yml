@@ -1,12 +1,12 @@
 # promtool test rules kvorum.rules.test.yml
 #
-# Each alert fires in a cluster that has its trouble, and none in one that is well.
+# Each alert must fire for its failure, and none may fire in a healthy cluster.
 
 rule_files: [kvorum.rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a cluster that is well
+  - name: healthy cluster
     interval: 1m
     input_series:
       - {series: 'up{job="kvorum", instance="n1"}', values: "1x420"}
@@ -47,7 +47,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumNodeDown", alertstate="firing", severity="warning", job="kvorum", instance="n3"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumNoSpareNode", alertstate="firing", severity="warning", job="kvorum", group="1"}', value: 1}
 
-  - name: the majority is gone, and then all that held another partition
+  - name: quorum loss, then loss of all replicas of another partition
     interval: 15s
     input_series:
       - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x4 0x56"}
@@ -61,7 +61,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumNoLeader", alertstate="firing", severity="critical", job="kvorum", group="2"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumNodeNotReady", alertstate="firing", severity="warning", job="kvorum", instance="n1", check="leader"}', value: 1}
 
-  - name: a network that is broken between two of three nodes, and leaders that fall
+  - name: broken link between two of three nodes, with frequent elections
     interval: 1m
     input_series:
       - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "0x60"}
@@ -74,7 +74,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumPeersCutOff", alertstate="firing", severity="warning", job="kvorum", peer="n3"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumLeaderKeepsChanging", alertstate="firing", severity="warning", job="kvorum", group="1"}', value: 1}
 
-  - name: disks that fill, are full and are slow
+  - name: filling, full and slow disks
     interval: 1m
     input_series:
       - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "20000000000-20000000x400"}
@@ -92,7 +92,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumDiskFull", alertstate="firing", severity="critical", job="kvorum", instance="n2", check="disk"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumSlowSyncs", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
 
-  - name: replicas that fall behind, differ, or need snapshots, and transactions that nobody decides
+  - name: lagging and diverged replicas, repeated snapshots, and transactions in doubt
     interval: 1m
     input_series:
       - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x60"}
@@ -110,7 +110,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumSnapshotsAgainAndAgain", alertstate="firing", severity="warning", job="kvorum", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumTransactionsInDoubt", alertstate="firing", severity="warning", job="kvorum", instance="n1", group="1"}', value: 1}
 
-  - name: a node with too much to do
+  - name: overloaded node
     interval: 1m
     input_series:
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.6x60"}
@@ -122,7 +122,7 @@ tests:
           - {labels: 'ALERTS{alertname="KvorumStandsStill", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="KvorumBusy", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
 
-  - name: certificates that end, in twenty days and in two
+  - name: certificates that expire in twenty days and in two days
     interval: 1m
     input_series:
       - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="ca"}', values: "1728000x120"}

@@ -1,5 +1,6 @@
-# Alerts of kvorum, and what they and the Grafana dashboard are computed from. Each cluster is a job
-# of its own, whose name begins with kvorum. `manual` names the section that says what to do.
+# Alerts for kvorum, and the recording rules that the alerts and the Grafana dashboard use. Scrape
+# each cluster as a separate job whose name starts with kvorum. The `manual` annotation names the
+# relevant section of the documentation.
 
 groups:
   - name: kvorum.records
@@ -22,7 +23,7 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le)
           (rate(kvorum_turn_duration_seconds_bucket[5m])))
-      # 0 also when all nodes are down that held the partition in the last hour.
+      # Also 0 if all nodes that held the partition in the last hour are down.
       - record: job_group:kvorum_group_has_leader:max
         expr: >-
           max by (job, group)
@@ -37,30 +38,33 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down"
           description: >-
-            The process has ended, or the machine or its network is down. The others serve as long
-            as they are a quorum. Start the node again; if its machine is lost, replace it.
-          manual: docs/operate/cluster.md#replace-a-dead-machine
+            The process has exited, or its machine or network is down. The cluster stays available
+            while the other nodes form a quorum. Restart the node, or replace it if its machine is
+            lost.
+          manual: docs/operate/cluster.md#replace-a-failed-node
       - alert: KvorumNodeNotReady
         expr: kvorum_check{check!="disk"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs and cannot serve: check '{{ $labels.check }}' fails"
+          summary: "{{ $labels.instance }} is not ready: check '{{ $labels.check }}' fails"
           description: >-
-            Clients use the other nodes meanwhile. http://{{ $labels.instance }}/readyz says why.
-          manual: docs/operate/monitoring.md#monitoring-dashboard-probes-metrics-slow-requests
+            The node is running but cannot serve requests, so clients use the other nodes. See
+            /readyz on {{ $labels.instance }} for the reason.
+          manual: docs/operate/monitoring.md#health-checks
       - alert: KvorumNoLeader
         expr: job_group:kvorum_group_has_leader:max == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Nobody can write to partition {{ $labels.group }} of {{ $labels.job }}"
+          summary: "Partition {{ $labels.group }} of {{ $labels.job }} has no leader"
           description: >-
-            It has no leader: most of its nodes are down or cut off from each other. Bring them
-            back. Only if they are lost for good, recover from one survivor or restore a backup.
-          manual: docs/operate/backup-and-repair.md#a-majority-is-lost-for-ever
+            The partition accepts no writes because most of its nodes are down or disconnected.
+            Restart or reconnect them. Only if they are permanently lost, recover from a survivor or
+            restore a backup.
+          manual: docs/operate/troubleshooting.md#no-leader
       - alert: KvorumNoSpareNode
         expr: job_group:kvorum_group_spare_voters:min < 1
         for: 5m
@@ -68,9 +72,9 @@ groups:
         annotations:
           summary: "One more failure stops writes to partition {{ $labels.group }} of {{ $labels.job }}"
           description: >-
-            No more voters are connected than a quorum needs. Bring back the node that is missing,
-            or replace it. A cluster of one or two nodes never has a spare one.
-          manual: docs/operate/cluster.md#how-many
+            Only as many voters are connected as a quorum requires. Restart or replace the missing
+            node. This alert always fires in a cluster of one or two nodes.
+          manual: docs/operate/cluster.md#cluster-size
       - alert: KvorumPeersCutOff
         expr: >-
           min by (job, peer) (kvorum_peer_connected) == 0
@@ -78,23 +82,23 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Some nodes of {{ $labels.job }} do not reach {{ $labels.peer }}, others do"
+          summary: "Some nodes of {{ $labels.job }} cannot reach {{ $labels.peer }}"
           description: >-
-            The network between them is broken, or a firewall is in the way. Leaders may change,
-            and a further failure may cost the quorum.
-          manual: docs/operate/monitoring.md#agreement
+            Other nodes can reach it, so a network fault or a firewall is blocking some connections.
+            Leaders may change, and another failure may break the quorum.
+          manual: docs/operate/troubleshooting.md#a-node-is-unreachable
       - alert: KvorumLeaderKeepsChanging
         expr: max by (job, group) (changes(kvorum_group_term[1h])) > 4
         labels: {severity: warning}
         annotations:
           summary: "Partition {{ $labels.group }} of {{ $labels.job }} had {{ $value }} elections in an hour"
           description: >-
-            Writes wait during each. Leaders fall when syncs are slow, nodes stand still or the
-            network loses packets: compare syncs, loop lag and round trips.
-          manual: docs/operate/monitoring.md#agreement
+            Writes pause during each election. Common causes are slow disks, stalled nodes and
+            packet loss. Check the sync duration, event loop lag and round-trip time.
+          manual: docs/operate/troubleshooting.md#frequent-leader-changes
 
       - alert: KvorumCertificateExpires
-        # A short-lived certificate counts only when its automatic renewal is overdue.
+        # A short-lived certificate raises an alert only if its automatic renewal is overdue.
         expr: |
           kvorum_certificate_expiry_timestamp_seconds - time() < 30 * 86400
           unless (kvorum_certificate_lifetime_seconds < 8 * 86400)
@@ -104,9 +108,10 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in {{ $value | humanizeDuration }}"
           description: >-
-            After that nobody connects with the node any more. It takes a new certificate without a
-            restart; a new CA has to be known to all nodes and clients first.
-          manual: docs/operate/security.md#renewal
+            After it expires, clients and peers cannot connect to the node. Install a new
+            certificate; no restart is needed. All nodes and clients must trust a new CA before you
+            use it.
+          manual: docs/operate/security.md#certificate-renewal
       - alert: KvorumCertificateExpiresNow
         expr: |
           kvorum_certificate_expiry_timestamp_seconds - time() < 3 * 86400
@@ -116,9 +121,9 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in {{ $value | humanizeDuration }}"
           description: >-
-            After that nobody connects with the node any more, and without a quorum that is left
-            nobody can write.
-          manual: docs/operate/security.md#renewal
+            Renew it now. After it expires, clients and peers cannot connect to the node, and writes
+            stop unless the other nodes form a quorum.
+          manual: docs/operate/security.md#certificate-renewal
 
   - name: kvorum.disk
     rules:
@@ -129,9 +134,9 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           description: >-
-            Less is free than disk_reserve_bytes. When a quorum is in this state, writes are
-            refused. Delete keys and run 'kvorum compact', or free space.
-          manual: docs/operate/backup-and-repair.md#after-a-bad-night
+            Free space is below disk_reserve_bytes. If this affects a quorum of nodes, writes are
+            rejected. Free some space, or delete keys and run 'kvorum compact'.
+          manual: docs/operate/troubleshooting.md#the-disk-is-full
       - alert: KvorumDiskFilling
         expr: >-
           kvorum_disk_free_bytes < 2 ^ 30
@@ -141,19 +146,19 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
           description: >-
-            Writes are refused when it is. Compare log and state: a long history can be compacted,
-            otherwise the node needs a larger disk.
-          manual: docs/operate/monitoring.md#state-and-disk
+            Writes are rejected once the disk is full. Check the sizes of the log and the state.
+            Compact a long history, or enlarge the disk.
+          manual: docs/operate/sizing.md#disk
       - alert: KvorumSlowSyncs
         expr: job_instance:kvorum_log_sync_duration_seconds:p99_5m > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of a hundred syncs on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+          summary: "The 99th percentile of log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            The disk is slow, or shared with others. Every write waits for a sync; near the
-            election timeout leaders fall.
-          manual: docs/operate/monitoring.md#where-the-time-goes
+            The disk is slow or shared. Every write waits for a sync, and syncs near the election
+            timeout cause leader changes.
+          manual: docs/operate/monitoring.md#latency
 
   - name: kvorum.replication
     rules:
@@ -165,41 +170,41 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} falls behind in partition {{ $labels.group }}: {{ $value }} entries and more"
+          summary: "{{ $labels.peer }} lags by at least {{ $value }} entries in partition {{ $labels.group }}"
           description: >-
-            It is slower than the load: its disk, its processor or the network to it. It does not
-            help the quorum, and its stale reads are old.
-          manual: docs/operate/monitoring.md#agreement
+            The replica's disk, CPU or network cannot keep up with the writes. It does not
+            contribute to the quorum, and its stale reads return old data.
+          manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumReplicasDiffer
         expr: max by (job, group) (kvorum_group_states_differ) == 1
         labels: {severity: critical}
         annotations:
           summary: "Replicas of partition {{ $labels.group }} of {{ $labels.job }} hold different data"
           description: >-
-            A disk has changed bytes, or there is a bug. A replica that differs from a quorum is
-            rebuilt by itself; without a quorum that agrees it is up to you. 'kvorum verify' shows
-            who differs.
-          manual: docs/operate/backup-and-repair.md#repair
+            The cause is disk corruption or a bug. A replica that differs from a quorum is rebuilt
+            automatically. If no quorum agrees, you must intervene. 'kvorum verify' shows which
+            replicas differ.
+          manual: docs/operate/backup-and-repair.md#comparing-replicas
       - alert: KvorumSnapshotsAgainAndAgain
         expr: >-
           increase(kvorum_snapshots_installed_total[6h])
           > on (job, instance) 3 * count by (job, instance) (kvorum_group_term)
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} got its state from the others again and again"
+          summary: "{{ $labels.instance }} installs snapshots repeatedly"
           description: >-
-            It is away for too long, too slow to follow the log, or its disk loses files. Each
-            snapshot loads network and disks of the leader as well.
-          manual: docs/operate/monitoring.md#agreement
+            The node is often offline, is too slow to follow the log, or loses files. Each snapshot
+            also puts load on the leader's disk and network.
+          manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumTransactionsInDoubt
         expr: min_over_time(kvorum_group_transactions[10m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} transactions in partition {{ $labels.group }} stay in doubt on {{ $labels.instance }}"
+          summary: "{{ $value }} transactions in partition {{ $labels.group }} remain in doubt on {{ $labels.instance }}"
           description: >-
-            They hold locks, and whoever needs these keys waits. The partition that decides them
-            has no leader. 'kvorum transactions' lists them.
+            Their locks block other requests for the same keys. The partition that decides them has
+            no leader. 'kvorum transactions' lists them.
           manual: docs/operate/monitoring.md#state-and-disk
 
   - name: kvorum.load
@@ -209,18 +214,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stands still for {{ $value | humanizeDuration }} at a time"
+          summary: "{{ $labels.instance }} stalls for {{ $value | humanizeDuration }} at a time"
           description: >-
-            It has too little processor, swaps, or its machine is paused. Meanwhile it answers
-            nobody, and the others soon take it for dead.
-          manual: docs/operate/monitoring.md#where-the-time-goes
+            The node lacks CPU, is swapping, or runs on a paused machine. It handles no requests
+            during a stall, and its peers may treat it as failed.
+          manual: docs/operate/monitoring.md#latency
       - alert: KvorumBusy
         expr: sum by (job, instance) (rate(kvorum_refusals_total{code="busy"}[5m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second"
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} requests per second"
           description: >-
-            Clients ask for more than the node can do; they wait and try again. Spread the load
-            over more partitions, or give the nodes more processor and faster disks.
-          manual: docs/operate/monitoring.md#requests
+            The node is overloaded, so clients wait and retry. Spread the load over more partitions,
+            or give the nodes faster CPUs and disks.
+          manual: docs/operate/troubleshooting.md#requests-are-rejected

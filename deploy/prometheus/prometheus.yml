@@ -1,5 +1,5 @@
-# Scrapes the three nodes of ../compose.yaml. For others change the targets: one job for each
-# cluster, whose name begins with kvorum.
+# Scrapes the three nodes of ../compose.yaml. For another cluster, change the targets. Use one job
+# per cluster, with a name that starts with kvorum.
 
 global:
   scrape_interval: 15s
@@ -11,7 +11,7 @@ rule_files:
 scrape_configs:
   - job_name: kvorum
     scheme: https
-    # Of a user with the capability `status`: kvorum cert client prometheus.
+    # The certificate of a user with the capability `status`: kvorum cert client prometheus.
     tls_config:
       ca_file: /tls/ca.pem
       cert_file: /tls/prometheus.pem

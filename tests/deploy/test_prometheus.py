@@ -236,7 +236,7 @@ async def test_prometheus_tells_that_a_node_is_killed(tmp_path: Path) -> None:
             return {"KvorumNodeDown", "KvorumNoSpareNode"} <= fired.keys()
 
         await eventually(is_told, "the alerts fire")
-        assert fired["KvorumNodeDown"] == f"{follower.address} does not answer"
+        assert fired["KvorumNodeDown"] == f"{follower.address} is down"
         cluster.start()
 
         async def is_calm() -> bool:

@@ -75,7 +75,7 @@ def test_what_is_said_of_write_quorums_is_true() -> None:
 
 
 def test_the_table_of_who_may_call_what_is_the_one_that_nodes_go_by() -> None:
-    section = read("docs/operate/security.md").partition("### Who may call what")[2]
+    section = read("docs/operate/security.md").partition("### Required permissions")[2]
     words = {
         "any user": None,
         "nobody in particular": Anybody.AT_ALL,
