@@ -74,7 +74,7 @@ async def test_it_shows_a_cluster_that_loses_its_nodes(tmp_path: Path) -> None:
         keys = page.locator("#keys")
         await expect(keys).to_contain_text(MARKUP)
         await expect(keys).to_contain_text("<b>text</b>")
-        await expect(page.locator("#found")).to_contain_text("appear by themselves")
+        await expect(page.locator("#found")).to_contain_text("appear automatically")
         await kv.put("user/new", "just written")
         await expect(keys).to_contain_text("just written")
         await kv.delete("user/new")
@@ -89,7 +89,7 @@ async def test_it_shows_a_cluster_that_loses_its_nodes(tmp_path: Path) -> None:
         await expect(problems).to_contain_text("only n1 answers; nobody can write there")
         await expect(page.locator("#partitions")).to_contain_text("no leader")
         first.kill()
-        await expect(problems).to_contain_text("the node of this page, does not answer")
+        await expect(problems).to_contain_text("which served this page, is not responding")
         assert errors == []
 
 

@@ -206,7 +206,7 @@ def test_another_initial_cluster_than_the_one_it_began_with(node: NodeProcess) -
 
 def test_another_protocol_than_the_one_it_began_with(node: NodeProcess) -> None:
     node.start("--consensus", "paxos")
-    line = f"consensus is paxos, but the cluster of {node.data} has raft for its life; leave the"
+    line = f"consensus is paxos, but the cluster of {node.data} has raft, which cannot be changed"
     assert line in refusal(node)
 
 

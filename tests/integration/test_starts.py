@@ -188,7 +188,7 @@ async def test_nobody_takes_the_address_of_another_member(cluster: Cluster) -> N
         node.start(*(["--advertise", first.address] if node is second else []))
 
     async def is_told() -> bool:
-        return f"{first.address} is the address of {first.name}; give this node one" in second.log
+        return f"{first.address} is the address of {first.name}; give this node its" in second.log
 
     await eventually(is_told, "the node says what is wrong")
     async with cluster.client() as kv:

@@ -1,1 +1,1 @@
-"""What a user may do: rights from roles, and the verdict on each command, query and watch."""
+"""Users, roles, tokens, and the authorization of commands, queries and watches."""

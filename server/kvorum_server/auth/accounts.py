@@ -1,7 +1,6 @@
-"""Users and roles: who may do what, as the catalog has it.
+"""The user and role tables of the catalog, and the commands that change them.
 
-These are tables and the rules by which commands change them; the rows are ``placement/catalog.py``.
-What a set of roles permits is told by ``rights.py``.
+``placement/catalog.py`` stores the rows. ``permissions.py`` computes what a set of roles permits.
 """
 
 from collections.abc import Iterable
@@ -28,7 +27,7 @@ from kvorum_server.state_machine import CatalogRejection
 M = TypeVar("M", User, Role, AuthState)
 
 FIRST_LEVEL = 4
-"""The feature level from which on there are users."""
+"""The first feature level that supports users."""
 REVOCATION_FIRST_LEVEL = 5
 """The first feature level at which certificates can be revoked."""
 KEY_ROTATION_LEVEL = 5
@@ -41,22 +40,22 @@ CAPABILITIES = ("members", "backup", "users", "status")
 USERS_MAX = 10_000
 ROLES_MAX = 1000
 GRANTS_MAX = 1000
-"""Of one role."""
+"""Maximum number of grants per role."""
 NAME_BYTES_MAX = 64
 REVOKED_MAX = 10_000
 REVOKED_NAME_BYTES_MAX = 256
 
 COST_MIN, COST_MAX = 1 << 14, 1 << 17
-"""Of scrypt: less is soon guessed, more would keep a node busy with one login."""
+"""Bounds of the scrypt cost: a lower cost is easy to brute-force, a higher one stalls logins."""
 MEMORY_MAX = 1 << 27
-"""Bytes that a login may take."""
+"""Maximum memory for one password check, in bytes."""
 
 
 @dataclass(slots=True)
 class AccountTable:
-    """The tables. Methods change them or raise Refused and leave them as they were.
+    """Users, roles and auth state. A command that raises CatalogRejection changes nothing.
 
-    Messages in them are replaced and never changed, so that whoever holds one may keep it.
+    The protobuf messages are replaced, never mutated, so callers may keep references to them.
     """
 
     users: dict[str, User] = field(default_factory=dict)
@@ -67,7 +66,7 @@ class AccountTable:
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
-        """Those of a backup, for a new cluster."""
+        """Return the accounts of a backup, for use in a new cluster."""
         return cls(
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
@@ -76,7 +75,7 @@ class AccountTable:
         )
 
     def to_backup(self) -> BackupUsers | None:
-        """What a backup has of them; None: there is nothing."""
+        """Return the accounts in backup format, or None if there are none."""
         if not (self.users or self.roles or self.revoked_certificates):
             return None
         return BackupUsers(
@@ -88,17 +87,17 @@ class AccountTable:
         )
 
     def forget_tokens(self) -> None:
-        """Whatever tokens there are is void from now on."""
+        """Invalidate all tokens by deleting the signing key."""
         self.state = _changed(self.state, token_key=b"")
 
     @property
     def enabled(self) -> bool:
-        """Whether rights count."""
+        """Whether auth is enabled."""
         return self.state.enabled
 
     @property
     def version(self) -> int:
-        """Changes with every change."""
+        """The log index of the last change."""
         return self.state.version
 
     @property
@@ -107,17 +106,17 @@ class AccountTable:
         return len(_administrators(self.users.values(), self.roles))
 
     def roles_of(self, user: User) -> list[Role]:
-        """What a user's rights come from."""
+        """Return the roles of `user`."""
         return [self.roles[name] for name in user.roles]
 
     def name_of(self, number: int) -> str | None:
-        """The user of a number; None: there is none any more."""
+        """Return the name of the user with this number, or None if the user does not exist."""
         return next((user.name for user in self.users.values() if user.number == number), None)
 
     # --- Commands ---
 
     def change(self, submission: Submission, index: int, *, level: int = FIRST_LEVEL) -> None:
-        """Does what a command of users and roles asks for, in the entry of this index."""
+        """Apply a user or role command from the log entry at `index`."""
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index)
@@ -142,14 +141,14 @@ class AccountTable:
             case "set_token_key":
                 self.state = _changed(self.state, token_key=submission.set_token_key.key)
             case arm:
-                raise AssertionError(f"{arm} is no command of users")
+                raise AssertionError(f"{arm} is not an account command")
         self.state = _changed(self.state, version=index)
 
     def _add_user(self, command: AddUser, index: int) -> None:
         known = self.users.get(command.name)
         if known is not None:
             if known.password == command.password and set(known.roles) == set(command.roles):
-                return  # the command has come twice
+                return  # the command is a retry
             raise CatalogRejection(f"there is a user {command.name!r} already")
         check_name("user", command.name)
         if len(self.users) >= USERS_MAX:
@@ -199,7 +198,7 @@ class AccountTable:
                 raise CatalogRejection(f"{capability!r} is no capability; there are {choices}")
         capabilities = {*role.capabilities, *command.capabilities_granted}
         role.capabilities[:] = sorted(capabilities - {*command.capabilities_revoked})
-        grants = _joined(role.grants, command.granted, command.revoked)
+        grants = _merge_grants(role.grants, command.granted, command.revoked)
         if len(grants) > GRANTS_MAX:
             raise CatalogRejection(
                 f"a role has at most {GRANTS_MAX} grants; grant a prefix instead"
@@ -223,7 +222,7 @@ class AccountTable:
             )
         self.state = _changed(self.state, enabled=enabled)
         if not enabled:
-            self.forget_tokens()  # they shall not be good again
+            self.forget_tokens()  # old tokens must stay invalid if auth is enabled again
 
     def _revoke_certificate(self, command: RevokeCertificate) -> None:
         try:
@@ -247,7 +246,7 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Takes over tables that permit less, unless nobody could ever change them again."""
+        """Replace the tables, unless auth is enabled and no administrator would remain."""
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(
                 "nobody would be left who may change users; give another one the capability "
@@ -266,19 +265,19 @@ class AccountTable:
         return self.roles[name]
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the tables contradict each other."""
+        """Raise AssertionError if the tables are inconsistent."""
         numbers = [user.number for user in self.users.values()]
-        assert len(set(numbers)) == len(numbers), "numbers are unique"
-        assert max(numbers, default=0) <= self.state.last_number, "numbers are never used again"
+        assert len(set(numbers)) == len(numbers), "user numbers must be unique"
+        assert max(numbers, default=0) <= self.state.last_number, "user numbers are never reused"
         for user in self.users.values():
-            assert set(user.roles) <= set(self.roles), "users have roles that there are"
+            assert set(user.roles) <= set(self.roles), "a user has a role that does not exist"
         assert not self.enabled or _administrators(self.users.values(), self.roles), (
-            "an administrator exists"
+            "auth is enabled without an administrator"
         )
 
 
 def check_name(kind: str, name: str) -> None:
-    """Raises Refused for what cannot stand in a certificate, a header or a line of a log.
+    """Raise CatalogRejection unless `name` is safe in a certificate, a header and a log line.
 
     >>> check_name("user", "ann@example.org")
     """
@@ -291,7 +290,7 @@ def check_name(kind: str, name: str) -> None:
 
 
 def check_password(password: PasswordHash) -> None:
-    """Raises Refused for a hash that is soon guessed, or that keeps nodes busy."""
+    """Raise CatalogRejection if the hash parameters are too weak or too expensive."""
     cost, memory = password.cost, 128 * password.cost * password.block_size
     is_power = cost & (cost - 1) == 0
     if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
@@ -304,10 +303,10 @@ def check_password(password: PasswordHash) -> None:
         )
 
 
-def _joined(
+def _merge_grants(
     present: Iterable[Grant], granted: Iterable[Grant], revoked: Iterable[Grant]
 ) -> list[Grant]:
-    """The grants of a role after a change: one for each range, in the order of the keys."""
+    """Return the grants of a role after a change, one per range, sorted by key."""
     found = {(one.key, one.range_end): (one.read, one.write) for one in present}
     for one in granted:
         if not one.read and not one.write:

@@ -1,20 +1,19 @@
-"""How often an address may give a wrong password.
+"""Rate limiting of failed logins by source address.
 
-Whoever guesses is slowed down where he is, and nobody can lock out others by guessing for them:
-nothing is counted against a user. Addresses of IPv6 count by the network, 64 bits, that every
-machine has to itself.
+Failures count against the address, never against the user, so an attacker cannot lock a user out.
+IPv6 addresses are grouped by /64 network, because one machine usually controls a whole /64.
 """
 
 from ipaddress import IPv6Address
 
 FAILURES_MAX = 10
-"""In a row; then one more every SECONDS_EACH."""
+"""Failures allowed in a burst. After that, one attempt is allowed every SECONDS_EACH."""
 SECONDS_EACH = 6.0
 ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """Failures by address. ``now`` is in seconds and never goes back.
+    """Counts failed logins per address. ``now`` is monotonic time in seconds.
 
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):
@@ -26,22 +25,22 @@ class Attempts:
     """
 
     def __init__(self) -> None:
-        self._forgiven_at: dict[str, float] = {}
-        """When all failures of an address will be forgotten."""
+        self._expires_at: dict[str, float] = {}
+        """The time at which all failures of an address have expired."""
 
     def pause(self, address: str, now: float) -> float:
-        """How many seconds an address has to wait before it may try again."""
-        over = self._forgiven_at.get(source_of(address), now) - now
+        """Return the seconds that `address` must wait before its next attempt."""
+        over = self._expires_at.get(source_of(address), now) - now
         return max(0.0, over - (FAILURES_MAX - 1) * SECONDS_EACH)
 
     def failed(self, address: str, now: float) -> None:
-        """An address has given a wrong password."""
-        if len(self._forgiven_at) >= ADDRESSES_MAX:
-            self._forgiven_at = {one: at for one, at in self._forgiven_at.items() if at > now}
-            if len(self._forgiven_at) >= ADDRESSES_MAX:  # so many guess at once: it begins anew
-                self._forgiven_at.clear()
+        """Record a wrong password from `address`."""
+        if len(self._expires_at) >= ADDRESSES_MAX:
+            self._expires_at = {one: at for one, at in self._expires_at.items() if at > now}
+            if len(self._expires_at) >= ADDRESSES_MAX:  # still full: reset to bound memory
+                self._expires_at.clear()
         counted = source_of(address)
-        self._forgiven_at[counted] = max(now, self._forgiven_at.get(counted, now)) + SECONDS_EACH
+        self._expires_at[counted] = max(now, self._expires_at.get(counted, now)) + SECONDS_EACH
 
 
 def source_of(address: str) -> str:

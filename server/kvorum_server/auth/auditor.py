@@ -1,8 +1,7 @@
-"""What belongs into the audit log, of all that clients ask of a node's groups.
+"""Selects the client requests that are recorded in the audit log.
 
-Every command that changes members, users or the cluster, or compacts history; every refusal for
-want of a right; and writes below the prefixes that an operator has named. Nothing secret: no
-values, no passwords.
+Audited requests are commands that change members, users or the cluster, compactions, permission
+denials, and writes under the configured prefixes. Values and passwords are never recorded.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -30,42 +29,42 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 ACTS_MAX = 1000
-"""Of one turn; what is more is counted."""
+"""Maximum number of audit records per turn. Further records are only counted."""
 KEYS_MAX = 10
-"""Of one command that are named."""
+"""Maximum number of keys listed for one command."""
 
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """Somebody has done something, or was not allowed to."""
+    """An audit record of a request that was executed or rejected."""
 
     connection: int
     user: int
-    """Number of the user; 0: nobody was asked."""
+    """The user number, or 0 if the request was not authenticated."""
     what: str
     about: dict[str, object] = field(default_factory=dict)
     outcome: str = "done"
-    """done, refused, or unknown: it may happen yet."""
+    """"done", "refused", or "unknown" if the command may still be applied."""
     reason: str = ""
     origin: str = ""
     """The caller's address, if the request claims to be forwarded by a node."""
 
 
 class Auditor:
-    """Notes what happens in a turn. ``prefixes`` are those of keys whose writes are noted."""
+    """Collects the audit records of a turn. Writes to keys under ``prefixes`` are audited."""
 
     def __init__(self, prefixes: Sequence[bytes], *, is_on: bool) -> None:
         self.is_on = is_on
         self._prefixes = tuple(prefixes)
         self._acts: list[Act] = []
-        self._untold = 0
+        self._dropped = 0
 
     def take(self) -> list[Act]:
-        """What was noted since the last time."""
+        """Return and clear the collected records."""
         acts, self._acts = self._acts, []
-        if self._untold:
-            acts.append(Act(0, 0, "more", {"acts": self._untold}))
-            self._untold = 0
+        if self._dropped:
+            acts.append(Act(0, 0, "more", {"acts": self._dropped}))
+            self._dropped = 0
         return acts
 
     def denied(
@@ -75,7 +74,7 @@ class Auditor:
         asked: Submission | Query | WatchCreate,
         error: Error,
     ) -> None:
-        """Somebody has no right to what he asked for."""
+        """Record a request that was denied for lack of permission."""
         if self.is_on:
             what, about = described(asked, None, self._prefixes)
             user = 0 if identity is None else identity.number
@@ -88,14 +87,14 @@ class Auditor:
         submissions: Iterable[Submission],
         results: Iterable[bytes],
     ) -> None:
-        """Commands of a client have their results."""
+        """Record the audited commands among `submissions`, with their results."""
         if not self.is_on:
             return
         for submission, encoded in zip(submissions, results, strict=True):
-            if group != CATALOG_GROUP and not self._is_watched(submission):
-                continue  # most are: their results are not decoded
+            if group != CATALOG_GROUP and not self._is_audited(submission):
+                continue  # the common case: skip decoding the result
             result = Result.FromString(encoded)
-            if group != CATALOG_GROUP and not self._is_watched(submission, result):
+            if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue
             error = result.error
             outcome = "refused" if error.code else "done"
@@ -109,8 +108,8 @@ class Auditor:
                 Act(connection, user, what, about, outcome, error.message, submission.origin)
             )
 
-    def _is_watched(self, submission: Submission, result: Result | None = None) -> bool:
-        """Without a result: whether it may be."""
+    def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
+        """Return whether a command is audited or, without `result`, whether it might be."""
         if submission.HasField("compact"):
             return True
         if not self._prefixes:
@@ -118,19 +117,20 @@ class Auditor:
         if submission.decide.participants and (
             result is None or result.decide.outcome != COMMITTED
         ):
-            return True  # what the others have prepared is not known here, and may have a line
-        return any(_reaches(key, end, self._prefixes) for key, end in written(submission, result))
+            return True  # another participant may have prepared an audited write
+        return any(_overlaps(key, end, self._prefixes) for key, end in written(submission, result))
 
     def _note(self, act: Act) -> None:
         if len(self._acts) < ACTS_MAX:
             self._acts.append(act)
         else:
-            self._untold += 1
+            self._dropped += 1
 
 
-def _reaches(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Whether a key, or a part of a range, lies below one of the prefixes. Recipes count by their
-    names, as they do for rights.
+def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
+    """Return whether a key or range overlaps one of `prefixes`.
+
+    Recipe keys are matched by recipe name, as in permission checks.
     """
     if key < FIRST_KEY and not key.startswith(prefixes) and (end or _recipe_of(key, end)):
         key, end = subject_of(key, end)
@@ -140,7 +140,7 @@ def _reaches(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _recipe_of(key: bytes, end: bytes) -> str:
-    """Kind and name of the recipe that a key or range belongs to; empty when there is none.
+    """Return the kind and name of the recipe that owns a key or range, or an empty string.
 
     >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
     ('lock nightly', '')
@@ -154,8 +154,9 @@ def _recipe_of(key: bytes, end: bytes) -> str:
 def written(
     command: Submission | Operation, result: Result | None = None
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The keys and ranges that a command may write; of a txn whose result tells the branch that
-    ran, only those of this branch.
+    """Yield the keys and ranges that `command` may write.
+
+    For a txn with a `result`, only the branch that ran is included.
     """
     is_alone = isinstance(command, Submission)
     arm = command.WhichOneof("command" if is_alone else "operation")
@@ -173,7 +174,7 @@ def written(
 def _written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]]:
     if result is not None and result.HasField("txn"):
         ran = txn.success if result.txn.succeeded else txn.failure
-        # A copy is answered with the first result of its sequence, whatever it holds itself.
+        # A duplicate gets the first result for its sequence number, even if its operations differ.
         if len(ran) == len(result.txn.results):
             for operation, answer in zip(ran, result.txn.results, strict=True):
                 yield from written(operation, answer)
@@ -188,7 +189,7 @@ def described(
     result: Result | None = None,
     prefixes: tuple[bytes, ...] = (),
 ) -> tuple[str, dict[str, object]]:
-    """The name of a request, and what it is about; what lies below ``prefixes`` comes first.
+    """Return the name and audit details of a request. Keys under `prefixes` are listed first.
 
     >>> from kvorum_proto.command_pb2 import AddUser, PasswordHash, Put
     >>> described(Submission(put=Put(key=b"a", value=b"secret")))
@@ -201,9 +202,11 @@ def described(
     arm = asked.WhichOneof("command" if isinstance(asked, Submission) else "query") or "nothing"
     command: Message = getattr(asked, arm) if arm != "nothing" else asked
     if isinstance(asked, Submission) and arm == "txn":
-        return arm, _named(written(asked, result), prefixes)
+        return arm, _key_details(written(asked, result), prefixes)
     if isinstance(asked, Submission) and arm in ("prepare", "decide"):
-        return arm, _of_transaction(asked, result) | _named(written(asked, result), prefixes)
+        return arm, _transaction_details(asked, result) | _key_details(
+            written(asked, result), prefixes
+        )
     about = _fields(command)
     if isinstance(asked, Submission):
         for key, end in written(asked):
@@ -212,8 +215,8 @@ def described(
     return arm, about
 
 
-def _of_transaction(step: Submission, result: Result | None) -> dict[str, object]:
-    """The id of a transaction as clients write it, and how it has ended if this step tells."""
+def _transaction_details(step: Submission, result: Result | None) -> dict[str, object]:
+    """Return the transaction id in client notation, and the decision if `result` has one."""
     identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
     about: dict[str, object] = {"transaction": shorten(text_of(identity))}
     if result is not None and result.decide.outcome in (COMMITTED, ABORTED):
@@ -221,9 +224,11 @@ def _of_transaction(step: Submission, result: Result | None) -> dict[str, object
     return about
 
 
-def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -> dict[str, object]:
-    """The first keys of a command, audited ones before others, and how many more it has."""
-    ordered = sorted(writes, key=lambda write: (not _reaches(write[0], write[1], prefixes), write))
+def _key_details(
+    writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]
+) -> dict[str, object]:
+    """Return the first keys of a command, audited keys first, and the number omitted."""
+    ordered = sorted(writes, key=lambda write: (not _overlaps(write[0], write[1], prefixes), write))
     keys = list(dict.fromkeys(key for key, _ in ordered))
     about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
     recipes = dict.fromkeys(recipe for write in ordered if (recipe := _recipe_of(*write)))
@@ -235,7 +240,7 @@ def _named(writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]) -
 
 
 def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
-    """What people may read of a message."""
+    """Return the fields of `message` in readable form, without values and passwords."""
     found: dict[str, object] = {}
     for description, value in message.ListFields():
         name = description.name

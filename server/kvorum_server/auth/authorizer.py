@@ -1,4 +1,4 @@
-"""What one client may ask of one group, at the moment of a turn."""
+"""Authorizes the requests of one client to one group during a turn."""
 
 from collections.abc import Callable, Iterable
 
@@ -17,8 +17,10 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """``number`` is that of the user; ``keys_of_lease`` tells the keys that the group has, and
-    ``denied`` hears of each refusal. ``password_owner`` is the user's name if it has a password.
+    """Checks requests against the permissions of the user with the given ``number``.
+
+    ``keys_of_lease`` returns the keys of a lease in this group. ``denied`` is called for each
+    denial. ``password_owner`` is the user's name if the user has a password.
     """
 
     __slots__ = (
@@ -28,12 +30,12 @@ class Authorizer:
         "_keys_of_lease",
         "_number",
         "_password_owner",
-        "_rights",
+        "_permissions",
     )
 
     def __init__(
         self,
-        rights: Permissions,
+        permissions: Permissions,
         number: int,
         group: GroupId,
         keys_of_lease: Callable[[int], Iterable[bytes]],
@@ -45,15 +47,16 @@ class Authorizer:
         self._password_owner = password_owner
         self._number = number
         self._denied = denied
-        self._rights = rights
+        self._permissions = permissions
         self._group = group
         self._keys_of_lease = keys_of_lease
 
     def strike_lost_leases(self, submission: Submission) -> bool:
-        """Puts 0, which is no lease, for what the user must let end; whether there is any."""
+        """Replace leases that the user may not renew with 0; return whether any was replaced."""
         leases = submission.lease_keep_alive.leases
         kept = [
-            lease if may_renew(self._rights, lease, self._keys_of_lease) else 0 for lease in leases
+            lease if may_renew(self._permissions, lease, self._keys_of_lease) else 0
+            for lease in leases
         ]
         if kept == leases:
             return False
@@ -61,16 +64,16 @@ class Authorizer:
         return True
 
     def signature(self, submission: Submission) -> int:
-        """In whose name a command is logged. Who may write everything ends the leases of others,
-        which obey their owners else: they are ended by nobody in particular.
-        """
-        if submission.HasField("lease_revoke") and self._rights.may_write(*EVERYTHING):
+        """Return the user number to log with a command."""
+        # Only its owner can revoke a lease. A user who may write all keys may revoke any lease, so
+        # the command is logged without a user.
+        if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
             return 0
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
         """Replace the ``limits`` of a command with this user's; return whether that changed it."""
-        config, is_administrator = self._config, self._rights.is_administrator
+        config, is_administrator = self._config, self._permissions.is_administrator
         had_limits = submission.HasField("limits")
         if had_limits:
             submission.ClearField("limits")
@@ -89,14 +92,14 @@ class Authorizer:
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.
         """
-        if submission.session != UNSTORED_SESSION or self._rights.needs_session:
+        if submission.session != UNSTORED_SESSION or self._permissions.needs_session:
             return False
         submission.session = submission.sequence = submission.acknowledged_below = 0
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
         """Return the result for a user that opens a session and needs none; otherwise None."""
-        if self._rights.needs_session or not submission.HasField("session_open"):
+        if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
         result = Result()
         result.session_open.session = UNSTORED_SESSION
@@ -105,23 +108,23 @@ class Authorizer:
         return result.SerializeToString()
 
     def command(self, submission: Submission) -> Error | None:
-        """Why a command must not be logged."""
+        """Return the error for a command that the user may not run, or None."""
         if self._group == CATALOG_GROUP:
             change = submission.set_password
             # A user may replace its password, but not add one: that would outlive its certificate.
             if change.name and change.name == self._password_owner and change.HasField("password"):
                 return None
-            reason = judge_catalog_command(self._rights, submission)
+            reason = judge_catalog_command(self._permissions, submission)
         else:
-            reason = judge_command(self._rights, submission, self._keys_of_lease)
-        return self._refuse(submission, reason) if reason else None
+            reason = judge_command(self._permissions, submission, self._keys_of_lease)
+        return self._deny(submission, reason) if reason else None
 
     def query(self, query: Query) -> Error | None:
-        """Why a query must not be answered."""
-        reason = judge_query(self._rights, query, self._keys_of_lease)
-        return self._refuse(query, reason) if reason else None
+        """Return the error for a query that the user may not run, or None."""
+        reason = judge_query(self._permissions, query, self._keys_of_lease)
+        return self._deny(query, reason) if reason else None
 
-    def _refuse(self, asked: Submission | Query, reason: str) -> Error:
+    def _deny(self, asked: Submission | Query, reason: str) -> Error:
         error = Error(code=PERMISSION_DENIED, message=reason)
         self._denied(asked, error)
         return error

@@ -1,8 +1,8 @@
-"""Whether a user may give a command, ask a question or begin a watch.
+"""Permission checks for commands, queries and watches.
 
-Each function answers "" for yes, else one line that names what is missing. Nothing is allowed
-because nobody has thought of it: an arm that has no case here is refused. What depends on who has
-begun a session or a lease is decided where these are known, in apply.
+Each check returns an empty string if the request is allowed, or a one-line reason otherwise. A
+request type without a case here is denied. Session and lease ownership is checked in apply, where
+the owner is known.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,42 +16,42 @@ from kvorum_server.auth.subjects import EVERYTHING, TO_THE_END, subject_of
 from kvorum_server.state_machine import SEQUENTIAL_DIGITS
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
-"""The keys that end with a lease."""
+"""Returns the keys attached to a lease."""
 
-KEYS_LOOKED_AT = 16
-_OF_NODES = "only the nodes of the cluster give this command"
+RENEWAL_KEYS_CHECKED = 16
+_NODES_ONLY = "only cluster nodes may send this command"
 
 
-def judge_command(rights: Permissions, submission: Submission, lease_keys: LeaseKeys) -> str:
-    """What is missing for a command to a partition."""
+def judge_command(permissions: Permissions, submission: Submission, lease_keys: LeaseKeys) -> str:
+    """Return why a partition command is denied, or an empty string."""
     match submission.WhichOneof("command"):
         case "put":
-            put = submission.put  # most commands are plain ones: no call more than they need
-            if not put.sequential and not put.previous and rights.may_write(put.key):
+            put = submission.put  # fast path for the most common command
+            if not put.sequential and not put.previous and permissions.may_write(put.key):
                 return ""
-            return _judge_put(rights, put)
+            return _check_put(permissions, put)
         case "prepare":
-            return _judge_part(rights, submission.prepare.part)
+            return _check_part(permissions, submission.prepare.part)
         case "decide":
-            return _judge_part(rights, submission.decide.part)
+            return _check_part(permissions, submission.decide.part)
         case "pre_commit" | "recover":
-            return ""  # nobody else knows the number of a transaction: it has 128 random bits
+            return ""  # only the owner knows the 128-bit random transaction id
         case "session_open" | "session_close":
             return ""
         case "compact":
-            return _write(rights, *EVERYTHING)
+            return _write(permissions, *EVERYTHING)
         case "hash_state":
-            return judge_capability(rights, "members")
+            return judge_capability(permissions, "members")
         case (
             "confirm" | "drop" | "finish" | "forget" | "lease_expire" | "settle" | "skip_revisions"
         ):
-            return _OF_NODES
+            return _NODES_ONLY
         case arm:
-            return _judge_step(rights, submission, arm, lease_keys)
+            return _check_operation(permissions, submission, arm, lease_keys)
 
 
-def judge_catalog_command(rights: Permissions, submission: Submission) -> str:
-    """What is missing for a command to the catalog (group 0)."""
+def judge_catalog_command(permissions: Permissions, submission: Submission) -> str:
+    """Return why a catalog (group 0) command is denied, or an empty string."""
     match submission.WhichOneof("command"):
         case (
             "add_member"
@@ -63,7 +63,7 @@ def judge_catalog_command(rights: Permissions, submission: Submission) -> str:
             | "replace_member"
             | "set_member"
         ):
-            return judge_capability(rights, "members")
+            return judge_capability(permissions, "members")
         case (
             "add_role"
             | "add_user"
@@ -75,157 +75,171 @@ def judge_catalog_command(rights: Permissions, submission: Submission) -> str:
             | "set_auth"
             | "set_password"
         ):
-            return judge_capability(rights, "users")
+            return judge_capability(permissions, "users")
         case "join_member" | "place_group" | "recover_cluster" | "report_group" | "set_token_key":
-            return _OF_NODES
+            return _NODES_ONLY
         case arm:
-            return _undecided(arm)
+            return _not_allowed(arm)
 
 
-def judge_query(rights: Permissions, query: Query, lease_keys: LeaseKeys) -> str:
-    """What is missing for a question, to a partition or to the catalog."""
+def judge_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> str:
+    """Return why a partition or catalog query is denied, or an empty string."""
     match query.WhichOneof("query"):
         case "get":
-            return _read(rights, query.get.key)
+            return _read(permissions, query.get.key)
         case "range":
-            return _read(rights, query.range.key, query.range.range_end)
+            return _read(permissions, query.range.key, query.range.range_end)
         case "validate":
-            return _judge_part(rights, query.validate.part)
+            return _check_part(permissions, query.validate.part)
         case "reserve":
-            return _judge_part(rights, query.reserve.part)
+            return _check_part(permissions, query.reserve.part)
         case "lease":
-            if query.lease.limit and not _has_all(rights.may_read, query.lease.lease, lease_keys):
+            if query.lease.limit and not _has_all(
+                permissions.may_read, query.lease.lease, lease_keys
+            ):
                 return "none of your roles may read all keys of this lease"
             return ""
         case "leases" | "members":
-            return judge_capability(rights, "status")
+            return judge_capability(permissions, "status")
         case "transactions":
-            return judge_capability(rights, "members")  # their numbers let one end them
+            return judge_capability(
+                permissions, "members"
+            )  # a transaction id is enough to abort it
         case "users":
-            return judge_capability(rights, "users")
+            return judge_capability(permissions, "users")
         case arm:
-            return _undecided(arm)
+            return _not_allowed(arm)
 
 
-def judge_watch(rights: Permissions, created: WatchCreate) -> str:
-    """What is missing for a watch."""
-    return _read(rights, created.key, created.range_end)
+def judge_watch(permissions: Permissions, created: WatchCreate) -> str:
+    """Return why a watch is denied, or an empty string."""
+    return _read(permissions, created.key, created.range_end)
 
 
-def may_renew(rights: Permissions, lease: int, lease_keys: LeaseKeys) -> bool:
-    """Whether a lease may live on: its keys do not outlast the right to write them. The first ones
-    speak for the others, because renewals are frequent.
+def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bool:
+    """Return whether the user may renew `lease`, which requires write permission on its keys.
+
+    Renewals are frequent, so only the first RENEWAL_KEYS_CHECKED keys are checked.
     """
-    return _has_all(rights.may_write, lease, lambda one: islice(lease_keys(one), KEYS_LOOKED_AT))
+    return _has_all(
+        permissions.may_write, lease, lambda one: islice(lease_keys(one), RENEWAL_KEYS_CHECKED)
+    )
 
 
-# --- What commands are made of ---
+# --- Operations ---
 
 
-def _judge_step(
-    rights: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
+def _check_operation(
+    permissions: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
 ) -> str:
-    """What may come alone or in a txn."""
+    """Check an operation that can be sent alone or inside a txn."""
     match arm:
         case "put":
-            return _judge_put(rights, step.put)
+            return _check_put(permissions, step.put)
         case "delete":
             key = step.delete.key
-            return _write(rights, key) or (_read(rights, key) if step.delete.previous else "")
+            return _write(permissions, key) or (
+                _read(permissions, key) if step.delete.previous else ""
+            )
         case "delete_range":
             key, end = step.delete_range.key, step.delete_range.range_end
-            missing = _write(rights, key, end)
-            return missing or (_read(rights, key, end) if step.delete_range.previous else "")
-        case "increment":  # answers the sum, and bounds would tell it anyway
-            return _write(rights, step.increment.key) or _read(rights, step.increment.key)
+            missing = _write(permissions, key, end)
+            return missing or (_read(permissions, key, end) if step.delete_range.previous else "")
+        case "increment":  # returns the sum, and its bounds would reveal the value anyway
+            return _write(permissions, step.increment.key) or _read(permissions, step.increment.key)
         case "txn":
-            return _judge_txn(rights, step.txn, lease_keys)
+            return _check_txn(permissions, step.txn, lease_keys)
         case "lease_grant":
-            return "" if rights.writes else "none of your roles may write anything"
-        case "lease_keep_alive":  # may_renew has looked at each lease
+            return "" if permissions.writes else "none of your roles may write anything"
+        case "lease_keep_alive":  # may_renew has checked each lease
             return ""
         case "lease_revoke":
-            if not _has_all(rights.may_write, step.lease_revoke.lease, lease_keys):
-                return "none of your roles may write all keys of this lease, which end with it"
+            if not _has_all(permissions.may_write, step.lease_revoke.lease, lease_keys):
+                return (
+                    "none of your roles may write all keys of this lease, which would be "
+                    "deleted with it"
+                )
             return ""
         case _:
-            return _undecided(arm)
+            return _not_allowed(arm)
 
 
-def _judge_put(rights: Permissions, put: Put) -> str:
+def _check_put(permissions: Permissions, put: Put) -> str:
     key = put.key
-    if put.sequential:  # only the write itself finds out which of these keys it is
+    if put.sequential:  # the suffix is not known until the put is applied
         first, end = key + b"0" * SEQUENTIAL_DIGITS, key + b"f" * SEQUENTIAL_DIGITS + b"\x00"
-        return _write(rights, first, end) or (_read(rights, first, end) if put.previous else "")
-    return _write(rights, key) or (_read(rights, key) if put.previous else "")
+        return _write(permissions, first, end) or (
+            _read(permissions, first, end) if put.previous else ""
+        )
+    return _write(permissions, key) or (_read(permissions, key) if put.previous else "")
 
 
-def _judge_txn(rights: Permissions, txn: Txn, lease_keys: LeaseKeys) -> str:
-    """Both branches: whether the compares hold is not known yet."""
+def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> str:
+    """Check the compares and both branches, because either branch may run."""
     for compare in txn.compares:
-        if missing := _read(rights, compare.key, compare.range_end):
+        if missing := _read(permissions, compare.key, compare.range_end):
             return missing
     for branch in (txn.success, txn.failure):
         for operation in branch:
             arm = operation.WhichOneof("operation")
             if arm == "range":
-                missing = _read(rights, operation.range.key, operation.range.range_end)
+                missing = _read(permissions, operation.range.key, operation.range.range_end)
             elif arm == "delete_range" and not operation.delete_range.atomic:
-                # Behind others that have spent what a txn may touch it deletes nothing, and names
-                # the first key that it has met.
+                # If earlier operations have used up the txn's key budget, this one deletes nothing
+                # and returns the first key in the range, which is a read.
                 key, end = operation.delete_range.key, operation.delete_range.range_end
-                missing = _write(rights, key, end) or _read(rights, key, end)
+                missing = _write(permissions, key, end) or _read(permissions, key, end)
             else:
-                missing = _judge_step(rights, operation, arm, lease_keys)
+                missing = _check_operation(permissions, operation, arm, lease_keys)
             if missing:
                 return missing
     return ""
 
 
-def _judge_part(rights: Permissions, part: TransactionPart) -> str:
-    """What a transaction has read in a partition, and what it will write there."""
-    if part.everything and (missing := judge_capability(rights, "backup")):
+def _check_part(permissions: Permissions, part: TransactionPart) -> str:
+    """Check the reads and writes of a transaction in one partition."""
+    if part.everything and (missing := judge_capability(permissions, "backup")):
         return missing
     for read in part.reads:
-        if missing := _read(rights, read.key):
+        if missing := _read(permissions, read.key):
             return missing
     for scan in part.scans:
-        if missing := _read(rights, scan.key, scan.range_end):
+        if missing := _read(permissions, scan.key, scan.range_end):
             return missing
     for write in part.writes:
         arm = write.WhichOneof("operation")
         if arm not in ("put", "delete", "increment"):
-            return _undecided(arm)
-        if missing := _judge_step(rights, write, arm, _no_lease_keys):
+            return _not_allowed(arm)
+        if missing := _check_operation(permissions, write, arm, _no_lease_keys):
             return missing
     return ""
 
 
 def _no_lease_keys(_: int) -> Iterable[bytes]:
-    raise AssertionError("a transaction revokes no lease")
+    raise AssertionError("a transaction cannot revoke a lease")
 
 
 def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseKeys) -> bool:
-    """Whether a user has a right to each key of a lease. Who has not must not learn their names."""
+    """Return whether `may` allows every key of a lease, without revealing which key fails."""
     return may(*EVERYTHING) or all(may(key, b"") for key in lease_keys(lease))
 
 
-# --- What is missing ---
+# --- Denial messages ---
 
 
-def _read(rights: Permissions, key: bytes, range_end: bytes = b"") -> str:
-    return "" if rights.may_read(key, range_end) else _missing("read", key, range_end)
+def _read(permissions: Permissions, key: bytes, range_end: bytes = b"") -> str:
+    return "" if permissions.may_read(key, range_end) else _missing("read", key, range_end)
 
 
-def _write(rights: Permissions, key: bytes, range_end: bytes = b"") -> str:
-    return "" if rights.may_write(key, range_end) else _missing("write", key, range_end)
+def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> str:
+    return "" if permissions.may_write(key, range_end) else _missing("write", key, range_end)
 
 
-def judge_capability(rights: Permissions, capability: Capability) -> str:
-    """Why somebody may not do what takes a capability; empty if it may."""
-    if rights.may(capability):
+def judge_capability(permissions: Permissions, capability: Capability) -> str:
+    """Return a denial message if the user lacks `capability`, or an empty string."""
+    if permissions.may(capability):
         return ""
-    # Who changes members or takes a backup asks for the status first, and is refused there.
+    # Membership changes and backups request the status first, so they fail on this capability.
     others = " (members and backup include it)" if capability == "status" else ""
     return f"none of your roles has the capability {capability}{others}"
 
@@ -247,5 +261,5 @@ def _quoted(key: bytes) -> str:
     return repr(key.decode("utf-8", "backslashreplace"))
 
 
-def _undecided(arm: str | None) -> str:
-    return f"nobody may give {arm or 'an unknown request'} here"
+def _not_allowed(arm: str | None) -> str:
+    return f"{arm or 'an unknown request'} is not allowed here"

@@ -1,4 +1,4 @@
-"""What one user may do: the grants and capabilities of all his roles together."""
+"""The permissions of one user: the union of the grants and capabilities of the user's roles."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -11,21 +11,21 @@ from kvorum_server.auth.subjects import FIRST_KEY, TO_THE_END, subject_of
 Capability = Literal["members", "backup", "users", "status"]
 
 SEEING = frozenset({"members", "backup"})
-"""Nobody can change members, or find all partitions, without a look at how they are."""
+"""Capabilities that imply ``status``, which is needed to change members or list partitions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """Made once from the roles, asked for every request.
+    """Permissions computed once from the roles and checked on every request.
 
-    ``reads`` and ``writes`` are the bounds of disjoint ranges in their order: a key lies in one if
-    an odd number of bounds is at or before it. A range without an end has no second bound.
+    ``reads`` and ``writes`` are the sorted bounds of disjoint ranges. A key is in a range if an odd
+    number of bounds is less than or equal to it. An unbounded range has no upper bound.
 
     >>> grants = [Grant(key=b"a", range_end=b"c", read=True), Grant(key=b"c", read=True)]
-    >>> rights = Permissions.of([Role(grants=grants, capabilities=["status"])])
-    >>> rights.may_read(b"b", b"c"), rights.may_read(b"c"), rights.may_read(b"a", b"d")
+    >>> user = Permissions.of([Role(grants=grants, capabilities=["status"])])
+    >>> user.may_read(b"b", b"c"), user.may_read(b"c"), user.may_read(b"a", b"d")
     (True, True, False)
-    >>> rights.may_write(b"a"), rights.may("status"), rights.may("users")
+    >>> user.may_write(b"a"), user.may("status"), user.may("users")
     (False, True, False)
     """
 
@@ -35,11 +35,12 @@ class Permissions:
 
     @classmethod
     def of(cls, roles: Iterable[Role]) -> Self:
-        """The union of the roles."""
+        """Return the union of the permissions of `roles`."""
         roles = tuple(roles)
         grants = [grant for role in roles for grant in role.grants]
         if any("backup" in role.capabilities for role in roles):
-            grants.append(Grant(key=FIRST_KEY, range_end=TO_THE_END, read=True))  # as it has it all
+            # a backup exposes all keys anyway
+            grants.append(Grant(key=FIRST_KEY, range_end=TO_THE_END, read=True))
         capabilities = frozenset(capability for role in roles for capability in role.capabilities)
         return cls(
             _bounds(grant for grant in grants if grant.read),
@@ -48,15 +49,15 @@ class Permissions:
         )
 
     def may_read(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Whether the user may see the key, or every key of the range, whether it exists or not."""
+        """Return whether the user may read the key, or all possible keys of the range."""
         return _covers(self.reads, key, range_end)
 
     def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
-        """The same for changing and deleting."""
+        """Return whether the user may write and delete the key, or all keys of the range."""
         return _covers(self.writes, key, range_end)
 
     def may(self, capability: Capability) -> bool:
-        """Whether a role has the capability."""
+        """Return whether the user has `capability`."""
         return capability in self.capabilities
 
     @property
@@ -78,7 +79,7 @@ class Permissions:
 def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
     bounds: list[bytes] = []
     for start, end in sorted((grant.key, _end_of(grant)) for grant in grants):
-        if len(bounds) % 2:  # the last range has no end
+        if len(bounds) % 2:  # the last range is unbounded
             break
         if end and end <= start:
             continue
@@ -92,7 +93,7 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
 
 
 def _end_of(grant: Grant) -> bytes:
-    """The first key behind a grant; empty if it has no end."""
+    """Return the exclusive upper bound of a grant, or empty bytes if it is unbounded."""
     if not grant.range_end:
         return grant.key + b"\x00"
     return b"" if grant.range_end == TO_THE_END else grant.range_end
@@ -101,10 +102,10 @@ def _end_of(grant: Grant) -> bytes:
 def _covers(bounds: tuple[bytes, ...], key: bytes, range_end: bytes) -> bool:
     if key < FIRST_KEY:
         key, range_end = subject_of(key, range_end)
-    place = bisect_right(bounds, key)
-    if not place % 2:
+    position = bisect_right(bounds, key)
+    if not position % 2:
         return False
-    # A range that ends before it begins holds no key. It is judged by the one it names.
-    if place == len(bounds) or not range_end:
+    # A range that ends before its start is empty. Only its start key is checked.
+    if position == len(bounds) or not range_end:
         return True
-    return range_end != TO_THE_END and range_end <= bounds[place]
+    return range_end != TO_THE_END and range_end <= bounds[position]

@@ -1,22 +1,21 @@
-"""What a key or a range of the store is judged as.
+"""Maps a key or range to the key or range on which permissions are checked.
 
-Ordinary keys are judged as they are. The keys of recipes, ``00 kind 00 {name} 00 ...``, are judged
-as if the name that their user gave were a key: who may write ``team-a/`` may take the lock
-``team-a/nightly``. Whatever else begins with a zero byte belongs to nobody in particular, so it
-takes the right to everything.
+Ordinary keys map to themselves. A recipe key, ``00 kind 00 {name} 00 ...``, maps to the recipe's
+name, so a user who may write ``team-a/`` may acquire the lock ``team-a/nightly``. Any other key
+that starts with a zero byte requires permission on all keys.
 """
 
 from typing import Final
 
 FIRST_KEY: Final = b"\x01"
-"""All keys of users are at or behind this one; names of recipes, too."""
+"""The lower bound of all user keys and recipe names."""
 TO_THE_END: Final = b"\x00"
-"""The range_end that stands for the end of the key space."""
+"""The range_end that means the end of the key space."""
 EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """The key and range_end that a user needs a right to.
+    """Return the key and range_end on which the user needs permission.
 
     >>> subject_of(b"a", b"c"), subject_of(b"\\x00lock\\x00{nightly}\\x001", b"")
     ((b'a', b'c'), (b'nightly', b''))
@@ -28,28 +27,28 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     kind, name, rest = _parts(key)
     if not kind[:1].isalpha() or not name:
         return EVERYTHING
-    # What follows the name may be anything, so all keys of the recipe lie before this one.
+    # Any suffix may follow the name, so this is the upper bound of the recipe's keys.
     recipe_end = key[: len(key) - len(rest) - 1] + b"\x01"
     if range_end == TO_THE_END or range_end > recipe_end:
         return EVERYTHING
-    return _as_given(name), b""
+    return _strip_braces(name), b""
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
-    """Kind, name and rest of a recipe's key; all empty if it is none."""
+    """Split a recipe key into kind, name and suffix. All three are empty for other keys."""
     parts = key.split(b"\x00", 3)
     if len(parts) < 4 or parts[0]:
         return b"", b"", b""
     return parts[1], parts[2], parts[3]
 
 
-def _as_given(name: bytes) -> bytes:
-    """The name without the braces that the recipe has put around it.
+def _strip_braces(name: bytes) -> bytes:
+    """Return `name` without the braces that the recipe added.
 
-    A name with a tag of its own has none. ``{a}x}`` may come from ``a}x`` or from itself, and is
-    judged as it stands.
+    No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
+    from ``a}x`` or from itself, and is returned unchanged.
 
-    >>> _as_given(b"{nightly}"), _as_given(b"{user/7}/edit"), _as_given(b"{a}x}")
+    >>> _strip_braces(b"{nightly}"), _strip_braces(b"{user/7}/edit"), _strip_braces(b"{a}x}")
     (b'nightly', b'{user/7}/edit', b'{a}x}')
     """
     if len(name) > 2 and name.startswith(b"{") and name.find(b"}") == len(name) - 1:

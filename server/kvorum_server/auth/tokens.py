@@ -1,9 +1,9 @@
-"""Tokens: what a user shows on each new connection after one login, on whatever node.
+"""Signed tokens, which authenticate a user to any node after one login.
 
-A token names the user, the password that was checked and an end, signed with a key that only the
-catalog has. So no node has to remember it, and it is void as soon as the password is another one,
-the user is gone, or rights have ceased to count. The end is a log time of the catalog, which all
-nodes know alike whatever their clocks say.
+A token contains the user number, the password version and an expiry time, and is signed with a key
+from the catalog. Nodes do not store tokens. A token becomes invalid when the password changes, the
+user is removed or auth is disabled. The expiry is a catalog log time, so it does not depend on node
+clocks.
 """
 
 import hmac
@@ -18,36 +18,39 @@ _FORMAT = 1
 _SIGNATURE_BYTES = 32
 
 RESCUE_NUMBER = 0
-"""Of a user who may do everything and stands in no table: who has a node's disk has the cluster."""
+"""The number of the rescue user, who has all permissions and is not in the user table.
+
+Creating its token requires a node's disk, which gives full access to the cluster anyway.
+"""
 
 
 class TokenRefused(Exception):
-    """The token is worth nothing, or not any more; the message says why."""
+    """The token is invalid or has expired."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who is at the other end, as it has proved."""
+    """An authenticated user."""
 
     number: int
-    """The user's."""
+    """The user number."""
     name: str
     password_version: int = 0
-    """Of the password that it gave; 0: a certificate has proved it."""
+    """The version of the password used to log in, or 0 for certificate authentication."""
 
 
 RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
 def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
-    """A token for a user, good until a log time of the catalog, milliseconds."""
-    assert accounts.state.token_key, "there is a key as soon as rights count"
+    """Return a token for `identity` that expires at catalog log time `end` (milliseconds)."""
+    assert accounts.state.token_key, "the token signing key is missing"
     claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)
     return urlsafe_b64encode(claims + _sign(accounts, claims)).rstrip(b"=").decode()
 
 
 def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
-    """Who shows a token. Raises TokenRefused."""
+    """Return the user that `token` identifies. Raise TokenRefused if it is invalid."""
     number, password_version, _ = _verify(accounts, token, log_time)
     if number == RESCUE_NUMBER:
         return RESCUE
@@ -66,7 +69,7 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     """Return the user number, password version and expiry time of a valid token."""
     try:
         data = urlsafe_b64decode(token + "=" * (-len(token) % 4))
-    except ValueError:  # binascii's, or a character that is not ASCII
+    except ValueError:  # invalid base64, or a non-ASCII character
         data = b""
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key

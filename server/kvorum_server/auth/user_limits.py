@@ -3,8 +3,9 @@
 from typing import Final, Literal
 
 LIMITS_LEVEL: Final = 5
-"""The feature level from which apply obeys ``Submission.limits``, and from which the sessions and
-leases of a removed user end."""
+"""The first feature level at which apply enforces ``Submission.limits``, and removing a user ends
+the user's sessions and leases.
+"""
 
 ADMIN_RESERVE: Final = 64
 """Connections, sessions or watches that only administrators get, on top of the shared limit."""

@@ -1,19 +1,17 @@
-"""Cluster.Backup: a group's leases and items at one moment, streamed to the writer of a file.
+"""Cluster.Backup: streams a point-in-time copy of a group's leases and items.
 
-A view of the engine between two turns *is* a consistent state: a turn writes all its rows, and the
-applied index with them, at once. So a backup needs nothing of the Host but the view, and the group
-goes on as if nobody looked; old rows that the view needs cannot be freed meanwhile, and that is all
-it costs besides the reading.
+An engine view taken between two turns is consistent, because a turn writes its rows and the applied
+index atomically. The group keeps running during a backup. Apart from the reads, the only cost is
+that the old rows in the view cannot be freed.
 
-The reading shares the event loop with the turns. It is done in slices, each small enough that
-nobody notices it, and between two slices everything that waits gets its turn, because a slice waits
-for the one before it to leave: a slow client slows down its own backup and nothing else. One that
-takes nothing for the time after which a snapshot transfer fails, too, is given up, since it
-would keep the old rows for ever. At most ``backup_streams_max`` are served at once.
+Rows are read on the event loop in small slices. Each slice waits until the previous one is sent, so
+other work runs in between and a slow client delays only its own backup. A client that reads nothing
+for the snapshot timeout is disconnected, because it would pin old rows forever. At most
+``backup_streams_max`` backups run concurrently.
 
-How fresh the view is, is the client's to say: it names a revision that a linearizable read gave it,
-and the node waits until it has applied that. So a follower can serve a backup that is not stale.
-Refusals are errors like those of any request, in the first chunk.
+The client passes a revision from a linearizable read, and the node waits until it has applied that
+revision. A follower can therefore serve a backup that is not stale. A rejection is sent as an
+ordinary error in the first chunk.
 """
 
 import asyncio
@@ -37,9 +35,9 @@ BUSY_RETRY_MS = 10_000
 class BackupService:
     """The handler of ``Cluster.Backup``. Runs on the node's event loop.
 
-    ``header`` describes the cluster, as long as the node belongs to one; ``view`` is asked between
-    two turns and answers None for a group whose state is not here; ``complete`` hears of a group
-    that a client has taken as a whole.
+    ``header`` describes the cluster, or returns None if the node has none. ``view`` is called
+    between turns and returns None for a group that is not stored here. ``complete`` is called when
+    a client has received a whole group.
     """
 
     def __init__(
@@ -59,7 +57,7 @@ class BackupService:
         self._streams = 0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
-        """Streams one group."""
+        """Stream one group."""
         try:
             asked = BackupRequest.FromString(request)
         except DecodeError as error:
@@ -72,9 +70,9 @@ class BackupService:
         except TimeoutError:
             await context.abort(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
-                f"the client has taken nothing for {self._timeout_seconds:g} seconds",
+                f"the client has read nothing for {self._timeout_seconds:g} seconds",
             )
-        except Exception as error:  # noqa: BLE001 - a bug or a broken machine: stops the node
+        except Exception as error:  # noqa: BLE001 - a bug or hardware fault stops the node
             self._fail(error)
         finally:
             self._streams -= 1
@@ -106,7 +104,7 @@ class BackupService:
         )
 
     async def _open(self, asked: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """A view that is fresh enough, as soon as there is one, or why there will not be."""
+        """Wait for a view at the requested revision or later, and return it or an error."""
         if self._streams > self._config.backup_streams_max:
             return Error(
                 code=BUSY,
@@ -131,13 +129,13 @@ class BackupService:
             if loop.time() >= deadline:
                 return Error(
                     code=UNAVAILABLE,
-                    message=f"this node is at revision {view.saved.revision} and does not get to "
+                    message=f"this node is at revision {view.saved.revision} and has not reached "
                     f"{asked.revision_min}; ask another node",
                 )
             await asyncio.sleep(self._config.tick_ms / 1000)
 
     async def _write(self, context: ServicerContext, chunk: BackupChunk) -> None:
-        """Sends a chunk; raises TimeoutError when the client takes nothing any more."""
+        """Send a chunk. Raise TimeoutError if the client has stopped reading."""
         async with asyncio.timeout(self._timeout_seconds):
             await context.write(chunk.SerializeToString())
 

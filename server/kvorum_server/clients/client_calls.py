@@ -1,8 +1,7 @@
-"""What clients can call for their data: KV.Session, KV.Watch, KV.Execute.
+"""Handlers of the data calls KV.Session, KV.Watch and KV.Execute.
 
-A frame that is not ours ends its stream with INVALID_ARGUMENT and one line that says why; other
-streams do not notice. What is raised where a client has gone is the end of a stream and nothing
-more; any other exception is a bug and stops the node.
+An invalid frame ends only its own stream, with INVALID_ARGUMENT and a one-line reason. A client
+disconnect ends the stream silently. Any other exception is a bug and stops the node.
 """
 
 from collections.abc import Callable
@@ -20,7 +19,7 @@ from kvorum_server.transport.stream_tasks import Wakeup, drive
 
 
 class ClientCalls:
-    """Runs on the node's event loop."""
+    """The KV handlers. Runs on the node's event loop."""
 
     def __init__(
         self, sessions: RequestStreams, watches: WatchStreams, fail: Callable[[BaseException], None]
@@ -30,30 +29,30 @@ class ClientCalls:
         self._fail = fail
 
     async def session(self, _: object, context: ServicerContext) -> None:
-        """Handler of ``KV.Session``: a stream of requests and their answers."""
+        """Handle ``KV.Session``, a stream of requests and replies."""
         stream = self._sessions.open(context.caller)
         await self._serve(stream, context)
         if stream.is_cut_off:
             await context.abort(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
-                "the client does not take its replies; read faster or ask for less",
+                "the client is not reading its replies; read faster or request less",
             )
 
     async def watch(self, _: object, context: ServicerContext) -> None:
-        """Handler of ``KV.Watch``: a stream for all watches of a client."""
+        """Handle ``KV.Watch``, the stream that carries all watches of a client."""
         await self._serve(self._watches.open(context.caller), context)
 
     async def _serve(self, stream: ClientStream[Any], context: ServicerContext) -> None:
         for error in await drive(stream, context, lambda _: stream.end()):
             if isinstance(error, BadFrame | TooManyStreams):
-                await _refuse(error, context)
+                await _reject(error, context)
             if not isinstance(error, STREAM_ERRORS):
                 self._fail(error)
         if stream.dismissal is not None:
             await context.abort(status_of(stream.dismissal), stream.dismissal.message)
 
     async def execute(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handler of ``KV.Execute``: one frame in, one frame with all its answers out."""
+        """Handle ``KV.Execute``: return one frame with all replies to one request frame."""
         stream = self._sessions.open(context.caller)
         try:
             wakeup = Wakeup(stream)
@@ -70,16 +69,17 @@ class ClientCalls:
                 await context.abort(grpc.StatusCode.UNAVAILABLE, stream.dismissal.message)
             if missing or size > stream.bytes_max:
                 await context.abort(
-                    grpc.StatusCode.RESOURCE_EXHAUSTED, "the answer is too large; ask for less"
+                    grpc.StatusCode.RESOURCE_EXHAUSTED,
+                    "the response is too large; request less data",
                 )
             return stream.frame(replies)
         except (BadFrame, TooManyStreams) as error:
-            return await _refuse(error, context)
+            return await _reject(error, context)
         finally:
             stream.end()
 
 
-async def _refuse(error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
+async def _reject(error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
     is_full = isinstance(error, TooManyStreams)
     code = grpc.StatusCode.RESOURCE_EXHAUSTED if is_full else grpc.StatusCode.INVALID_ARGUMENT
     await context.abort(code, str(error))

@@ -1,9 +1,9 @@
-"""What all streams of clients have in common: a number, a hello, a limit, and how they fall behind.
+"""Logic shared by all client streams: numbering, the hello, connection limits and backpressure.
 
-The Host knows a client by the number of its stream, so numbers are given out here, for sessions
-(``sessions.py``) and for watches (``watch_streams.py``) alike. A stream begins with a hello of the
-client, which is checked before anything else in it is looked at; the node's own is the answer, and
-comes again when it has changed.
+The ReplicaManager identifies a client by its stream number, so request streams
+(``request_streams.py``) and watch streams (``watch_streams.py``) share one sequence. A stream
+starts with the client's hello, which is validated first. The node replies with its own hello and
+sends it again whenever it changes.
 """
 
 from collections import Counter, deque
@@ -24,30 +24,28 @@ CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
 FRAME_BYTES_MAX = 1024 * 1024
 
 CONGESTED_PART = 4
-"""A client is congested when this part of what may wait for it does wait."""
+"""A client is congested when its outbox exceeds its limit divided by this number."""
 
 CALLERS_KEPT = 1000
-"""Who has left is remembered for the audit log until so many have come after."""
+"""The number of closed streams whose callers are kept for the audit log."""
 
 NEVER = 1 << 64
 """Later than any log time."""
 
 NO_VERSION = -1
-"""No hello has such a version; that of a node without a cluster has 0."""
+"""Differs from every table version, including the 0 of a node without a cluster."""
 
 
 class BadFrame(ValueError):
-    """Bytes from a client that are no frame, or a frame that its stream must not carry."""
+    """A client sent a malformed frame, or a frame that is not allowed on its stream."""
 
 
 class TooManyStreams(Exception):
-    """The node serves as many clients as it may; the message says so."""
+    """A client connection limit has been reached."""
 
 
 class ClientStreams:
-    """The streams of clients on one node. ``hello`` is what the node says of itself at present,
-    ``access`` knows its users.
-    """
+    """The client streams of one node. ``hello`` returns the node's current hello."""
 
     def __init__(
         self,
@@ -58,7 +56,7 @@ class ClientStreams:
         access: Access,
     ) -> None:
         self.access = access
-        self._judged_by = access.version
+        self._checked_version = access.version
         self.config = config
         self.post = post
         self.hello = hello
@@ -72,23 +70,23 @@ class ClientStreams:
         self._next_expiry = NEVER
 
     def __len__(self) -> int:
-        """How many there are whose client has said hello."""
+        """Return the number of streams that have sent their hello."""
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
-        """The number of a new stream."""
+        """Register a new stream and return its number."""
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
 
     def caller_of(self, number: int) -> RemoteCaller | None:
-        """Who has opened a stream; None when it is long gone."""
+        """Return the caller of a stream, or None if the stream was closed long ago."""
         return self._callers.get(number)
 
     def have_other_rights(self) -> bool:
-        """Whether somebody may have lost a right since this was asked last."""
-        before, self._judged_by = self._judged_by, self.access.version
-        return before != self._judged_by
+        """Return whether the accounts have changed since the last call."""
+        before, self._checked_version = self._checked_version, self.access.version
+        return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
         """Call `check` when the token of stream `number` expires at `log_time`."""
@@ -107,11 +105,11 @@ class ClientStreams:
 
     def greet(self, number: int, identity: Identity | None) -> None:
         """Count a stream that has sent its hello. Raises TooManyStreams."""
-        limit, rights = self.config.client_connections_max, self.access.known_rights(identity)
+        limit, permissions = self.config.client_connections_max, self.access.known_rights(identity)
         user = None if identity is None else identity.number
-        own_max = 0 if rights is None else self.config.user_connections_max
+        own_max = 0 if permissions is None else self.config.user_connections_max
         reason = "user_connections_max"
-        if rights is not None and rights.is_empty:
+        if permissions is not None and permissions.is_empty:
             own_max = max(1, min(own_max or limit, limit // 4, UNPRIVILEGED_CONNECTIONS_MAX))
             reason = "the limit for a user without permissions"
         exceeded = exceeded_limit(
@@ -119,7 +117,7 @@ class ClientStreams:
             limit,
             self._by_user[user],
             own_max,
-            is_administrator=rights is not None and rights.is_administrator,
+            is_administrator=permissions is not None and permissions.is_administrator,
         )
         if exceeded == "total":
             raise TooManyStreams(f"this node serves its limit of {limit} clients")
@@ -131,7 +129,7 @@ class ClientStreams:
         self._by_user[user] += 1
 
     def close(self, number: int) -> None:
-        """A stream is over: the Host lets go what it has for it."""
+        """Unregister a stream and make the ReplicaManager release its resources."""
         if number in self._greeted:
             user = self._greeted.pop(number)
             self._by_user[user] -= 1
@@ -144,7 +142,7 @@ class ClientStreams:
         self.post(Disconnected(number))
 
     def check_hello(self, frame: ClientFrame | WatchFrame) -> None:
-        """Checks the hello that must come first. Raises BadFrame."""
+        """Validate the hello in the first frame. Raise BadFrame if it is missing or invalid."""
         if not frame.HasField("hello"):
             raise BadFrame("the first frame of a stream must carry a hello")
         if frame.hello.wire_version != WIRE_VERSION:
@@ -153,7 +151,9 @@ class ClientStreams:
                 "use a client of the server's version"
             )
         if frame.hello.namespace or frame.hello.credential:
-            raise BadFrame("this version knows no namespaces and no credentials; leave them out")
+            raise BadFrame(
+                "this version does not support namespaces or credentials in the hello; omit them"
+            )
         ours = self.hello().cluster_id
         if ours and frame.hello.cluster_id not in (b"", ours):
             raise BadFrame(
@@ -168,8 +168,8 @@ class ClientStream(QueuedStream[Item]):
     __slots__ = (
         "_caller",
         "_is_congested",
+        "_sent_version",
         "_streams",
-        "_told_version",
         "bytes_max",
         "dismissal",
         "identity",
@@ -183,19 +183,19 @@ class ClientStream(QueuedStream[Item]):
         self.identity: Identity | None = None
         """The user at the time of the hello; None if auth was disabled then."""
         self.dismissal: Error | None = None
-        """Why the node has ended the stream: it does not know the client any more."""
+        """The error with which the node ended the stream because its authentication became invalid.
+        """
         self.bytes_max = streams.config.client_outbox_bytes_max
-        """What may wait for the client."""
+        """The maximum size of the client's outbox."""
         self._streams = streams
         self._is_congested = False
-        self._told_version: int | None = None
-        """Version of the table in the hello that the client has seen last; None: it has not said
-        hello yet."""
+        self._sent_version: int | None = None
+        """The table version of the last hello sent, or None before the client's hello."""
 
     @property
     def is_greeted(self) -> bool:
-        """Whether the client has said hello."""
-        return self._told_version is not None
+        """Whether the client has sent its hello."""
+        return self._sent_version is not None
 
     def judge_again(self) -> None:
         """End the stream if its token or its user is not valid after a change of the accounts."""
@@ -227,14 +227,11 @@ class ClientStream(QueuedStream[Item]):
         self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
-        """The first frame: its hello is checked, and answered.
-
-        Raises BadFrame and TooManyStreams.
-        """
+        """Validate the client's hello and schedule the reply. Raise BadFrame or TooManyStreams."""
         self._streams.check_hello(frame)
         found = self._streams.access.identify(self._caller.names.user, self._caller.token)
         self._streams.greet(self.number, None if isinstance(found, Error) else found)
-        self._told_version = NO_VERSION
+        self._sent_version = NO_VERSION
         if isinstance(found, Error):  # the accounts have changed since the stream was opened
             self._ask_to_reconnect(found.message)
         elif found is not None:
@@ -243,11 +240,11 @@ class ClientStream(QueuedStream[Item]):
         self.nudge()
 
     def news(self) -> ServerHello | None:
-        """The node's hello, unless the client has seen it already."""
+        """Return the node's hello, or None if the client already has the current one."""
         hello = self._streams.hello()
-        if self._told_version == hello.table.version:
+        if self._sent_version == hello.table.version:
             return None
-        self._told_version = hello.table.version
+        self._sent_version = hello.table.version
         identity = self.identity
         if identity is None:
             return hello
@@ -257,23 +254,23 @@ class ClientStream(QueuedStream[Item]):
         return own
 
     def note_backlog(self, bytes_max: int) -> None:
-        """The Host is to leave this client alone for a while if more than this waits for it."""
+        """Turn on backpressure for this client if more than `bytes_max` bytes are queued."""
         if self.waiting_bytes > bytes_max and not self._is_congested:
             self._is_congested = True
             self._streams.post(BackpressureOn(self.number))
 
     def written(self) -> None:
-        """The transport has taken what had waited for the client."""
+        """Turn off backpressure, because the queued data has been written."""
         if self._is_congested:
             self._is_congested = False
             self._streams.post(BackpressureOff(self.number))
 
     def end(self) -> None:
-        """The stream is over."""
+        """Unregister the stream."""
         self._streams.close(self.number)
 
 
 def check_size(data: bytes) -> None:
-    """Raises BadFrame for a frame that is too large to be parsed."""
+    """Raise BadFrame if a frame exceeds the size limit."""
     if len(data) > CLIENT_MESSAGE_BYTES_MAX:
         raise BadFrame(f"a frame of {len(data)} bytes; at most {CLIENT_MESSAGE_BYTES_MAX}")

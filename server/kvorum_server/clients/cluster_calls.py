@@ -1,4 +1,4 @@
-"""What operators can call on a node: Cluster.Status, TransferLeadership and CompareStates."""
+"""Handlers of the operator calls Cluster.Status, TransferLeadership and CompareStates."""
 
 from collections.abc import Callable
 
@@ -19,7 +19,7 @@ from kvorum_server.transport.context import ServicerContext
 
 
 class ClusterCalls:
-    """Runs on the node's event loop; each call takes one message and returns one."""
+    """The unary Cluster handlers. Runs on the node's event loop."""
 
     def __init__(
         self,
@@ -33,15 +33,15 @@ class ClusterCalls:
         self._post = post
 
     async def status(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handler of ``Cluster.Status``."""
+        """Handle ``Cluster.Status``."""
         try:
-            question = StatusRequest.FromString(request)
+            status_request = StatusRequest.FromString(request)
         except DecodeError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a StatusRequest: {error}")
-        return self._status(question).SerializeToString()
+        return self._status(status_request).SerializeToString()
 
     async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handler of ``Cluster.TransferLeadership``."""
+        """Handle ``Cluster.TransferLeadership``."""
         try:
             message = TransferRequest.FromString(request)
         except DecodeError as error:
@@ -56,7 +56,7 @@ class ClusterCalls:
         return TransferResponse(leader=leader).SerializeToString()
 
     async def compare(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handler of ``Cluster.CompareStates``."""
+        """Handle ``Cluster.CompareStates``."""
         try:
             CompareRequest.FromString(request)
         except DecodeError as error:

@@ -1,10 +1,10 @@
-"""What clients are told first: the cluster's id, who this node is, and where to ask for what.
+"""The server hello: the cluster id, the node's identity and the partition table.
 
-The hello is looked at now and then and made anew only when something in it may have changed: the
-catalog, or who leads a group. When its partition table or the members did, the table gets the next
-version, which every reply frame carries, and clients are told the new one. Versions count per
-process: they say "newer", not what. Which nodes hold a group is known everywhere, since it is in
-the catalog; who leads it, only where it is held.
+The hello is refreshed periodically, and rebuilt only if the catalog or a leader has changed. If the
+table, the members or the feature level differ, the table version is incremented and clients receive
+the new hello. Every reply frame carries the version. Versions are local to a process and cannot be
+compared between nodes. Every node knows a group's replicas from the catalog, but only those
+replicas know its leader.
 """
 
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
@@ -15,7 +15,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 
 
 class HelloCache:
-    """The present hello of one node."""
+    """Caches the current hello of a node."""
 
     def __init__(self, manager: ReplicaManager, name: str) -> None:
         self._manager = manager
@@ -25,7 +25,7 @@ class HelloCache:
         self.refresh()
 
     def refresh(self) -> bool:
-        """Brings the hello up to date; whether the catalog or a leader has changed."""
+        """Update the hello. Return whether the catalog or a leader has changed."""
         manager = self._manager
         bootstrap = manager.bootstrap
         if bootstrap is None:

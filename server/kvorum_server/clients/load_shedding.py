@@ -1,26 +1,24 @@
-"""Who has how much in flight on a node, who must wait, and for how long.
+"""Fair-share limits on the client requests in flight on a node.
 
-A node holds every request of its clients from arrival to answer: first in the inbox, then in an
-entry of the log or in front of a read. How many requests that are, and how many bytes, has a limit,
-and the limit is shared:
+A request is in flight from its arrival until its reply. The number and total size of such requests
+are limited, and connections share the limit:
 
--   below half of it everybody gets what they ask for, so that one client alone may be fast;
--   above, a connection that holds its *share* gets no more. The share is the limit divided by the
-    connections that hold anything, and one: there is always room for somebody who comes new, so a
-    client that floods the node, or sixteen of them, cannot keep another one out.
+- Below half of the limit every request is admitted, so a single client can run at full speed.
+- Above half, a connection may not exceed its share. The share is the limit divided by the number of
+  active connections plus one, so flooding clients cannot lock out a new client.
 
-Who is refused is told when to come back: after about the time that it takes to serve what is held
-*and what was sent away before*. A crowd that is turned away comes back over a longer time the
-larger it is; the figure falls as answers are given, and begins anew once the node is empty.
+A rejected request gets a retry delay: roughly the time needed to serve the requests in flight and
+those rejected earlier. A larger backlog therefore spreads retries over a longer time. The backlog
+shrinks with each reply and is reset when the node is idle.
 
-What is *urgent*, the renewal of leases, is let in up to twice the limit: clients that flood a node
-must not cost others their locks.
+Urgent requests (lease renewals) are admitted up to twice the limit, so that a flood does not make
+other clients lose their locks.
 
-Bytes are counted by the frame and given back in proportion to the answers. That is exact whenever a
-connection holds nothing, which is what keeps the sum right.
+Bytes are counted per frame and released in proportion to the replies. The count is exact whenever a
+connection has nothing in flight, so rounding errors do not accumulate.
 
-No I/O and no clock. Left out: weights of requests (a turn bounds what they may cost, see
-``replica/reads.py`` and ``replica/batching.py``), and shares by user instead of by connection.
+This module has no I/O and no clock. It does not weight requests (``replica/reads.py`` and
+``replica/batching.py`` bound their cost per turn), and shares are per connection, not per user.
 """
 
 from dataclasses import dataclass
@@ -34,14 +32,14 @@ Connection: TypeAlias = int | str
 
 @dataclass(slots=True)
 class InFlight:
-    """Requests that wait for their answers, and the bytes they came in."""
+    """The number and total size of unanswered requests."""
 
     requests: int = 0
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """So many requests are answered: their part of the bytes is free."""
-        assert requests <= self.requests, "a request is answered once"
+        """Remove `requests` requests and their proportional share of the bytes."""
+        assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
         self.requests -= requests
 
@@ -66,9 +64,9 @@ class FairShareLimiter:
     def take(
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
     ) -> bool:
-        """Books requests that have arrived; False: they must be sent away."""
-        has_room = self._has_room_for_urgent if urgent else self._has_room
-        if not has_room(connection, requests, size_bytes):
+        """Admit and count the requests. Return False if they must be rejected."""
+        has_capacity = self._has_urgent_capacity if urgent else self._has_capacity
+        if not has_capacity(connection, requests, size_bytes):
             return False
         holding = self._holdings.get(connection)
         if holding is None:
@@ -78,7 +76,7 @@ class FairShareLimiter:
             one.size_bytes += size_bytes
         return True
 
-    def _has_room(self, connection: Connection, requests: int, size_bytes: int) -> bool:
+    def _has_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
         total = self._total
         if total.requests * 2 < self._requests_max and total.size_bytes * 2 < self._bytes_max:
             return True
@@ -93,16 +91,16 @@ class FairShareLimiter:
             and held.size_bytes + size_bytes <= self._bytes_max // sharers
         )
 
-    def _has_room_for_urgent(self, connection: Connection, requests: int, size_bytes: int) -> bool:
-        """What is urgent has as much room again, for itself alone."""
+    def _has_urgent_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
+        """Return whether urgent requests fit, given that they may use twice the limit."""
         total = self._total
-        return self._has_room(connection, requests, size_bytes) or (
+        return self._has_capacity(connection, requests, size_bytes) or (
             total.requests + requests <= 2 * self._requests_max
             and total.size_bytes + size_bytes <= 2 * self._bytes_max
         )
 
     def give_back(self, connection: Connection, requests: int) -> None:
-        """So many requests of a connection are answered; one that was forgotten owes nothing."""
+        """Release `requests` answered requests. Do nothing if the connection was forgotten."""
         holding = self._holdings.get(connection)
         if holding is None:
             return
@@ -110,25 +108,27 @@ class FairShareLimiter:
         holding.shrink(requests)
         if holding.requests == 0:
             del self._holdings[connection]
-        self._leave(requests, before - holding.size_bytes)
+        self._release(requests, before - holding.size_bytes)
         if self._rejected.requests:
             self._rejected.shrink(min(requests, self._rejected.requests))
 
     def forget(self, connection: Connection) -> None:
-        """The connection is gone, and with it whatever it waited for."""
+        """Release all requests of a closed connection."""
         holding = self._holdings.pop(connection, None)
         if holding is not None:
-            self._leave(holding.requests, holding.size_bytes)
+            self._release(holding.requests, holding.size_bytes)
 
-    def _leave(self, requests: int, size_bytes: int) -> None:
+    def _release(self, requests: int, size_bytes: int) -> None:
         self._total.requests -= requests
         self._total.size_bytes -= size_bytes
         if not self._holdings:
-            assert self._total.requests == self._total.size_bytes == 0, "nobody holds anything"
+            assert self._total.requests == self._total.size_bytes == 0, (
+                "totals must be zero when idle"
+            )
             self._rejected = InFlight()
 
     def send_away(self, requests: int, size_bytes: int) -> int:
-        """Notes that requests are refused; after how many milliseconds they may come back."""
+        """Count rejected requests and return their retry delay in milliseconds."""
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes
         return retry_after_ms(
@@ -140,10 +140,10 @@ class FairShareLimiter:
 
     @property
     def requests(self) -> int:
-        """How many answers all connections wait for."""
+        """The number of requests in flight on all connections."""
         return self._total.requests
 
     def held(self, connection: Connection) -> int:
-        """How many answers a connection waits for."""
+        """Return the number of requests in flight on `connection`."""
         holding = self._holdings.get(connection)
         return 0 if holding is None else holding.requests

@@ -1,8 +1,8 @@
-"""Auth.Login: a password for a token, once for each client and not for each of its connections.
+"""Auth.Login: exchanges a password for a token, once per client rather than per connection.
 
-Checking a password takes a core for a tenth of a second, so it happens in a thread, one after the
-other, and what was right is remembered: a thousand programs of one user that start together cost
-one check. Whoever guesses waits (``auth/attempts.py``).
+A password check takes about 0.1 s of CPU time, so checks run one at a time in a thread and their
+results are cached. A thousand processes that log in as the same user cost one check. Failed
+attempts are rate-limited (``auth/attempts.py``).
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 TOKEN_SECONDS = 3600
 WAITING_MAX = 256
-"""Logins that wait for their check; who comes then is told to try again."""
+"""The maximum number of pending password checks. Further logins must retry."""
 REMEMBERED_MAX = 1000
 
 Attempt: TypeAlias = tuple[str, bytes, bytes]
@@ -41,7 +41,7 @@ Attempt: TypeAlias = tuple[str, bytes, bytes]
 
 
 class LoginRefused(Exception):
-    """Why somebody gets no token, with the status of gRPC for it."""
+    """A login was rejected. ``status`` is the gRPC status code to return."""
 
     def __init__(self, status: grpc.StatusCode, reason: str) -> None:
         super().__init__(reason)
@@ -49,12 +49,12 @@ class LoginRefused(Exception):
 
     @property
     def is_wrong(self) -> bool:
-        """Whether it is about the password, and no time would help."""
+        """Whether the credentials are wrong, so that a retry cannot succeed."""
         return self.status is grpc.StatusCode.UNAUTHENTICATED
 
 
 class Logins:
-    """Runs on the node's event loop."""
+    """Verifies passwords and issues tokens. Runs on the node's event loop."""
 
     def __init__(self, access: Access, note: Note) -> None:
         self._access = access
@@ -66,11 +66,11 @@ class Logins:
         """The last pending attempt of each source."""
         self._secret = secrets.token_bytes(32)
         self._known: OrderedDict[Attempt, bool] = OrderedDict()
-        """Whether they were right, the latest last."""
-        self._nobodys: PasswordHash | None = None
+        """The cached result of each attempt, oldest first."""
+        self._dummy_hash: PasswordHash | None = None
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handler of ``Auth.Login``."""
+        """Handle ``Auth.Login``."""
         try:
             asked = LoginRequest.FromString(request)
         except DecodeError:
@@ -92,7 +92,7 @@ class Logins:
             name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
         except LoginRefused as refusal:
             user = asked.login.user or caller.names.user
-            self._tell(user, caller, "refused", str(refusal), act="whoami")
+            self._audit(user, caller, "refused", str(refusal), act="whoami")
             await context.abort(refusal.status, str(refusal))
         roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
@@ -126,14 +126,16 @@ class Logins:
         return (name, "certificate") if is_proved else ("", "")
 
     def issue(self, identity: Identity) -> str:
-        """A token for somebody who was checked. Raises LoginRefused without a key to sign it: a
-        check takes a while, and a cluster that is recovered draws another one.
+        """Return a token for a verified user. Raise LoginRefused if there is no signing key.
+
+        The key is checked again here because it may have been replaced during the password check,
+        for example after a cluster recovery.
         """
         self._check_key()
         return self._access.issue(identity, TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """The same caller with the token that its password is worth. Raises LoginRefused."""
+        """Return `caller` with a token for the given password. Raise LoginRefused."""
         if not self._access.counts:
             return caller
         return dataclasses.replace(
@@ -141,16 +143,16 @@ class Logins:
         )
 
     async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        """The user whose password this is. Raises LoginRefused."""
+        """Verify a password, audit the attempt, and return the user. Raise LoginRefused."""
         try:
             identity = await self._check(name, password, caller)
         except LoginRefused as refusal:
-            self._tell(name, caller, "refused", str(refusal))
+            self._audit(name, caller, "refused", str(refusal))
             raise
-        self._tell(name, caller, "done")
+        self._audit(name, caller, "done")
         return identity
 
-    def _tell(
+    def _audit(
         self, name: str, caller: RemoteCaller, outcome: str, reason: str = "", act: str = "login"
     ) -> None:
         self._note(
@@ -166,7 +168,7 @@ class Logins:
         if not self._access.counts:
             raise LoginRefused(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                "rights do not count in this cluster: no login is needed",
+                "auth is not enabled in this cluster: no login is needed",
             )
         _check_encrypted(caller)
         self._check_key()
@@ -192,7 +194,7 @@ class Logins:
         if is_right is None:
             if self._waiting >= WAITING_MAX:
                 raise LoginRefused(
-                    grpc.StatusCode.RESOURCE_EXHAUSTED, "too many logins at once; try again"
+                    grpc.StatusCode.RESOURCE_EXHAUSTED, "too many concurrent logins; try again"
                 )
             previous = self._latest.get(source)
             task = asyncio.ensure_future(self._decide(previous, attempt, user, password, host))
@@ -247,13 +249,13 @@ class Logins:
             task.exception()  # the caller may have disconnected
 
     async def _is_right(self, user: User | None, password: str) -> bool:
-        """Takes as long for a user who is none: names are not to be found out."""
+        """Check a password. An unknown user takes equally long, so timing does not reveal names."""
         if len(password) > PASSWORD_BYTES_MAX:
             return False
-        if self._nobodys is None:
-            self._nobodys = await asyncio.to_thread(hash_password, secrets.token_hex())
+        if self._dummy_hash is None:
+            self._dummy_hash = await asyncio.to_thread(hash_password, secrets.token_hex())
         has_one = user is not None and user.HasField("password")
-        known = user.password if user is not None and has_one else self._nobodys
+        known = user.password if user is not None and has_one else self._dummy_hash
         return await asyncio.to_thread(is_password, password, known) and has_one
 
 

@@ -1,12 +1,12 @@
-"""The requests of clients, without I/O: who is let in, who is sent away, who falls behind.
+"""Sans-I/O client request streams, with admission control and backpressure.
 
-A session stream costs the node per frame, never per request: a frame becomes a few events for the
-Host, the Host's replies become one frame with all that has gathered. Results arrive here encoded
-and are only wrapped (``EncodedReplies`` has the wire format of ``Replies``).
+The cost of a stream is per frame, not per request. An incoming frame becomes a few events for the
+ReplicaManager, and all queued replies are sent together. Results arrive already encoded and are
+only wrapped (``EncodedReplies`` has the wire format of ``Replies``).
 
-*Too much work* is sent away here, with BUSY, before it costs the Host anything; only what is
-urgent, the renewal of leases, passes. *Slow clients* are bounded, too: when many replies wait for
-one, the Host reads nothing more for it until it has caught up, and too many end its stream.
+Under overload, requests are rejected with BUSY before they reach the ReplicaManager; only urgent
+requests (lease renewals) pass. If replies pile up for a slow client, the ReplicaManager pauses its
+reads. If they exceed the outbox limit, the stream is closed.
 """
 
 import dataclasses
@@ -34,21 +34,21 @@ RESULT_OVERHEAD_BYTES = 16
 class RequestStream(ClientStream[Reply]):
     """One stream of ``KV.Session``, or one call of ``KV.Execute``."""
 
-    __slots__ = ("_has_left", "_sessions", "is_cut_off", "requests")
+    __slots__ = ("_is_half_closed", "_sessions", "is_cut_off", "requests")
 
     def __init__(
         self, sessions: "RequestStreams", streams: ClientStreams, caller: RemoteCaller
     ) -> None:
         super().__init__(streams, caller)
         self._sessions = sessions
-        self._has_left = False
+        self._is_half_closed = False
         self.is_cut_off = False
-        """The client took no replies until too many waited."""
+        """Whether the stream was closed because its outbox overflowed."""
         self.requests = 0
-        """How many it has sent."""
+        """The number of requests received."""
 
     def receive(self, data: bytes) -> None:
-        """Turns a frame into events. Raises BadFrame."""
+        """Convert a frame into events. Raise BadFrame if it is invalid."""
         check_size(data)
         try:
             frame = ClientFrame.FromString(data)
@@ -62,19 +62,19 @@ class RequestStream(ClientStream[Reply]):
         self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
 
     def receive_end(self) -> None:
-        """The client sends nothing more; it still gets the answers that it is owed."""
-        self._has_left = True
+        """Handle a half-close. The stream stays open until all pending replies are queued."""
+        self._is_half_closed = True
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queues a reply; a client that takes none is cut off in the end."""
+        """Queue a reply, and close the stream if its outbox overflows."""
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
             self.close()
         else:
             self.note_backlog(self.bytes_max // CONGESTED_PART)
-        if self._has_left:
+        if self._is_half_closed:
             self._close_when_answered()
 
     def _close_when_answered(self) -> None:
@@ -82,10 +82,10 @@ class RequestStream(ClientStream[Reply]):
             self.close()
 
     def frames(self) -> list[bytes]:
-        """Frames of about FRAME_BYTES_MAX; only a single result may make a larger one.
+        """Return frames of about FRAME_BYTES_MAX. Only a single large result exceeds that size.
 
-        The hello comes first, and again when nodes or leaders have changed: otherwise a client that
-        lives long would know no node any more when all have been replaced.
+        The hello is sent first, and again when members or leaders change. Otherwise a long-lived
+        client would know no valid address after all nodes have been replaced.
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
@@ -96,7 +96,7 @@ class RequestStream(ClientStream[Reply]):
         return frames
 
     def frame(self, replies: list[Reply]) -> bytes:
-        """All these replies in one frame, however large."""
+        """Encode `replies` as one frame, regardless of size."""
         hello = self._streams.hello()
         frame = EncodedServerFrame(
             table_version=hello.table.version, cluster_id=hello.cluster_id, member=hello.member
@@ -113,13 +113,13 @@ class RequestStream(ClientStream[Reply]):
         return frame.SerializeToString()
 
     def end(self) -> None:
-        """The stream is over."""
+        """Unregister the stream and release its requests."""
         self._sessions.forget(self.number)
         super().end()
 
 
 class RequestStreams:
-    """All streams with requests. ``is_flooded`` says whether the node has too much to do."""
+    """All request streams of a node. ``is_flooded`` returns whether the node is overloaded."""
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
         config = streams.config
@@ -132,37 +132,37 @@ class RequestStreams:
         )
         self._has_many_replies = False
         self.engine_is_behind = False
-        """Whether rows gather faster than they get to disk: then no more is written."""
+        """Whether rows accumulate faster than they are flushed. If so, writes are rejected."""
         self.answered = 0
-        """Requests of all clients, since the start."""
+        """The number of requests answered since startup."""
 
     def open(self, caller: RemoteCaller) -> RequestStream:
-        """A new stream."""
+        """Create and register a stream."""
         stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
 
     def forget(self, number: int) -> None:
-        """A stream is over, and with it whatever it waited for."""
+        """Unregister a stream and release its requests."""
         del self._open[number]
         self._shares.forget(number)
 
     @property
     def clients(self) -> int:
-        """How many streams clients have, those with watches included."""
+        """The number of client streams, including watch streams."""
         return len(self._streams)
 
     @property
     def in_flight(self) -> int:
-        """How many requests wait for their answers."""
+        """The number of unanswered requests."""
         return self._shares.requests
 
     def owes(self, number: int) -> int:
-        """How many answers a stream waits for."""
+        """Return the number of unanswered requests of stream `number`."""
         return self._shares.held(number)
 
     def deliver(self, reply: Reply) -> None:
-        """Hands a reply to the stream it belongs to; dropped when that is gone."""
+        """Queue a reply on its stream, or drop it if the stream is closed."""
         self._shares.give_back(reply.connection, len(reply.ids))
         self.answered += len(reply.ids)
         stream = self._open.get(reply.connection)
@@ -170,20 +170,22 @@ class RequestStreams:
             stream.answer(reply)
 
     def announce(self) -> None:
-        """The hello has changed. Clients that wait for no answer are told as well: before they
-        want one again, every node that they know may have been replaced.
+        """Send the changed hello to all clients.
+
+        Idle clients get it too, because every node they know may be replaced before their next
+        request.
         """
         for stream in self._open.values():
             if stream.is_greeted:
                 stream.nudge()
 
     def judge_again(self) -> None:
-        """Something has changed about users."""
+        """Revalidate the user of every stream after the accounts have changed."""
         for stream in list(self._open.values()):
             stream.judge_again()
 
     def refresh_overload(self, *, engine_is_behind: bool) -> None:
-        """What is dear to find out, and does for a tick."""
+        """Refresh the overload flags. This is expensive, so it runs once per tick."""
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
         self._has_many_replies = waiting > self._streams.config.replies_bytes_max
@@ -197,7 +199,7 @@ class RequestStreams:
         inquiries: list[Inquiry],
         each_bytes: int,
     ) -> None:
-        """Hands the requests of a frame to the Host, or sends them away. Raises BadFrame."""
+        """Post the requests of a frame, or reject them with BUSY. Raise BadFrame."""
         number, identity = stream.number, stream.identity
         for proposal in proposals:
             ids = tuple(proposal.ids[:])
@@ -205,30 +207,34 @@ class RequestStreams:
                 raise BadFrame("commands without ids")
             urgent = proposal.urgent
             if urgent:
-                enters = self._shares.take(number, len(ids), len(ids) * each_bytes, urgent=True)
+                is_admitted = self._shares.take(
+                    number, len(ids), len(ids) * each_bytes, urgent=True
+                )
             else:
-                enters = not self.engine_is_behind and self._may_enter(number, len(ids), each_bytes)
-            if enters:
+                is_admitted = not self.engine_is_behind and self._admit(
+                    number, len(ids), each_bytes
+                )
+            if is_admitted:
                 self._post(
                     Proposed(number, proposal.group, ids, proposal.commands, urgent, identity)
                 )
             else:
-                self._send_away(stream, proposal.group, ids, each_bytes)
+                self._reject_busy(stream, proposal.group, ids, each_bytes)
         for inquiry in inquiries:
             ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
             if len(ids) != len(queries):
                 raise BadFrame(f"{len(queries)} queries came with {len(ids)} ids")
-            if self._may_enter(number, len(ids), each_bytes):
+            if self._admit(number, len(ids), each_bytes):
                 self._post(Asked(number, inquiry.group, ids, queries, identity))
             elif ids:
-                self._send_away(stream, inquiry.group, ids, each_bytes)
+                self._reject_busy(stream, inquiry.group, ids, each_bytes)
 
-    def _may_enter(self, number: int, count: int, each_bytes: int) -> bool:
+    def _admit(self, number: int, count: int, each_bytes: int) -> bool:
         if self._has_many_replies or self._is_flooded() or count == 0:
             return False
         return self._shares.take(number, count, count * each_bytes)
 
-    def _send_away(
+    def _reject_busy(
         self, stream: RequestStream, group: int, ids: tuple[int, ...], each_bytes: int
     ) -> None:
         pause_ms = self._shares.send_away(len(ids), len(ids) * each_bytes)
@@ -237,7 +243,7 @@ class RequestStreams:
 
 
 def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:
-    """What goes into each frame; a reply whose results would burst one is cut."""
+    """Split `replies` into frames, dividing a reply if its results do not fit in one."""
     frame: list[Reply] = []
     size = 0
     for reply in replies:

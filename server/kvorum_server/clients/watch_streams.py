@@ -1,14 +1,13 @@
-"""The watches of clients, without I/O: one stream carries all of a client, whatever their groups.
+"""Sans-I/O watch streams. One stream carries all watches of a client, across groups.
 
-A frame of the client becomes one event for the Host. What a turn has for the watches of a stream
-goes out with what else has gathered for it, in frames of about FRAME_BYTES_MAX. Events arrive here
-encoded, once for all who get them, and are only wrapped; a frame is made when the transport has
-taken the one before, so what waits for ten thousand watches is in memory once.
+Each client frame becomes one event for the ReplicaManager. Queued watch events are sent in frames
+of about FRAME_BYTES_MAX. An event is encoded once for all watches, and each frame is built only
+after the previous one is written, so an event queued for many watches is in memory once.
 
-*Slow clients* cost no memory and lose nothing. When more waits for a client than its part, the Host
-leaves its watches where they are; they go on, from history, when it has taken what waits. The part
-is smaller the more streams there are, so that all together stay below ``replies_bytes_max``. No
-stream ends for slowness: whoever is so slow that history was compacted meanwhile is told that.
+A slow client uses bounded memory and loses no events. When its queue exceeds its share, the
+ReplicaManager pauses its watches and later resumes them from history. The share shrinks with the
+number of streams, so the total stays below ``replies_bytes_max``. A stream is never closed for
+being slow, but a watch gets an error if the history it needs has been compacted.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,7 +27,7 @@ from kvorum_server.events import Watched, WatchesAsked
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 OVERHEAD_BYTES = 16
-"""What a frame needs besides, for each watch."""
+"""The framing overhead per watch."""
 
 
 class WatchStream(ClientStream[Watched]):
@@ -44,7 +43,7 @@ class WatchStream(ClientStream[Watched]):
         self._newest = 0
 
     def receive(self, data: bytes) -> None:
-        """Turns a frame into an event. Raises BadFrame and TooManyStreams."""
+        """Convert a frame into an event. Raise BadFrame or TooManyStreams."""
         check_size(data)
         try:
             frame = WatchFrame.FromString(data)
@@ -52,7 +51,9 @@ class WatchStream(ClientStream[Watched]):
             raise BadFrame("not a watch frame") from None
         for created in frame.created:
             if created.watch <= self._newest:
-                raise BadFrame(f"watch {created.watch} after {self._newest}: ids rise, from 1")
+                raise BadFrame(
+                    f"watch {created.watch} after {self._newest}: ids must increase, from 1"
+                )
             self._newest = created.watch
         if not self.is_greeted:
             self.greet(frame)
@@ -67,45 +68,45 @@ class WatchStream(ClientStream[Watched]):
         )
 
     def receive_end(self) -> None:
-        """The client sends nothing more (``grpcurl`` does not): its watches go on."""
+        """Ignore a half-close, which ``grpcurl`` sends immediately. The watches continue."""
 
     def frames(self) -> Iterator[bytes]:
-        """What waits, behind the hello when that is news."""
+        """Return the queued events as frames, preceded by the hello if it has changed."""
         waiting, first = self.take(), EncodedWatchedFrame()
         if (hello := self.news()) is not None:
             first.hello.CopyFrom(hello)
         return frames_of(waiting, first)
 
     def end(self) -> None:
-        """The stream is over."""
+        """Unregister the stream."""
         self._all.forget(self.number)
         super().end()
 
 
 class WatchStreams:
-    """All streams with watches."""
+    """All watch streams of a node."""
 
     def __init__(self, streams: ClientStreams) -> None:
         self._streams = streams
         self._open: dict[int, WatchStream] = {}
 
     def open(self, caller: RemoteCaller) -> WatchStream:
-        """A new stream."""
+        """Create and register a stream."""
         stream = WatchStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
 
     def judge_again(self) -> None:
-        """Something has changed about users."""
+        """Revalidate the user of every stream after the accounts have changed."""
         for stream in list(self._open.values()):
             stream.judge_again()
 
     def forget(self, number: int) -> None:
-        """A stream is over."""
+        """Unregister a stream."""
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
-        """Hands what a turn has for a stream to it; dropped when that is gone."""
+        """Queue the watch output of a turn on its stream, or drop it if the stream is closed."""
         stream = self._open.get(watched.connection)
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
@@ -114,7 +115,7 @@ class WatchStreams:
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:
-    """Frames of a bounded size, made one by one; what is in ``first`` comes first."""
+    """Yield frames of bounded size, starting with the contents of `first`."""
     frame, size = first, 0
     for watched in waiting:
         for watch, events in watched.events:
@@ -126,7 +127,8 @@ def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterato
         for watch, error in watched.ended:
             frame.ended.add(watch=watch, error=error)
         if watched.ended and watched.progress:
-            # The marks do not speak of watches that have just ended: that is told first.
+            # Progress notifications do not apply to watches that just ended, so send the endings
+            # first.
             yield frame.SerializeToString()
             frame, size = EncodedWatchedFrame(), 0
         for group, (revision, newest) in watched.progress.items():

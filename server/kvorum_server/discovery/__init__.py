@@ -1,1 +1,1 @@
-"""How nodes are found through DNS: by clients, and by each other (docs/operate/discovery.md)."""
+"""DNS-based discovery of nodes, by clients and by other nodes (docs/operate/discovery.md)."""

@@ -1,10 +1,9 @@
-"""A question of DNS as bytes, and the answer as bytes.
+"""Turns the bytes of a DNS query into the bytes of its response.
 
-A node answers for its own zones, and for nothing else: who asks for another one is REFUSED, it
-never asks anybody on behalf of others, and it gives its records to nobody as a whole (no AXFR).
-What it says is as true as its view of the cluster, so everything is short-lived (``TTL_SECONDS``).
-A node that has no view to rely on says SERVFAIL, as it does for a leader that it does not know:
-most resolvers then ask the next server.
+A node is authoritative only for its own zones. It returns REFUSED for other zones and for zone
+transfers (AXFR), and never recurses. Records reflect the node's current view of the cluster, so
+their TTL is short (``TTL_SECONDS``). A node without a reliable view returns SERVFAIL, as it does
+for an unknown leader, so that most resolvers try the next server.
 """
 
 import struct
@@ -26,34 +25,34 @@ from dns.rdatatype import RdataType
 from kvorum_server.discovery.records import Records, ZoneView, encode_record, to_bytes
 
 QUERY_BYTES_MAX = 512
-"""The longest name and a few options of EDNS; what is longer makes a parser work for nothing."""
+"""Enough for the longest name and a few EDNS options. Longer queries are not parsed."""
 UDP_BYTES_MAX = 1232
-"""What passes every network in one piece (dnsflagday.net/2020)."""
+"""The largest size that avoids fragmentation on any network (dnsflagday.net/2020)."""
 UDP_BYTES_MIN = 512
-"""What everybody can take."""
+"""The size that every resolver accepts."""
 TCP_BYTES_MAX = 65_535
 
 WHOLE_ZONES = (RdataType.AXFR, RdataType.IXFR)
 ANYTHING = encode_record(RdataType.HINFO, '"RFC8482" ""')
-"""Who asks for whatever there is gets the smallest thing that RFC 8482 allows."""
+"""The minimal response to an ANY query, as allowed by RFC 8482."""
 
 _HEADER = struct.Struct("!HHHHHH")
 _KINDS = struct.Struct("!HH")
 _OPTIONS = struct.Struct("!BHHBBHH")
 _SAME_NAME = b"\xc0\x0c"
-"""Points to the name in the question, which begins behind the header."""
+"""A compression pointer to the name in the question, which follows the header."""
 
 
 class MalformedQuestion(Exception):
-    """These bytes are no question.
+    """The bytes are not a DNS query.
 
-    They deserve no answer: there might be two nodes that answer each other for ever.
+    No response is sent, because two servers could otherwise reply to each other forever.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class DnsReply:
-    """What a question deserves: answers without their name, the other records with it."""
+    """The contents of a response. Records include their name, except those in ``answers``."""
 
     rcode: Rcode = Rcode.NOERROR
     flags: int = 0
@@ -63,35 +62,33 @@ class DnsReply:
 
 
 class DnsResponder:
-    """Answers for some zones, ``kvorum.internal`` for instance, which all have the same names."""
+    """Answers queries for zones such as ``kvorum.internal``. All zones contain the same names."""
 
     def __init__(self, *zones: str) -> None:
-        self._turns: Counter[tuple[Name, RdataType]] = Counter()
+        self._rotations: Counter[tuple[Name, RdataType]] = Counter()
         self._seen = ZoneView(())
         self._zones = {zone: Records(zone, self._seen) for zone in map(dns.name.from_text, zones)}
 
     def answer(self, query: bytes, view: ZoneView | None, *, over_tcp: bool = False) -> bytes:
-        """What to say to ``query`` while the cluster is as in ``view``; None = that is not known.
+        """Return the response to `query`. `view` is None if the cluster's state is unknown.
 
-        Over UDP it has at most UDP_BYTES_MAX, and never more than who asks says that it can take;
-        the rest it gets over TCP.
-
-        Raises Malformed.
+        A UDP response is limited to UDP_BYTES_MAX and to the size that the client advertises; the
+        client must use TCP for more. Raise MalformedQuestion for an invalid query.
         """
         question = _parse(query)
         size_max = max(UDP_BYTES_MIN, min(question.payload, UDP_BYTES_MAX))
         return _encode(
-            question, self._judge(question, view), TCP_BYTES_MAX if over_tcp else size_max
+            question, self._resolve(question, view), TCP_BYTES_MAX if over_tcp else size_max
         )
 
     def point_to_tcp(self, query: bytes) -> bytes:
-        """An answer without records, no longer than the question: "ask again over TCP".
+        """Return an empty, truncated response, which makes the client retry over TCP.
 
-        Raises Malformed.
+        The response is no longer than the query. Raise MalformedQuestion for an invalid query.
         """
         return _encode(_parse(query), DnsReply(flags=Flag.TC), UDP_BYTES_MIN)
 
-    def _judge(self, question: Message, view: ZoneView | None) -> DnsReply:
+    def _resolve(self, question: Message, view: ZoneView | None) -> DnsReply:
         asked = question.question[0]
         name, kind = asked.name, asked.rdtype
         if question.opcode() != Opcode.QUERY:
@@ -110,7 +107,7 @@ class DnsResponder:
             return DnsReply(Rcode.SERVFAIL)
         if not records.exists(name):
             return DnsReply(Rcode.NXDOMAIN, Flag.AA, authority=records.authority)
-        found = [ANYTHING] if kind == RdataType.ANY else self._take_turns(records, name, kind)
+        found = [ANYTHING] if kind == RdataType.ANY else self._rotate(records, name, kind)
         if not found:
             return DnsReply(flags=Flag.AA, authority=records.authority)
         has_targets = kind in (RdataType.SRV, RdataType.NS)
@@ -118,52 +115,53 @@ class DnsResponder:
             flags=Flag.AA, answers=found, additional=records.targets if has_targets else ()
         )
 
-    def _take_turns(self, records: Records, name: Name, kind: RdataType) -> Sequence[bytes]:
-        """Records take turns in being the first, since many programs take the first one. Each set
-        of records has a count of its own: programs ask for A and AAAA in pairs, and a common count
-        would show every other node only.
+    def _rotate(self, records: Records, name: Name, kind: RdataType) -> Sequence[bytes]:
+        """Return the records in round-robin order, because many programs use only the first.
+
+        Each record set has its own counter. Programs query A and AAAA in pairs, so a shared counter
+        would skip every second node.
         """
         found = records.find(name, kind)
         if len(found) < 2:
             return found
-        first = self._turns[name, kind] % len(found)
-        self._turns[name, kind] += 1
+        first = self._rotations[name, kind] % len(found)
+        self._rotations[name, kind] += 1
         return [*found[first:], *found[:first]]
 
 
 def _parse(query: bytes) -> Message:
     if len(query) > QUERY_BYTES_MAX:
-        raise MalformedQuestion(f"{len(query)} bytes; no question has more than {QUERY_BYTES_MAX}")
+        raise MalformedQuestion(f"{len(query)} bytes; a query may have at most {QUERY_BYTES_MAX}")
     try:
         message = dns.message.from_wire(query)
     except dns.exception.DNSException as error:
         raise MalformedQuestion(str(error)) from None
     if message.flags & Flag.QR or len(message.question) != 1:
-        raise MalformedQuestion("it is not one question")
+        raise MalformedQuestion("the message is not a query with exactly one question")
     return message
 
 
 def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
-    """A reply as bytes. If there is no room for all of it, the additional records go first, and
-    after them there has to be a flag that says so.
+    """Encode a response of at most `size_max` bytes.
 
-    Its records are bytes already, and an answer is but a header, the question, and pieces in a row:
-    dnspython would take the event loop of the node for milliseconds.
+    Additional records are dropped first; dropping any other record sets the TC flag. The
+    pre-encoded records are concatenated here because dnspython would block the event loop for
+    milliseconds.
     """
     asked = question.question[0]
     parts = [to_bytes(asked.name) + _KINDS.pack(asked.rdtype, asked.rdclass)]
     options = b""
     if question.edns >= 0:
         options = _OPTIONS.pack(0, RdataType.OPT, UDP_BYTES_MAX, reply.rcode >> 4, 0, 0, 0)
-    room = size_max - _HEADER.size - len(parts[0]) - len(options)
+    available = size_max - _HEADER.size - len(parts[0]) - len(options)
     flags = Flag.QR | reply.flags | (question.flags & (Flag.RD | 0x7800)) | (reply.rcode & 0xF)
     counts = []
     answers = [_SAME_NAME + record for record in reply.answers]
     for records in (answers, reply.authority, reply.additional):
         count = 0
         for record in records:
-            room -= len(record)
-            if room < 0:
+            available -= len(record)
+            if available < 0:
                 break
             parts.append(record)
             count += 1

@@ -1,12 +1,11 @@
-"""What a node tells others about its cluster through DNS: who belongs to it, and who is healthy.
+"""Builds the view of the cluster that a node publishes through DNS: members and their health.
 
-A member is *healthy* for others when this node has a stream with it, and nobody is about to take it
-away: it is neither leaving, nor draining, nor stopping. A stream breaks at the moment when the
-process at its other end dies, whoever leads what, so a dead node is out of all answers as soon as
-the nodes have tried once to reach it again.
+A member is healthy if this node has a stream to it and it is not leaving, draining or stopping. A
+stream breaks as soon as the peer process dies, regardless of leadership, so a dead node disappears
+from all responses after one failed reconnect.
 
-A node that is cut off from most voters of the catalog would take everybody else for dead, and send
-clients to itself, who can do nothing. It has no view, and says so.
+A node that cannot reach a majority of the catalog's voters has no view. Otherwise it would report
+all other nodes as dead and direct clients to itself, although it cannot serve them.
 """
 
 from kvorum_server.discovery.records import KnownNode, ZoneView
@@ -18,7 +17,7 @@ FIRST_PARTITION = 1
 
 
 def view_of(manager: ReplicaManager) -> ZoneView | None:
-    """The cluster as a node sees it now; None when it should not speak for the cluster."""
+    """Return this node's current view of the cluster, or None if it has no reliable view."""
     catalog = manager.directory.catalog
     if catalog is None:
         return None

@@ -1,9 +1,8 @@
-"""Answers questions of DNS: one port, UDP and TCP, by ``answers.py``.
+"""The DNS server: UDP and TCP on one port, with responses from ``answers.py``.
 
-Every question is answered at once, between two turns of the node, from what the node knows then.
-Whoever can send a datagram to a node may do so, hence limits on everything: on questions per second
-(``rate_limit.py``), on TCP connections, on their silence, and on what waits for those who ask and
-do not listen.
+Each query is answered immediately, between two turns, from the node's current view. Queries are
+unauthenticated, so the server limits the query rate (``rate_limit.py``), the number of TCP
+connections, their idle time, and the data buffered for clients that do not read.
 """
 
 import asyncio
@@ -20,17 +19,16 @@ from kvorum_server.transport.listener import PortInUse
 
 ZONE = Config().dns_zone
 FORMER_ZONE = "kvorum.test"
-"""The default up to release 0.2.0, which Unbound blocks. Clients may know it where nobody has
-chosen another one.
+"""The default zone up to release 0.2.0, which Unbound blocks. It is still served for old clients,
+unless another zone is configured.
 """
 SILENCE_SECONDS_MAX = 5.0
 LENGTH_BYTES = 2
-"""Over TCP the length stands before each message."""
+"""Over TCP, each message has a length prefix of this size."""
 
 
 class NameServer:
-    """Answers on ``dns_listen`` from :meth:`start` to :meth:`close`; ``view`` says what there
-    is."""
+    """Serves ``dns_listen`` from :meth:`start` until :meth:`close`, using the current ``view``."""
 
     def __init__(
         self, config: Config, view: Callable[[], ZoneView | None], counts: Counts | None = None
@@ -50,7 +48,7 @@ class NameServer:
         self.counts = counts or Counts()
 
     async def start(self) -> None:
-        """Answers from now on, if that is wanted; raises PortInUse when the port cannot be had."""
+        """Start serving if ``dns_listen`` is set. Raise PortInUse if it cannot be bound."""
         if not self._config.dns_listen:
             return
         host, port = split_address(self._config.dns_listen)
@@ -68,7 +66,7 @@ class NameServer:
             ) from None
 
     def close(self) -> None:
-        """Answers nobody any more; idempotent."""
+        """Stop serving. Idempotent."""
         if self._datagrams is not None:
             self._datagrams.close()
         if self._server is not None:
@@ -78,11 +76,11 @@ class NameServer:
 
     @property
     def is_full(self) -> bool:
-        """Whether there are as many TCP connections as there may be."""
+        """Whether the TCP connection limit has been reached."""
         return len(self.connections) >= self._config.dns_connections_max
 
     def answer_datagram(self, query: bytes, source: str) -> bytes | None:
-        """What to send back over UDP, if anything."""
+        """Return the response to a UDP query, or None to drop it."""
         match self._over_udp.judge(source, self._clock()):
             case RateDecision.ANSWER:
                 return self._or_none(lambda: self._answers.answer(query, self._view()))
@@ -94,20 +92,21 @@ class NameServer:
                 return None
 
     def answer_over_tcp(self, query: bytes, source: str) -> bytes | None:
-        """What to send back over TCP; None = hang up."""
+        """Return the response to a TCP query, or None to close the connection."""
         if self._over_tcp.judge(source, self._clock()) is not RateDecision.ANSWER:
             self.counts.limited += 1
             return None
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Whatever a question does to the code that answers it, the node goes on: nobody shall end
-        a database with a datagram. Such a question counts as malformed; tests hold the code to
-        better.
+        """Return the result of `answer`, or count the query as malformed if it raises.
+
+        Every exception is caught, so that no datagram can stop the node. Tests check that only
+        MalformedQuestion occurs.
         """
         try:
             made = answer()
-        except Exception:  # noqa: BLE001 - Malformed, or worse: no stranger's bytes may end the node
+        except Exception:  # noqa: BLE001 - untrusted input must not stop the node
             self.counts.malformed += 1
             return None
         self.counts.answered += 1
@@ -115,26 +114,26 @@ class NameServer:
 
 
 class Datagrams(asyncio.DatagramProtocol):
-    """Questions over UDP."""
+    """Serves queries over UDP."""
 
     def __init__(self, server: NameServer) -> None:
         self._server = server
         self._transport: asyncio.DatagramTransport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The port is ours."""
+        """Store the transport."""
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-        """A question, or what somebody takes for one."""
+        """Answer a datagram if it is a valid query."""
         answer = self._server.answer_datagram(data, address[0])
         if answer is not None:
-            with contextlib.suppress(OSError):  # the sender's address may be none
+            with contextlib.suppress(OSError):  # the sender's address may be invalid
                 self._transport.sendto(answer, address)
 
 
 class TcpConnection(asyncio.Protocol):
-    """Questions over one TCP connection."""
+    """Serves queries over one TCP connection."""
 
     def __init__(self, server: NameServer) -> None:
         self._server = server
@@ -142,13 +141,13 @@ class TcpConnection(asyncio.Protocol):
         self._received = bytearray()
         self._source = ""
         self._transport: asyncio.Transport
-        self._silence_timer: asyncio.TimerHandle
+        self._idle_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Somebody has come."""
+        """Start the idle timer, and close the connection if the limit has been reached."""
         self._transport = cast(asyncio.Transport, transport)
-        self._silence_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
-        peer = transport.get_extra_info("peername")  # None when it has left already
+        self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
+        peer = transport.get_extra_info("peername")  # None if already disconnected
         if peer:
             self._source = peer[0]
         if not peer or self._server.is_full:
@@ -156,12 +155,12 @@ class TcpConnection(asyncio.Protocol):
         self._server.connections.add(self)
 
     def data_received(self, data: bytes) -> None:
-        """Part of a question, or several."""
+        """Buffer `data`, which may hold part of a query or several queries."""
         self._received += data
-        self._go_on()
+        self._answer_next()
 
-    def _go_on(self) -> None:
-        """Answers one question; while there are more, nothing else is read."""
+    def _answer_next(self) -> None:
+        """Answer one buffered query. Reading stays paused until no complete query remains."""
         if self._transport.is_closing():
             return
         length = int.from_bytes(self._received[:LENGTH_BYTES], "big")
@@ -180,20 +179,20 @@ class TcpConnection(asyncio.Protocol):
             self._transport.close()
             return
         self._transport.write(len(answer).to_bytes(LENGTH_BYTES, "big") + answer)
-        self._silence_timer.cancel()
-        self._silence_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
+        self._idle_timer.cancel()
+        self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
         self._transport.pause_reading()
-        self._loop.call_soon(self._go_on)
+        self._loop.call_soon(self._answer_next)
 
     def pause_writing(self) -> None:
-        """Who asks and does not listen is not worth the memory."""
+        """Close the connection, because the client is not reading its responses."""
         self.close()
 
     def close(self) -> None:
-        """Closes the connection; idempotent."""
+        """Close the connection. Idempotent."""
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The connection is closed."""
-        self._silence_timer.cancel()
+        """Unregister the connection."""
+        self._idle_timer.cancel()
         self._server.connections.discard(self)

@@ -1,10 +1,9 @@
-"""How many questions of DNS a node answers, and whose.
+"""Rate limits for DNS queries.
 
-An answer takes the event loop of the node for some hundred microseconds, and the sender of a
-datagram may be a lie: a node that answers everything can be kept busy, and used to flood somebody
-else. So there are two limits, counted in the present second: one for everybody together, and one
-for each network of askers, since who lies about the sender can name all addresses of a victim's
-network.
+A response blocks the event loop for a few hundred microseconds, and the source address of a
+datagram can be spoofed. Without limits, a node could be overloaded or used to flood a third party.
+There are two limits per second: a total, and one per source network, because an attacker can spoof
+every address in a victim's network.
 """
 
 import enum
@@ -15,7 +14,7 @@ from ipaddress import IPv6Address
 
 @dataclass(slots=True)
 class Counts:
-    """What became of all questions since the node was started."""
+    """The number of queries since startup, by outcome."""
 
     answered: int = 0
     limited: int = 0
@@ -23,7 +22,7 @@ class Counts:
 
 
 class RateDecision(enum.Enum):
-    """What a question deserves."""
+    """How to handle a query."""
 
     ANSWER = enum.auto()
     POINT_TO_TCP = enum.auto()
@@ -31,11 +30,10 @@ class RateDecision(enum.Enum):
 
 
 class RateLimit:
-    """Judges each question. Limits are per second; ``now`` is in seconds and never goes back.
+    """Applies the per-second limits. ``now`` is monotonic time in seconds.
 
-    Counting by whole seconds lets through twice the limit around the turn of a second, and in
-    exchange remembers next to nothing: within a second there are no more networks than questions
-    that are answered.
+    Fixed one-second windows allow twice the limit around a window boundary, but need little memory:
+    a window tracks no more networks than it has answered queries.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
     >>> [limit.judge("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
@@ -50,11 +48,11 @@ class RateLimit:
         self._networks: Counter[str] = Counter()
 
     def judge(self, source: str, now: float) -> RateDecision:
-        """What to do with one more question from the address ``source``.
+        """Return how to handle a query from the address `source`.
 
-        Who is in a network beyond its limit may be honest and only share it. Every other question
-        from there is therefore told to come over TCP, where nobody can lie about the sender; that
-        answer is as short as the question.
+        A legitimate client may share a network that is over its limit. Every second query from such
+        a network is therefore redirected to TCP, where the source cannot be spoofed. That response
+        is no longer than the query.
         """
         if int(now) != self._second:
             self._second, self._total = int(now), 0
@@ -75,7 +73,7 @@ class RateLimit:
 
 
 def network_of(source: str) -> str:
-    """The first 24 bits of an address of IPv4, or 56 of IPv6: who has one address has them all.
+    """Return the key for per-network limits: the IPv4 /24 or the IPv6 /56.
 
     >>> network_of("192.0.2.77"), network_of("::ffff:192.0.2.77"), network_of("2001:db8:0:1234::1")
     ('192.0.2', '192.0.2', '2001:0db8:0000:12')

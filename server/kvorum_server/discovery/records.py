@@ -1,21 +1,21 @@
-"""What the names of a cluster mean at one moment, as records of DNS.
+"""The DNS records for one view of the cluster.
 
-Below the zone that the operator has chosen, ``kvorum.internal`` by default, there are::
+The configured zone, ``kvorum.internal`` by default, contains::
 
-    nodes          A, AAAA  every healthy node
-    leader         A, AAAA  the node that leads the first partition
-    NAME.node      A, AAAA  one node; no record while it is not healthy
-    _kvorum._tcp   SRV      every healthy node, with its port and weight
+    nodes             A, AAAA  every healthy node
+    leader            A, AAAA  the leader of the first partition
+    NAME.node         A, AAAA  one node; no record while it is unhealthy
+    _kvorum._tcp      SRV      every healthy node, with its port and weight
 
-An address record has no room for a port: ``nodes`` and ``leader`` are for those who know it,
-because all nodes listen on the same one. SRV names the port, and ``NAME.node`` as its target.
+Address records have no port, so ``nodes`` and ``leader`` are useful only if all nodes listen on the
+same known port. SRV records contain the port and have ``NAME.node`` as their target.
 
-A node that the cluster knows by the name of a host, and not by an IP address, is left out of A and
-AAAA: what that name means is said by those who answer for it. Its SRV record has that host as its
-target. A node whose own name cannot stand in DNS has no name here, and no SRV record. One whose
-address means nothing to others (``fe80::1%eth0``), or is none, has no records at all.
+A node that is registered under a host name instead of an IP address has no A or AAAA records, and
+its SRV record has that host name as its target. A node whose name is not a valid DNS label has no
+name in the zone and no SRV record. A node with a link-local (``fe80::1%eth0``) or invalid address
+has no records.
 
-Who is healthy is not decided here: that is for who makes the :class:`View`.
+The creator of the :class:`ZoneView` decides which nodes are healthy.
 """
 
 import ipaddress
@@ -31,15 +31,15 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 TTL_SECONDS = 1
-"""How long others may repeat an answer, also the answer that there is nothing."""
+"""How long resolvers may cache a response, including a negative one."""
 WEIGHT_MAX = 65_535
 _HEAD = struct.Struct("!HHIH")
-"""Type, class, time to live, and the length of the data."""
+"""Type, class, TTL and data length."""
 
 
 @dataclass(frozen=True, slots=True)
 class KnownNode:
-    """A member of the cluster: where it listens, and whether clients should go there."""
+    """A cluster member's address, and whether clients should use it."""
 
     name: str
     host: str
@@ -50,8 +50,9 @@ class KnownNode:
 
 @dataclass(frozen=True, slots=True)
 class ZoneView:
-    """What one node knows of its cluster at one moment. ``leader`` is the name of the node that
-    leads the first partition, empty when that is not known here.
+    """One node's view of its cluster.
+
+    ``leader`` is the name of the node that leads the first partition, or empty if it is unknown.
     """
 
     nodes: tuple[KnownNode, ...]
@@ -59,13 +60,14 @@ class ZoneView:
 
     @property
     def knows_leader(self) -> bool:
-        """Whether there is a leader that clients can go to."""
+        """Whether the leader is known and healthy."""
         return any(node.name == self.leader and node.is_healthy for node in self.nodes)
 
 
 class Records:
-    """The records of a zone while a view lasts, each as the bytes that follow its name in a
-    message: they are written once and sent often.
+    """The records of a zone for one view.
+
+    They are sent often, so each is encoded once, as the bytes that follow its name in a message.
     """
 
     def __init__(self, zone: Name, view: ZoneView) -> None:
@@ -73,28 +75,28 @@ class Records:
         self._by_name: dict[Name, dict[RdataType, list[bytes]]] = {zone: {}}
         self.leader = self.name("leader")
         self.targets: list[bytes] = []
-        """Addresses of healthy nodes with their names: who asks for targets wants these next."""
+        """Address records of the healthy nodes, with names, for the additional section."""
         for name in ("nodes", "leader", "_kvorum._tcp"):
             self._add_name(self.name(name))
         self._server = zone
-        """What the zone says that its first server is."""
+        """The primary name server in the SOA record."""
         for node in view.nodes:
             self._add_node(node, leads=node.name == view.leader)
         timers = f"1 60 60 60 {TTL_SECONDS}"
         soa = self._add(zone, RdataType.SOA, f"{self._server} hostmaster.{zone} {timers}")
         self.authority = [to_bytes(zone) + soa]
-        """Goes with the answer that there is nothing, and says how long that may be repeated."""
+        """The SOA record for negative responses, which sets their cache time."""
 
     def name(self, text: str) -> Name:
-        """A name below the zone. Raises DNSException when there can be no such name."""
+        """Return the name `text` within the zone. Raise DNSException if it is invalid."""
         return dns.name.from_text(text, self._zone)
 
     def exists(self, name: Name) -> bool:
-        """Whether there is such a name, or one below it."""
+        """Return whether `name`, or a name below it, exists."""
         return name in self._by_name
 
     def find(self, name: Name, kind: RdataType) -> list[bytes]:
-        """The records of a name, in the order of the members."""
+        """Return the records of `name` with type `kind`, in member order."""
         return self._by_name.get(name, {}).get(kind, [])
 
     def _add_node(self, node: KnownNode, *, leads: bool) -> None:
@@ -126,14 +128,14 @@ class Records:
             self._server = target if self._server == self._zone else self._server
 
     def _name_of(self, node: KnownNode) -> Name | None:
-        """The name of a node in DNS, if it can have one."""
+        """Return the DNS name of `node`, or None if its name is not valid in DNS."""
         try:
             return self.name(f"{node.name}.node")
         except dns.exception.DNSException:
             return None
 
     def _add(self, name: Name, kind: RdataType, text: str) -> bytes:
-        """One more record of a name; its bytes."""
+        """Add a record to `name` and return its encoding."""
         record = encode_record(kind, text)
         present = self._by_name[name].setdefault(kind, [])
         if record not in present:
@@ -141,14 +143,14 @@ class Records:
         return record
 
     def _add_name(self, name: Name) -> None:
-        """With a name, all names between it and the zone exist."""
+        """Add `name` and all its ancestors within the zone."""
         while name not in self._by_name:
             self._by_name[name] = {}
             name = name.parent()
 
 
 def _host_name(text: str) -> Name | None:
-    """A host as DNS writes it; None when no host can be called so, as with an empty label."""
+    """Return `text` as a DNS name, or None if it is invalid, for example with an empty label."""
     try:
         return dns.name.from_text(text)
     except dns.exception.DNSException:
@@ -156,13 +158,13 @@ def _host_name(text: str) -> Name | None:
 
 
 def encode_record(kind: RdataType, text: str) -> bytes:
-    """What follows the name of a record whose data is ``text`` in a zone file."""
+    """Encode a record without its name. `text` is its data in zone file syntax."""
     data = to_bytes(dns.rdata.from_text(RdataClass.IN, kind, text))
     return _HEAD.pack(kind, RdataClass.IN, TTL_SECONDS, len(data)) + data
 
 
 def to_bytes(part: Name | Rdata) -> bytes:
-    """A part of a message as it travels, without compression."""
+    """Return the uncompressed wire format of a name or record data."""
     data = part.to_wire()
-    assert data is not None, "nobody has given a file to write to"
+    assert data is not None, "to_wire returns bytes unless it is given a file"
     return data

@@ -1,8 +1,8 @@
-"""How a node without a cluster finds the others through SRV records (``discovery_srv``).
+"""Finds the other nodes through SRV records (``discovery_srv``) when a node has no cluster.
 
-The records name every node of the cluster by a target, ``n1.example.org``, whose first label is the
-name of the node, and a port. A node that belongs to a cluster never asks: it knows the others.
-``docs/operate/discovery.md`` tells operators how to use it.
+Each record has a port and a target such as ``n1.example.org``, whose first label is the node's
+name. A node that already belongs to a cluster does not query DNS. See
+``docs/operate/discovery.md``.
 """
 
 import asyncio
@@ -26,28 +26,27 @@ ANSWER_SECONDS_MAX = 2.0
 
 
 class NotYet(Exception):
-    """What a node waits for, in one line."""
+    """Discovery is incomplete. The message is one line that states what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Either the nodes of a new cluster, or members of one that runs."""
+    """Either the nodes of a new cluster, or members of a running one."""
 
     initial_cluster: InitialCluster | None = None
     members: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        """The nodes, as a line of the log has them."""
+        """Return the nodes as a string for the log."""
         text = "" if self.initial_cluster is None else self.initial_cluster.text
         return text or ",".join(self.members)
 
 
 async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found | None:
-    """Returns once it is clear where this node belongs; None when it is told to stop before.
+    """Wait until discovery succeeds and return the result, or None after a stop signal.
 
-    Whoever is waited for may come in any order, DNS included: what is missing is told once, and
-    looked for again every second, until the cluster exists: a machine that never came can be
-    replaced in DNS by another one.
+    Nodes and DNS records may appear in any order. The lookup is retried every second, and each new
+    reason for waiting is logged once.
     """
     loop = asyncio.get_running_loop()
     searching = asyncio.ensure_future(_search(config, log, dialler))
@@ -62,14 +61,14 @@ async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -
 
 
 async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found:
-    told = ""
+    last_reason = ""
     while True:
         try:
-            found = await _look(config, dialler)
+            found = await _discover(config, dialler)
         except NotYet as missing:
-            if str(missing) != told:
-                told = str(missing)
-                log.info("waiting for DNS", reason=told)
+            if str(missing) != last_reason:
+                last_reason = str(missing)
+                log.info("waiting for DNS", reason=last_reason)
             await asyncio.sleep(RETRY_SECONDS)
         else:
             log.info("nodes found", nodes=found.describe())
@@ -77,14 +76,14 @@ async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Fou
 
 
 async def search(config: Config, dialler: NodeDialler) -> Found | None:
-    """Where this node belongs as DNS has it now; None when that is not clear."""
+    """Run discovery once. Return None if it is incomplete."""
     try:
-        return await _look(config, dialler)
+        return await _discover(config, dialler)
     except NotYet:
         return None
 
 
-async def _look(config: Config, dialler: NodeDialler) -> Found:
+async def _discover(config: Config, dialler: NodeDialler) -> Found:
     addresses = await find_nodes(config.discovery_srv)
     others = [address for name, address in addresses.items() if name != config.name]
     belong = await asyncio.gather(*(belongs_to_cluster(one, dialler) for one in others))
@@ -93,16 +92,15 @@ async def _look(config: Config, dialler: NodeDialler) -> Found:
 
 
 def judge(config: Config, addresses: Mapping[str, str], members: Sequence[str]) -> Found:
-    """What follows from the records, by name, and from who belongs to a cluster. Raises NotYet.
+    """Decide whether to join or bootstrap a cluster. Raise NotYet if neither is possible.
 
-    If some of these nodes belong to a cluster already, this node joins it through them, as with
-    ``join``; it is let in when it is expected there. If none does, a new cluster begins, as with
-    ``initial_cluster``, its nodes in the order of their names.
+    `addresses` are the SRV records by node name, and `members` the addresses of nodes that already
+    have a cluster. If there are members, this node joins through them, as with ``join``. Otherwise
+    it bootstraps a new cluster, as with ``initial_cluster``, with the nodes sorted by name.
 
-    *Half a cluster must not begin.* Records come one by one while machines start, and DNS may be
-    behind. So a new cluster has exactly ``discovery_nodes`` nodes, and a node waits until the
-    records name as many and it is one of them. Nodes that have seen different records refuse each
-    other, as they do with different texts.
+    Records appear one by one and DNS may be stale, so a partial list must not start a cluster. A
+    node waits until the records name exactly ``discovery_nodes`` nodes, including itself. Nodes
+    that have seen different records reject each other.
 
     >>> judge(Config(name="n4", discovery_srv="_kvorum._tcp.a"), {"n1": "a:1"}, ["a:1"]).members
     ('a:1',)
@@ -121,14 +119,15 @@ def judge(config: Config, addresses: Mapping[str, str], members: Sequence[str]) 
     try:
         return Found(InitialCluster.parse(text))
     except ConfigError as error:
-        raise NotYet(f"{named}, who cannot found a cluster: {error}") from None
+        raise NotYet(f"{named}, which cannot form a cluster: {error}") from None
 
 
 async def find_nodes(text: str) -> dict[str, str]:
-    """Address by name of the nodes that SRV records name. Raises NotYet.
+    """Return the address of each node in the SRV records, by name. Raise NotYet on failure.
 
-    Asked of the system's servers, hosts stay names, which outlast the addresses behind them. What
-    a given server knows other nodes may be unable to look up: then the addresses count.
+    With the system resolver, host names are kept, because they outlive IP addresses. With an
+    explicit DNS server, IP addresses are used, because other nodes may be unable to resolve its
+    names.
     """
     service = discovery_name(text)
     answer = await look_up(service)
@@ -144,7 +143,7 @@ async def find_nodes(text: str) -> dict[str, str]:
 
 
 async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
-    """Whether a node runs at an address and has a cluster."""
+    """Return whether a node is running at `address` and belongs to a cluster."""
     try:
         async with asyncio.timeout(ANSWER_SECONDS_MAX):
             stream = await dialler.open(address, "Cluster/Status")
@@ -156,7 +155,7 @@ async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
         return bool(StatusResponse.FromString(answer or b"").cluster_id)
     except StreamBroken as broken:
         # Only a cluster that has removed a node of this name denies it the status. The node must
-        # wait to be added again instead of founding another cluster.
+        # wait to be added again instead of bootstrapping another cluster.
         return broken.status == "PERMISSION_DENIED"
     except (TimeoutError, DecodeError):
         return False

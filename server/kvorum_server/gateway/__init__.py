@@ -1,1 +1,1 @@
-"""The client library inside a node, for those who cannot use it themselves: ``kvorum.v1.Store``."""
+"""``kvorum.v1.Store``: the client library run inside a node, for callers without one."""

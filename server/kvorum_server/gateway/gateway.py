@@ -1,9 +1,9 @@
-"""What a node does for callers who know nothing of leaders, partitions and sessions.
+"""Forwards requests for callers that do not know about leaders, partitions or sessions.
 
-They reach any node, through a load balancer, by a browser or from a language without a library. The
-node asks in their place, with the library that everybody uses, connected to this node and, through
-it, to the others. For each user it has a client that shows a token of this user, so that rights are
-judged where they always are. It costs nothing before the first call.
+Such callers connect to any node, through a load balancer, from a browser, or from a language
+without a client library. The node sends their requests with the regular client library, which
+connects to this node and through it discovers the others. Each user has a separate client with that
+user's token, so the normal permission checks apply. Nothing is loaded before the first call.
 """
 
 import asyncio
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from kvorum_server.gateway.store import Store
 
 USERS_MAX = 64
-"""Whose clients stay when nobody uses them."""
+"""Idle per-user clients are closed when there are more clients than this."""
 CREDENTIALS_CHECK_SECONDS = 1.0
 
 
 class Shares:
-    """What all who ask through a node may have under way together."""
+    """The limits that all gateway calls on a node share."""
 
     def __init__(self, config: Config) -> None:
         self.calls = FairShareLimiter(
@@ -48,10 +48,11 @@ class Shares:
 
 
 class Gateway:
-    """Runs on the node's event loop. ``level`` tells the feature level as this node knows it,
-    ``identity`` which user calls, ``token`` what proves it, and ``refuse`` why a call must end.
+    """The gateway of one node. Runs on the node's event loop.
 
-    ``answers`` and ``downloads`` are the handlers of ``kvorum.v1.Store``, by method.
+    ``level`` returns the feature level known to this node, ``identity`` the user of a call, and
+    ``token`` a token for that user. ``refuse`` returns an error if a call must end. ``answers`` and
+    ``downloads`` are the unary and streaming handlers of ``kvorum.v1.Store``, by method.
     """
 
     def __init__(
@@ -85,7 +86,7 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def client(self, caller: RemoteCaller) -> "AsyncIterator[AsyncClient]":
-        """A client that asks in the name of a user; all who are this user share it.
+        """Yield the client for the caller's user, which all calls of that user share.
 
         Its methods raise ClientClosed when the node stops.
         """
@@ -93,7 +94,7 @@ class Gateway:
             yield store.client
 
     async def close(self) -> None:
-        """Ends all calls and watches: whoever made them may go on at another node."""
+        """End all calls and watches. Callers can resume on another node."""
         self._is_closed = True
         await asyncio.gather(*(store.client.close() for store in self._stores.values()))
 
@@ -114,7 +115,7 @@ class Gateway:
 
     async def _open(self, identity: Identity | None) -> "Store":
         if identity not in self._stores:
-            node_client, store = await asyncio.to_thread(_load)  # it takes longer than a heartbeat
+            node_client, store = await asyncio.to_thread(_load)  # slower than a heartbeat
             if identity not in self._stores:
                 client = node_client(self._address, self._dialler, partial(self._token, identity))
                 streams_max = 0 if identity is None else self._user_streams_max
@@ -125,7 +126,7 @@ class Gateway:
         return self._stores[identity]
 
     async def _close_idle(self) -> None:
-        """Who has not asked for longest goes, when there are many."""
+        """Close the least recently used idle clients beyond USERS_MAX."""
         idle = [identity for identity in self._stores if identity not in self._in_use]
         for identity in idle[: max(0, len(self._stores) - USERS_MAX)]:
             await self._stores.pop(identity).client.close()
@@ -173,7 +174,7 @@ def _load() -> "tuple[type[NodeClient], type[Store]]":
 
 
 def reachable(listen: str) -> str:
-    """Where a node reaches itself.
+    """Return the address at which a node can connect to itself.
 
     >>> reachable("0.0.0.0:7400"), reachable("[::]:7400"), reachable("10.0.0.1:7400")
     ('127.0.0.1:7400', '[::1]:7400', '10.0.0.1:7400')

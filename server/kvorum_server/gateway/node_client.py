@@ -1,4 +1,4 @@
-"""The client library as a node uses it: for one of its users, and dialling as the node does."""
+"""The client that a node uses on behalf of one user, with the node's own TLS settings."""
 
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
@@ -54,16 +54,17 @@ class ForwardingCaller(Caller):
 
 
 class NodeClient(AsyncClient):
-    """``token`` proves who asks, on each connection anew: what signs tokens may have changed. The
-    variables of the process are the node's, not for clients.
+    """A client that authenticates with ``token`` and ignores the process's environment variables.
+
+    ``token`` is called for each new connection, because the signing key may have changed.
     """
 
     _variables: Mapping[str, str] = {}
 
     def __init__(self, address: str, dialler: NodeDialler, token: Callable[[], str]) -> None:
         async def dial(address: str, method: str) -> Dialled:
-            # The gateway has authenticated the caller. A node that rejects the token has another
-            # signing key for a moment, so the client retries.
+            # The gateway has authenticated the caller. A node that rejects the token briefly has a
+            # different signing key, so the client retries.
             return LoggedIn(await dialler.open(address, method, token=token()), lambda: True)
 
         self._environment = dataclasses.replace(

@@ -1,7 +1,7 @@
-"""What the dashboard shows, as JSON has it: the cluster, and the keys of a prefix.
+"""Builds the dashboard's JSON: the cluster overview and the keys under a prefix.
 
-Statuses come from each node and need no quorum. Keys are those of any replica: the page also has to
-work when nobody leads.
+Each node reports its own status, which needs no quorum. Keys are read from any replica, because the
+page must also work without a leader.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from kvorum import (
 
 CATALOG_GROUP = 0
 STATUS_SECONDS = 1.0
-"""How long a node may take to say how it is."""
+"""The timeout for a node's status."""
 TEXT_LENGTH_MAX = 200
 TOKENS = 1 << 64
 
@@ -45,19 +45,19 @@ async def cluster_overview(client: AsyncClient, denial: str = "") -> Json:
 async def _transactions(
     client: AsyncClient, denial: str
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
-    """None: nobody could say, or the user may not know, with the reason for that."""
+    """Return the in-doubt transactions (None if unavailable) and the denial reason, if any."""
     if denial:
         return None, denial
     try:
         return await client.transactions(timeout=STATUS_SECONDS), ""
     except PermissionDenied as error:
         return None, str(error)
-    except KvorumError:  # without a leader nobody can say
+    except KvorumError:  # for example, a partition has no leader
         return None, ""
 
 
 def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] | None) -> Json:
-    """The same from what was answered; ``transactions`` None: nobody could say."""
+    """Return the overview for `status`. `transactions` is None if they are unavailable."""
     answering = {node.identity: node for node in status.nodes}
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}
@@ -123,7 +123,7 @@ def _node(member: PeerStatus, node: NodeStatus | None) -> Json:
 
 
 def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> list[Json]:
-    """Each with its part of the ring, in parts of one, and where its replicas are."""
+    """Return each partition with its token range, as fractions of the ring, and its replicas."""
     table = max((node.partitions for node in nodes), key=len, default=())
     replicas: dict[int, list[GroupStatus]] = {part.group: [] for part in table}
     for node in nodes:
@@ -155,7 +155,7 @@ def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> 
 
 
 async def keys_with(client: AsyncClient, prefix: str, limit: int) -> Json:
-    """The first keys with a prefix; one more than asked for says that there are others."""
+    """Return the first `limit` keys with `prefix`, and whether there are more."""
     items = [
         item
         async for item in client.scan(
@@ -166,7 +166,7 @@ async def keys_with(client: AsyncClient, prefix: str, limit: int) -> Json:
 
 
 def item_as_text(item: Item) -> Json:
-    """An item for people; a long value is cut."""
+    """Return an item for display, with a long value truncated."""
     return {
         "id": item.key.hex(),
         "key": as_text(item.key),
@@ -179,7 +179,7 @@ def item_as_text(item: Item) -> Json:
 
 
 def as_text(data: bytes) -> str:
-    """Bytes as the command line shows them.
+    """Decode bytes for display, in the same way as the CLI.
 
     >>> as_text("naïve".encode()), as_text(b"\\xff\\x00")
     ('naïve', '\\\\xff\\x00')

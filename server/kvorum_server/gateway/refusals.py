@@ -1,7 +1,7 @@
-"""What went wrong, as gRPC says it: a status, a line for people, and a code for programs.
+"""Maps client errors to a gRPC status, a message and a machine-readable code.
 
-The codes are those of ``command.proto`` where a node has refused, else the names of the library's
-errors. ``docs/guide/other-languages.md`` has the table.
+The code comes from ``command.proto`` if a node rejected the request, and from the name of the
+library's error otherwise. ``docs/guide/other-languages.md`` has the table.
 """
 
 from typing import NamedTuple
@@ -13,7 +13,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_server.transport.grpc_calls import ERROR_KEY
 
 OLDEST_REVISION_KEY = "kvorum-oldest-revision"
-"""With COMPACTED: the oldest revision that can still be read."""
+"""Metadata sent with COMPACTED: the oldest revision that can still be read."""
 
 
 class LevelTooLow(errors.KvorumError):
@@ -21,7 +21,7 @@ class LevelTooLow(errors.KvorumError):
 
 
 class ErrorStatus(NamedTuple):
-    """How an error is told."""
+    """The gRPC status and error code for an error."""
 
     status: StatusCode
     code: str
@@ -31,7 +31,7 @@ OF_CODES = {
     wire.REQUEST_ID_REUSED: ErrorStatus(StatusCode.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
     wire.REQUEST_IDS_FULL: ErrorStatus(StatusCode.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
 }
-"""Refusals for which the library has no error of their own."""
+"""Rejections that have no error class of their own in the library."""
 
 OF_ERRORS = {
     errors.InvalidRequest: ErrorStatus(StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST"),
@@ -60,25 +60,25 @@ OF_ERRORS = {
     errors.UnknownOutcome: ErrorStatus(StatusCode.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
     errors.KvorumError: ErrorStatus(StatusCode.UNKNOWN, "UNSPECIFIED"),
 }
-"""Of an error that is not here its nearest kind."""
+"""An error that is not listed uses the entry of its nearest base class."""
 
 
 def refused(error: errors.KvorumError) -> ErrorStatus:
-    """The status and the code of an error."""
+    """Return the gRPC status and error code for `error`."""
     if error._code in OF_CODES:
         return OF_CODES[error._code]
     return next(OF_ERRORS[kind] for kind in type(error).__mro__ if kind in OF_ERRORS)
 
 
 def line_of(error: errors.KvorumError) -> str:
-    """What people read."""
+    """Return the human-readable message for `error`."""
     if isinstance(error, errors.ClientClosed):
         return "the node is stopping; ask another one"
     return str(error)
 
 
 def metadata_of(error: errors.KvorumError) -> tuple[tuple[str, str], ...]:
-    """What programs can read."""
+    """Return the trailing metadata for `error`."""
     code = (ERROR_KEY, refused(error).code)
     if isinstance(error, errors.Compacted):
         return code, (OLDEST_REVISION_KEY, str(error.oldest_revision))

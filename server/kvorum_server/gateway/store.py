@@ -1,7 +1,7 @@
-"""The calls of ``kvorum.v1.Store``: typed requests into commands and queries, and answers back.
+"""Implements ``kvorum.v1.Store`` by translating typed requests into commands and queries.
 
-Commands are made here and sent by the client's own machinery, which finds their group and leader
-and repeats what may be repeated. A command with a request id may be, whatever has become of it.
+The client library sends the commands: it finds the group and its leader, and retries when that is
+safe. A command with a request id is always safe to retry.
 """
 
 import asyncio
@@ -38,22 +38,25 @@ T = TypeVar("T")
 M = TypeVar("M", bound=Message)
 
 MESSAGE_BYTES = 256 * 1024
-"""A streamed message closes at this size. With one more item, of a MiB and the one before it, it
-stays below the 4 MiB that most clients take."""
+"""A streamed message is sent when it reaches this size.
+
+Even with one more item of 1 MiB and its previous value, it stays below the 4 MiB that most clients
+accept.
+"""
 
 TXN_RESULT_BYTES_MAX = 4 << 20
 """The default limit of gRPC clients for a received message."""
 
 CHANGES_MAX = 1000
 PROGRESS_SECONDS = 10.0
-"""A quiet watch says so often how far it has come."""
+"""The interval between progress notifications on an idle watch."""
 
 ANSWER_SECONDS_MIN, ANSWER_SECONDS_MAX = 0.1, 1.0
-"""What is left of a deadline for the answer: a fifth, within these bounds."""
+"""A fifth of the caller's deadline, within these bounds, is reserved for the response."""
 
 
 class Store:
-    """One method for each of the service, named like it."""
+    """Has one method for each method of the service."""
 
     def __init__(
         self, client: AsyncClient, shares: Shares, level: Callable[[], int], streams_max: int
@@ -66,7 +69,7 @@ class Store:
         self._shares = shares
 
     async def answer(self, method: str, request: bytes, context: GrpcContext) -> bytes:
-        """A call with one answer."""
+        """Serve a unary call."""
         kind, handler = ANSWERS[method]
         try:
             with self._share(context, len(request), urgent=method == "LeaseKeepAlive"):
@@ -76,8 +79,10 @@ class Store:
             return await refuse(error, context)
 
     async def stream(self, method: str, request: bytes, context: GrpcContext) -> None:
-        """A call with many answers, each made when the caller has room for it. The deadline is that
-        of the whole: a page, or the beginning of a watch, has no more time than usual.
+        """Serve a streaming call, producing each message when the caller can accept it.
+
+        The deadline covers the whole call. Each page, and the start of a watch, is still limited to
+        the default timeout.
         """
         kind, handler = STREAMS[method]
         shares = self._shares
@@ -100,17 +105,17 @@ class Store:
             self._streams -= 1
 
     def _admit(self, context: GrpcContext) -> float:
-        """A call begins; how many seconds the cluster has for it."""
+        """Return the seconds that the cluster may spend on a call."""
         remaining = context.time_remaining()
         return self._caller.timeout if remaining is None else seconds_of(remaining)
 
     @contextlib.contextmanager
     def _share(self, context: GrpcContext, size_bytes: int, *, urgent: bool) -> Iterator[None]:
-        """Room for a call until it ends; raises Busy when its connection has had its share."""
+        """Count a call as in flight. Raise Busy if its connection has used up its share."""
         connection, calls = context.peer(), self._shares.calls
         if not calls.take(connection, 1, size_bytes, urgent=urgent):
             pause_ms = calls.send_away(1, size_bytes)
-            raise Busy(f"the node has too much to do; try again in {pause_ms} ms")
+            raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
         try:
             yield
         finally:
@@ -119,7 +124,7 @@ class Store:
     # --- Reading ---
 
     async def get(self, asked: api.GetRequest, timeout: float) -> wire.GetResult:
-        """One item."""
+        """Return one item."""
         query = wire.Query()
         query.get.key, query.get.revision = as_key(asked.key), asked.revision
         stale = asked.HasField("max_staleness_ms")
@@ -131,7 +136,7 @@ class Store:
         return await self._caller.query(route, query, GET, timeout)
 
     async def scan(self, asked: api.ScanRequest, timeout: float) -> AsyncGenerator[api.Items, None]:
-        """A range, message by message, as fast as the caller takes it."""
+        """Yield the items of a range in batches, at the pace of the caller."""
         staleness = asked.max_staleness_ms / 1000 if asked.HasField("max_staleness_ms") else None
         found = self.client.scan(
             asked.start or None,
@@ -157,7 +162,7 @@ class Store:
     async def watch(
         self, asked: api.WatchRequest, timeout: float
     ) -> AsyncGenerator[api.Changes, None]:
-        """Changes of a key or a range, as fast as the caller takes them."""
+        """Yield the changes to a key or range, at the pace of the caller."""
         if asked.from_revision and asked.resume:
             raise InvalidRequest("give either from_revision or resume, not both")
         watching = self.client.watch(
@@ -174,21 +179,21 @@ class Store:
                 yield api.Changes()
                 async for message in changes_of(watch.present()):
                     yield message
-            told = watch.places
-            yield api.Changes(resume=told)
+            reported = watch.places
+            yield api.Changes(resume=reported)
             while True:
                 if await watch._take_within(PROGRESS_SECONDS, CHANGES_MAX):
                     async for message in changes_of(taken(watch)):
                         message.resume.update(watch.places)
                         yield message
-                elif watch.places != told:
+                elif watch.places != reported:
                     yield api.Changes(resume=watch.places)
-                told = watch.places
+                reported = watch.places
 
     # --- Writing ---
 
     async def put(self, asked: api.PutRequest, timeout: float) -> wire.PutResult:
-        """Stores a value."""
+        """Store a value."""
         command = wire.Submission()
         put = command.put
         put.key, put.value, put.previous = as_key(asked.key), asked.value, asked.previous
@@ -196,13 +201,13 @@ class Store:
         return await self._write(command, PUT, asked.request_id, timeout)
 
     async def delete(self, asked: api.DeleteRequest, timeout: float) -> wire.DeleteResult:
-        """Deletes a key; an absent one is no error."""
+        """Delete a key. A missing key is not an error."""
         command = wire.Submission()
         command.delete.key, command.delete.previous = as_key(asked.key), asked.previous
         return await self._write(command, DELETE, asked.request_id, timeout)
 
     async def increment(self, asked: api.IncrementRequest, timeout: float) -> wire.IncrementResult:
-        """Adds to a number."""
+        """Add to an integer value."""
         command = wire.Submission()
         increment = command.increment
         increment.key = as_key(asked.key)
@@ -216,7 +221,7 @@ class Store:
     async def compare_and_set(
         self, asked: api.CompareAndSetRequest, timeout: float
     ) -> api.CompareAndSetResult:
-        """Stores a value if the key is as expected, else answers how it is."""
+        """Store a value if the key matches the expectation; otherwise return the current item."""
         command = wire.Submission()
         expected = command.txn.compares.add(key=as_key(asked.key))
         if asked.HasField("expected_value"):
@@ -234,7 +239,7 @@ class Store:
         return result
 
     async def txn(self, asked: api.TxnRequest, timeout: float) -> wire.TxnResult:
-        """Several operations in one step of one partition."""
+        """Run several operations atomically in one partition."""
         command = wire.Submission()
         command.txn.compares.extend(asked.compares)
         command.txn.success.extend(asked.success)
@@ -252,7 +257,7 @@ class Store:
     async def _write(
         self, command: wire.Submission, decoder: Decoder[T], request_id: str, timeout: float
     ) -> T:
-        """Sends a command to the group of its keys."""
+        """Send a command to the group that owns its keys."""
         caller = self._caller
         table = await caller.table(decoder.arm, timeout)
         if decoder is TXN:
@@ -272,11 +277,12 @@ class Store:
         except UnknownOutcome as error:
             if not request_id:
                 raise
-            raise UnknownOutcome(f"{error}; repeat it with the same request_id") from None
+            raise UnknownOutcome(f"{error}; retry it with the same request_id") from None
 
     async def _check_level(self, timeout: float) -> None:
-        """Raises LevelTooLow; what this node knows may be a moment old."""
+        """Raise LevelTooLow if the cluster does not support request ids."""
         if self._level() < FIRST_LEVEL:
+            # This node's view may be stale, so query the catalog.
             level = (await self.client.membership(timeout=timeout)).level
             if level < FIRST_LEVEL:
                 raise LevelTooLow(
@@ -289,7 +295,7 @@ class Store:
     async def lease_grant(
         self, asked: api.LeaseGrantRequest, timeout: float
     ) -> wire.LeaseGrantResult:
-        """A new lease."""
+        """Grant a lease."""
         lease = await self.client.grant_lease(
             asked.ttl_ms / 1000, lease=asked.lease, timeout=timeout
         )
@@ -298,22 +304,22 @@ class Store:
     async def lease_keep_alive(
         self, asked: api.LeaseKeepAliveRequest, timeout: float
     ) -> api.LeaseKeepAliveReply:
-        """Renews a lease once."""
+        """Renew a lease once."""
         seconds = await self.client.keep_alive(asked.lease, timeout=timeout)
         return api.LeaseKeepAliveReply(ttl_ms=round(seconds * 1000))
 
     async def lease_revoke(
         self, asked: api.LeaseRevokeRequest, timeout: float
     ) -> api.LeaseRevokeReply:
-        """Ends a lease and its keys."""
+        """Revoke a lease and delete its keys."""
         deleted = await self.client.revoke_lease(asked.lease, timeout=timeout)
         return api.LeaseRevokeReply(deleted=deleted)
 
     async def lease_info(self, asked: api.LeaseInfoRequest, timeout: float) -> wire.LeaseInfo:
-        """What the cluster knows of a lease."""
+        """Return information about a lease."""
         info = await self.client.lease_info(asked.lease, timeout=timeout)
         if info is None:
-            raise LeaseNotFound(f"there is no lease {asked.lease}; it was revoked or has run out")
+            raise LeaseNotFound(f"there is no lease {asked.lease}; it was revoked or has expired")
         return wire.LeaseInfo(
             lease=info.id,
             ttl_ms=round(info.ttl * 1000),
@@ -352,8 +358,9 @@ TXN: Decoder[wire.TxnResult] = Decoder("txn", lambda result: result.txn)
 
 
 def seconds_of(remaining: float) -> float:
-    """How long the cluster may take when the caller waits so long: the caller should hear what was
-    wrong, from a busy node too.
+    """Return the cluster's timeout for a call with `remaining` seconds until its deadline.
+
+    The difference lets the caller receive the error in time, even from a busy node.
 
     >>> seconds_of(30.0), seconds_of(2.0), seconds_of(0.1)
     (29.0, 1.6, 0.05)
@@ -363,12 +370,12 @@ def seconds_of(remaining: float) -> float:
 
 
 async def refuse(error: KvorumError, context: GrpcContext) -> NoReturn:
-    """Ends a call with what went wrong."""
+    """Abort a call with the status, message and metadata for `error`."""
     await context.abort(refused(error).status, line_of(error), metadata_of(error))
 
 
 def parsed(kind: type[M], request: bytes) -> M:
-    """The request, with nothing in it that would be passed over in silence."""
+    """Parse a request. Raise InvalidRequest if it is malformed or has unknown fields."""
     try:
         message = kind.FromString(request)
     except DecodeError:
@@ -383,32 +390,37 @@ def parsed(kind: type[M], request: bytes) -> M:
 
 
 def check_txn(txn: wire.Txn, depth: int = 1) -> None:
-    """Raises InvalidRequest for what the client library would not let its callers say."""
+    """Raise an error for a txn that the client library would not allow."""
     if depth > TXN_DEPTH_MAX:
-        raise LimitExceeded(f"txns stand in each other more than {TXN_DEPTH_MAX} deep")
+        raise LimitExceeded(f"txns are nested more than {TXN_DEPTH_MAX} deep")
     keys = [compare.key for compare in txn.compares]
     for operation in (*txn.success, *txn.failure):
         match operation.WhichOneof("operation"):
             case "txn":
                 check_txn(operation.txn, depth + 1)
             case "lease_grant" | "lease_revoke" | "lease_keep_alive":
-                raise InvalidRequest("a lease lives in all partitions: use the calls for leases")
+                raise InvalidRequest(
+                    "a lease spans all partitions and cannot be changed in a txn: use the "
+                    "lease calls"
+                )
             case str(kind):
                 keys.append(getattr(operation, kind).key)
             case None:
                 raise InvalidRequest("an operation of the txn is empty")
     if not all(map(as_key, keys)):
-        raise InvalidRequest("a key of the txn is empty; the first one there can be is one byte 1")
+        raise InvalidRequest(
+            "a key of the txn is empty; the smallest valid key is the single byte 0x01"
+        )
 
 
 async def taken(watch: Watch) -> AsyncIterator[Event]:
-    """The events that a watch has at hand."""
+    """Yield the events that `watch` has buffered."""
     while (event := watch._read()) is not None:
         yield event
 
 
 async def changes_of(events: AsyncIterator[Event]) -> AsyncIterator[api.Changes]:
-    """Events in messages that are not too large."""
+    """Group `events` into messages of about MESSAGE_BYTES."""
     message, size = api.Changes(), 0
     async for event in events:
         change = message.changes.add()
@@ -429,7 +441,7 @@ async def changes_of(events: AsyncIterator[Event]) -> AsyncIterator[api.Changes]
 
 
 def message_of(item: Item) -> wire.Item:
-    """An item as it travels."""
+    """Convert an item to its protobuf message."""
     return wire.Item(
         key=item.key,
         value=item.value,

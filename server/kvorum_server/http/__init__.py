@@ -1,1 +1,1 @@
-"""What a node says by HTTP/1.1: probes, metrics, and its dashboard."""
+"""The node's HTTP/1.1 endpoints: probes, metrics and the dashboard."""

@@ -1,4 +1,4 @@
-"""What a node had to do lately, in short intervals: for a page that draws it."""
+"""Recent request rates and latencies in short intervals, for the dashboard's charts."""
 
 from collections import deque
 
@@ -7,24 +7,24 @@ from kvorum_server.http.instruments import BOUNDS, Instruments
 
 INTERVAL_SECONDS = 5.0
 INTERVALS = 120
-"""Kept: ten minutes."""
+"""The number of intervals kept, which covers ten minutes."""
 
 SLOW_PART = 0.99
 
 
 class ActivityLog:
-    """Looked at more often than an interval is long; ``now`` is seconds of a monotonic clock."""
+    """Call `look` more than once per interval. ``now`` is monotonic time in seconds."""
 
     def __init__(self, instruments: Instruments, now: float) -> None:
         self._instruments = instruments
         self._intervals: deque[tuple[float, Activity]] = deque(maxlen=INTERVALS)
-        self._begun_at = now
+        self._started_at = now
         self._counts, self._refused = self._totals()
         self._syncs = list(instruments.syncs.counts)
 
     def look(self, now: float) -> None:
-        """Ends the interval if it is over."""
-        seconds = now - self._begun_at
+        """Close the current interval if it has elapsed."""
+        seconds = now - self._started_at
         if seconds < INTERVAL_SECONDS:
             return
         counts, refused = self._totals()
@@ -39,10 +39,10 @@ class ActivityLog:
             slow_sync_ms=1000 * quantile(_since(self._syncs, syncs), SLOW_PART),
         )
         self._intervals.append((now, activity))
-        self._begun_at, self._counts, self._refused, self._syncs = now, counts, refused, syncs
+        self._started_at, self._counts, self._refused, self._syncs = now, counts, refused, syncs
 
     def recent(self, now: float) -> list[Activity]:
-        """The intervals that are over, oldest first."""
+        """Return the completed intervals, oldest first."""
         for ended_at, activity in self._intervals:
             activity.ended_seconds_ago = now - ended_at
         return [activity for _, activity in self._intervals]
@@ -59,8 +59,9 @@ def _since(before: list[int], counts: list[int]) -> list[int]:
 
 
 def quantile(counts: list[int], part: float) -> float:
-    """About how many seconds that part of the requests took at most; they are taken to be spread
-    evenly over their bucket. 0 without any.
+    """Estimate the `part` quantile in seconds from bucket counts, or return 0 without samples.
+
+    Samples are assumed to be evenly distributed within a bucket.
 
     >>> quantile([0, 0, 4, *[0] * 12], 0.5)
     0.00175

@@ -1,4 +1,4 @@
-"""What all answers to browsers have in common, and refusals that a page can show."""
+"""Security headers for responses to browsers, and JSON error responses."""
 
 from typing import NoReturn
 
@@ -14,7 +14,7 @@ POLICY = {
 
 
 def refuse(status: int, reason: str) -> NoReturn:
-    """Ends a request with a reason that the page can show."""
+    """Raise an HTTP error whose JSON body contains `reason`."""
     kinds = {
         400: web.HTTPBadRequest,
         401: web.HTTPUnauthorized,

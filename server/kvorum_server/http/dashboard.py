@@ -1,9 +1,9 @@
-"""The dashboard: one page, the same on every node, and what it asks for.
+"""The dashboard page and its JSON API, which every node serves.
 
-It comes from files beside this module, needs nothing from elsewhere, and shows what users wrote as
-text alone. What it shows takes the rights of who looks at it; where rights count he logs in, and a
-cookie keeps his token. The client library is imported when ``client`` has loaded it, which it does
-in a thread: that takes longer than a heartbeat.
+The page is served from ``pages/``, loads no external resources, and renders user data only as text.
+It shows what the viewer is permitted to see. With auth enabled, the viewer logs in and a cookie
+stores the token. The client library is imported only after ``client`` has loaded it in a thread,
+because the import takes longer than a heartbeat.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -36,7 +36,7 @@ Client = Callable[[RemoteCaller], "AbstractAsyncContextManager[AsyncClient]"]
 
 
 class Dashboard:
-    """``client`` gives one that asks in the name of a user, ``hosts`` the names of the nodes."""
+    """``client`` returns a client that acts for a caller. ``hosts`` returns the node host names."""
 
     def __init__(
         self,
@@ -52,23 +52,23 @@ class Dashboard:
         self._hosts = hosts
 
     def routes(self) -> list[web.RouteDef]:
-        """All paths of the page."""
+        """Return the dashboard's routes."""
         return [
-            *(web.get(path, self._at_home(self._file)) for path in FILES),
-            web.get("/api/cluster", self._at_home(self._cluster)),
-            web.get("/api/keys", self._at_home(self._keys)),
-            web.post("/login", self._at_home(self._login)),
-            web.post("/logout", self._at_home(self._logout)),
+            *(web.get(path, self._same_origin(self._file)) for path in FILES),
+            web.get("/api/cluster", self._same_origin(self._cluster)),
+            web.get("/api/keys", self._same_origin(self._keys)),
+            web.post("/login", self._same_origin(self._login)),
+            web.post("/logout", self._same_origin(self._logout)),
         ]
 
-    def _at_home(self, handler: Handler) -> Handler:
-        """Answers nothing that a page from elsewhere may have asked."""
+    def _same_origin(self, handler: Handler) -> Handler:
+        """Wrap `handler` to reject cross-origin requests and unknown Host headers."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
             headers = request.headers
-            flaw = flaw_in(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
-            if flaw:
-                refuse(403, flaw)
+            reason = flaw_in(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
+            if reason:
+                refuse(403, reason)
             return await handler(request)
 
         return handle
@@ -78,17 +78,18 @@ class Dashboard:
         text = resources.files("kvorum_server.http").joinpath("pages", name).read_text("utf-8")
         return web.Response(text=text, content_type=media_type, charset="utf-8", headers=POLICY)
 
-    # --- Who is asking ---
+    # --- Authentication ---
 
     async def _login(self, request: web.Request) -> web.Response:
-        """A password for a cookie. Only scripts of this page can send JSON here."""
+        """Exchange a password for a token cookie."""
+        # Requiring JSON blocks cross-site form posts.
         if request.content_type != "application/json":
-            refuse(415, "a login is JSON: user and password")
+            refuse(415, "a login request must be JSON with user and password")
         try:
             given = await request.json()
             name, password = str(given["user"]), str(given["password"])
         except (ValueError, KeyError, TypeError, RecursionError):
-            refuse(400, "a login has a user and a password")
+            refuse(400, "a login request must have a user and a password")
         caller = caller_of(request)
         try:
             token = self._logins.issue(await self._logins.check(name, password, caller))
@@ -110,7 +111,7 @@ class Dashboard:
         answer.del_cookie(TOKEN_COOKIE)
         return answer
 
-    # --- What it shows ---
+    # --- Data ---
 
     async def _cluster(self, request: web.Request) -> web.Response:
         caller = caller_of(request)
@@ -119,7 +120,7 @@ class Dashboard:
             from kvorum_server.gateway.overview import cluster_overview
 
             denial = self._guard.denial(identity, "members")
-            answer = await _answered(cluster_overview(client, denial))
+            answer = await _with_http_errors(cluster_overview(client, denial))
             answer["user"] = "" if identity is None else identity.name
             return web.json_response(answer, headers=POLICY)
 
@@ -135,11 +136,11 @@ class Dashboard:
 
             prefix = request.query.get("prefix", "")
             return web.json_response(
-                await _answered(keys_with(client, prefix, limit)), headers=POLICY
+                await _with_http_errors(keys_with(client, prefix, limit)), headers=POLICY
             )
 
 
-async def _answered(answer: Awaitable[dict[str, object]]) -> dict[str, object]:
+async def _with_http_errors(answer: Awaitable[dict[str, object]]) -> dict[str, object]:
     from kvorum import InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
 
     try:

@@ -1,7 +1,7 @@
-"""What a node measures of itself while it works, without I/O: counts and histograms.
+"""The counters and histograms that a node updates as it runs. No I/O.
 
-What can be read at any time, sizes and positions for instance, is not here: ``metrics.py`` asks for
-it when somebody wants to know.
+Values that can be read on demand, such as sizes and log positions, are collected by ``metrics.py``
+at scrape time.
 """
 
 from bisect import bisect_left
@@ -13,11 +13,11 @@ from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.types import GroupId
 
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""Upper ends of the buckets of all histograms, in seconds; one more is open."""
+"""Upper bounds of the histogram buckets, in seconds. A final bucket is unbounded."""
 
 
 class Histogram:
-    """How often something took how long.
+    """A histogram of durations.
 
     >>> histogram = Histogram()
     >>> histogram.observe(0.002)
@@ -32,16 +32,16 @@ class Histogram:
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS) + 1)
-        """By bucket."""
+        """Observations per bucket, not cumulative."""
         self.total_seconds = 0.0
 
     def observe(self, seconds: float, count: int = 1) -> None:
-        """So many took so long."""
+        """Record `count` observations of `seconds` each."""
         self.counts[bisect_left(BOUNDS, seconds)] += count
         self.total_seconds += seconds * count
 
     def buckets(self) -> Iterator[tuple[str, int]]:
-        """How many took at most as long, by the upper end of each bucket, as Prometheus counts."""
+        """Yield each bucket's upper bound and cumulative count, as Prometheus expects."""
         below = 0
         for bound, count in zip((*map(str, BOUNDS), "+Inf"), self.counts, strict=True):
             below += count
@@ -49,27 +49,27 @@ class Histogram:
 
 
 class Instruments:
-    """The instruments of one node. Times are seconds of one clock."""
+    """The instruments of one node. All times are seconds on the same clock."""
 
     def __init__(self) -> None:
         self.requests: dict[str, Histogram] = {}
-        """By operation: from arrival to answer."""
+        """Latency from arrival to response, by operation."""
         self.outcomes: Counter[tuple[str, str]] = Counter()
         """Requests by operation and outcome, ``ok`` or ``refused``."""
         self.refusals: Counter[int] = Counter()
-        """By the code of the error, those included that nobody looked into."""
+        """Rejections by error code, including requests that were rejected without being decoded."""
         self.turns = Histogram()
         self.commits = Histogram()
-        """From the turn that made an entry to the one in which its leader knew it committed."""
+        """Time on the leader from the turn that created an entry to the turn that committed it."""
         self.syncs = Histogram()
         self.transitions: Counter[str] = Counter()
-        """What the log of the node tells, by name."""
+        """Logged state transitions, by name."""
         self.campaigns = 0
         self.leader_changes = 0
         self._leaders: dict[GroupId, str | int] = {}
 
     def turned(self, effects: Effects, begun_at: float, ended_at: float) -> None:
-        """A turn is over, and its answers have left."""
+        """Record a completed turn whose replies have been sent."""
         self.turns.observe(ended_at - begun_at)
         for served in effects.served:
             self._count(served, ended_at)

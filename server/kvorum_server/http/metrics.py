@@ -1,6 +1,6 @@
-"""The page ``/metrics``: what the node has measured, and what its status says, for Prometheus.
+"""The Prometheus ``/metrics`` page, built from the node's instruments and status.
 
-``docs/operate/monitoring.md`` says for each what a sick value means.
+``docs/operate/monitoring.md`` explains how to interpret each metric.
 """
 
 import platform
@@ -24,7 +24,7 @@ from kvorum_server.http.probes import Check
 
 
 class Metrics(Collector):
-    """Everything is read when somebody asks."""
+    """A collector that reads all values at scrape time."""
 
     def __init__(
         self,
@@ -41,30 +41,30 @@ class Metrics(Collector):
         self._registry.register(self)
 
     def page(self, accept: str) -> tuple[bytes, str]:
-        """The page for an ``Accept`` header, and its media type."""
+        """Return the body and media type of the page for an ``Accept`` header."""
         encode, media_type = choose_encoder(accept)
         return encode(self._registry), media_type
 
     def describe(self) -> list[Metric]:
-        """Nothing: else it would be asked before the node has a status."""
+        """Return no descriptions, so that registration does not call `collect` too early."""
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Everything but what Python knows of its process."""
+        """Yield all kvorum metrics. Other collectors provide the process metrics."""
         status = self._status()
-        yield from _of_requests(self._instruments)
-        yield from _of_time(self._instruments, status)
-        yield from _of_node(status, self._checks())
-        yield from _of_groups(status.groups)
+        yield from _request_metrics(self._instruments)
+        yield from _timing_metrics(self._instruments, status)
+        yield from _node_metrics(status, self._checks())
+        yield from _group_metrics(status.groups)
         yield _spare_voters(status)
-        yield from _of_peers(status)
-        yield from _of_agreement(self._instruments)
+        yield from _peer_metrics(status)
+        yield from _consensus_metrics(self._instruments)
 
 
-def _of_requests(instruments: Instruments) -> Iterator[Metric]:
+def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
     outcomes = CounterMetricFamily(
         "kvorum_requests",
-        "Requests of clients that this node has answered as their leader, or from its own copy.",
+        "Client requests answered by this node, as leader or from its local replica.",
         labels=("operation", "outcome"),
     )
     for (operation, outcome), count in instruments.outcomes.items():
@@ -72,12 +72,12 @@ def _of_requests(instruments: Instruments) -> Iterator[Metric]:
     yield outcomes
     yield _histogram(
         "kvorum_request_duration_seconds",
-        "From the arrival of a request to its answer.",
+        "Time from the arrival of a request to its response.",
         instruments.requests,
         "operation",
     )
     refusals = CounterMetricFamily(
-        "kvorum_refusals", "Requests that were refused, by the code of the error.", labels=("code",)
+        "kvorum_refusals", "Rejected requests, by error code.", labels=("code",)
     )
     # Every code has a series from the start, or rate() would miss its first rejections.
     for name, code in ErrorCode.items():
@@ -86,11 +86,11 @@ def _of_requests(instruments: Instruments) -> Iterator[Metric]:
     yield refusals
 
 
-def _of_time(instruments: Instruments, status: StatusResponse) -> Iterator[Metric]:
+def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterator[Metric]:
     for name, text, histogram in (
-        ("turn", "Turns of the node: while one lasts, nothing else is done.", instruments.turns),
-        ("commit", "From appending an entry to its quorum, on the leader.", instruments.commits),
-        ("log_sync", "Syncs of the write-ahead log.", instruments.syncs),
+        ("turn", "Duration of a turn, which blocks the event loop.", instruments.turns),
+        ("commit", "Time from append to commit, on the leader.", instruments.commits),
+        ("log_sync", "Duration of a write-ahead log sync.", instruments.syncs),
     ):
         yield _histogram(f"kvorum_{name}_duration_seconds", text, {"": histogram})
     yield GaugeMetricFamily(
@@ -100,7 +100,7 @@ def _of_time(instruments: Instruments, status: StatusResponse) -> Iterator[Metri
     )
 
 
-def _of_node(status: StatusResponse, checks: Sequence[Check]) -> Iterator[Metric]:
+def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[Metric]:
     about = {
         "name": status.name,
         "version": status.version,
@@ -109,48 +109,56 @@ def _of_node(status: StatusResponse, checks: Sequence[Check]) -> Iterator[Metric
         "python": platform.python_version(),
         "compiled": str(status.compiled).lower(),
     }
-    yield InfoMetricFamily("kvorum_node", "What this node is.", about)
+    yield InfoMetricFamily("kvorum_node", "Name, version and cluster of this node.", about)
     passes = GaugeMetricFamily(
-        "kvorum_check", "Whether a check of /readyz passes: 1, or 0.", labels=("check",)
+        "kvorum_check", "Whether a /readyz check passes (1) or fails (0).", labels=("check",)
     )
     for check in checks:
         passes.add_metric((check.name,), not check.failure)
     yield passes
     yield from _certificates(status)
     yield _gauge("kvorum_feature_level", "Feature level of the cluster.", status.level)
-    yield _gauge("kvorum_log_bytes", "Write-ahead log on disk.", status.log_bytes)
-    yield _gauge("kvorum_state_bytes", "State on disk, with its history.", status.state_bytes)
-    yield _gauge("kvorum_disk_free_bytes", "Free space there.", status.disk_free_bytes)
+    yield _gauge("kvorum_log_bytes", "Size of the write-ahead log on disk.", status.log_bytes)
+    yield _gauge(
+        "kvorum_state_bytes", "Size of the state on disk, including history.", status.state_bytes
+    )
+    yield _gauge("kvorum_disk_free_bytes", "Free space on the data volume.", status.disk_free_bytes)
     yield _gauge(
         "kvorum_write_pressure",
-        "Rows that wait to be written to disk, from 0 to 1: at 1 no more writes are admitted.",
+        "Backlog of unflushed rows, from 0 to 1. Writes are rejected at 1.",
         status.write_pressure,
     )
-    yield _gauge("kvorum_requests_in_flight", "Requests that wait.", status.in_flight)
-    yield _gauge("kvorum_client_streams", "Streams that clients have.", status.client_streams)
-    yield _gauge("kvorum_watches", "Watches on this node.", status.watches)
-    questions = CounterMetricFamily(
-        "kvorum_dns_questions", "Questions of DNS to this node.", labels=("outcome",)
+    yield _gauge(
+        "kvorum_requests_in_flight", "Client requests waiting for a response.", status.in_flight
     )
-    questions.add_metric(("answered",), status.dns_answered)
-    questions.add_metric(("limited",), status.dns_limited)
-    questions.add_metric(("malformed",), status.dns_malformed)
-    yield questions
+    yield _gauge("kvorum_client_streams", "Open client streams.", status.client_streams)
+    yield _gauge("kvorum_watches", "Active watches on this node.", status.watches)
+    queries = CounterMetricFamily(
+        "kvorum_dns_questions", "DNS queries received, by outcome.", labels=("outcome",)
+    )
+    queries.add_metric(("answered",), status.dns_answered)
+    queries.add_metric(("limited",), status.dns_limited)
+    queries.add_metric(("malformed",), status.dns_malformed)
+    yield queries
 
 
-def _of_groups(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
+def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
     for name, text, value in (
         ("leads", "Whether this node leads the group.", lambda group: group.role == "leader"),
         ("has_leader", "Whether this node knows a leader.", lambda group: bool(group.leader)),
-        ("term", "Term of the group; it rises with each election.", lambda group: group.term),
-        ("commit_index", "Newest committed entry known here.", lambda group: group.commit),
-        ("applied_index", "Newest entry applied here.", lambda group: group.applied),
-        ("log_bytes", "Log in memory, not cut yet.", lambda group: group.log_bytes),
-        ("revision", "Revision of the keys.", lambda group: group.revision),
-        ("sessions", "Sessions of clients.", lambda group: group.sessions),
-        ("leases", "Leases, those of keys with a time to live included.", lambda g: g.leases),
-        ("transactions", "Transactions in doubt: they hold locks.", lambda g: g.transactions),
-        ("states_differ", "Whether replicas were found to differ.", lambda group: group.differs),
+        ("term", "Current term; it increases with each election.", lambda group: group.term),
+        ("commit_index", "Highest log index known to be committed.", lambda group: group.commit),
+        ("applied_index", "Highest applied log index.", lambda group: group.applied),
+        ("log_bytes", "Size of the untruncated log in memory.", lambda group: group.log_bytes),
+        ("revision", "Current revision of the group.", lambda group: group.revision),
+        ("sessions", "Open client sessions.", lambda group: group.sessions),
+        ("leases", "Active leases, including those of keys with a TTL.", lambda g: g.leases),
+        ("transactions", "In-doubt transactions, which hold locks.", lambda g: g.transactions),
+        (
+            "states_differ",
+            "Whether a state comparison found a mismatch.",
+            lambda group: group.differs,
+        ),
     ):
         family = GaugeMetricFamily(f"kvorum_group_{name}", text, labels=("group",))
         for group in groups:
@@ -159,10 +167,10 @@ def _of_groups(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
 
 
 def _spare_voters(status: StatusResponse) -> Metric:
-    """Only the leader of a group knows who answers."""
+    """Return the spare voters of the groups led here. Only a leader knows which voters respond."""
     spare = GaugeMetricFamily(
         "kvorum_group_spare_voters",
-        "On the leader: how many more voters may fail before the group has no quorum.",
+        "On the leader: number of further voters that can fail without losing the quorum.",
         labels=("group",),
     )
     for group in status.groups:
@@ -173,12 +181,12 @@ def _spare_voters(status: StatusResponse) -> Metric:
     return spare
 
 
-def _of_peers(status: StatusResponse) -> Iterator[Metric]:
-    # Who replaces a member may have its name.
+def _peer_metrics(status: StatusResponse) -> Iterator[Metric]:
+    # A replacement node may have the same name as the member that is leaving.
     names = {member.identity: member.name for member in status.members if not member.leaving}
     lag = GaugeMetricFamily(
         "kvorum_replication_lag_entries",
-        "On the leader of a group: entries that a replica does not have on disk.",
+        "On the leader: number of entries that a replica has not yet written to disk.",
         labels=("group", "peer"),
     )
     for group in status.groups:
@@ -190,10 +198,10 @@ def _of_peers(status: StatusResponse) -> Iterator[Metric]:
                     lag.add_metric((str(group.group), peer), max(0, missing))
     yield lag
     connected = GaugeMetricFamily(
-        "kvorum_peer_connected", "Whether there is a stream to a member.", labels=("peer",)
+        "kvorum_peer_connected", "Whether this node is connected to a member.", labels=("peer",)
     )
     round_trip = GaugeMetricFamily(
-        "kvorum_peer_round_trip_seconds", "Network time to a peer and back.", labels=("peer",)
+        "kvorum_peer_round_trip_seconds", "Network round-trip time to a peer.", labels=("peer",)
     )
     for member in status.members:
         if member.identity in names and member.identity not in (0, status.identity):
@@ -204,18 +212,18 @@ def _of_peers(status: StatusResponse) -> Iterator[Metric]:
     yield round_trip
 
 
-def _of_agreement(instruments: Instruments) -> Iterator[Metric]:
+def _consensus_metrics(instruments: Instruments) -> Iterator[Metric]:
     yield CounterMetricFamily(
-        "kvorum_campaigns", "Elections in which this node stood.", instruments.campaigns
+        "kvorum_campaigns", "Elections in which this node was a candidate.", instruments.campaigns
     )
     yield CounterMetricFamily(
         "kvorum_leader_changes",
-        "New leaders of groups that this node has seen.",
+        "Leader changes observed by this node.",
         instruments.leader_changes,
     )
     yield CounterMetricFamily(
         "kvorum_snapshots_installed",
-        "States that this node got as a whole, because its log was too old or lost.",
+        "Snapshots installed because this node's log was too far behind or its state was lost.",
         instruments.transitions["snapshot installed"],
     )
 
@@ -223,7 +231,7 @@ def _of_agreement(instruments: Instruments) -> Iterator[Metric]:
 def _certificates(status: StatusResponse) -> Iterator[Metric]:
     expiry = GaugeMetricFamily(
         "kvorum_certificate_expiry_timestamp_seconds",
-        "When the certificate of this node for TLS is no longer valid, and that of its CA.",
+        "Unix time at which the node's TLS certificate or its CA expires.",
         labels=("certificate",),
     )
     lifetime = GaugeMetricFamily(
@@ -249,7 +257,7 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 def _histogram(
     name: str, text: str, histograms: Mapping[str, Histogram], label: str = ""
 ) -> Metric:
-    """One histogram for each value of the label; with no label the only one."""
+    """Return a histogram family with one series per label value, or one without a label."""
     family = HistogramMetricFamily(name, text, labels=(label,) if label else ())
     for value, histogram in histograms.items():
         family.add_metric(

@@ -1,8 +1,7 @@
-"""HTTP/1.1 without aiohttp until somebody speaks it: that takes as long to load as all the rest of
-a node, and few nodes are asked by HTTP before they serve.
+"""Loads the HTTP/1.1 server on the first HTTP connection.
 
-It is loaded in a thread with the first connection, which waits for it; other connections and the
-node itself do not.
+Importing aiohttp takes as long as the rest of a node's startup. The import runs in a thread, so
+only HTTP connections wait for it.
 """
 
 import asyncio
@@ -17,26 +16,28 @@ from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import STRANGERS_MAX, UnauthenticatedConnections
 
 CONNECTIONS_MAX = 256 + STRANGERS_MAX
-"""On each port: files are for the log and the state. Who only looks whether the node lives stays a
-stranger, and leaves room for others."""
+"""The HTTP connection limit per port, which leaves file descriptors for the log and the state.
 
-NOBODY = ("0.0.0.0", 0)
-"""The address of who has left already."""
+Probes count as unauthenticated connections, so they can be evicted.
+"""
+
+NO_ADDRESS = ("0.0.0.0", 0)
+"""The placeholder address of a client that has already disconnected."""
 
 
 class Pages(Protocol):
-    """Who answers, see ``HttpServer``."""
+    """The loaded HTTP server; see ``HttpServer``."""
 
     def protocol(self) -> asyncio.Protocol:
-        """That of a new connection which may see everything."""
+        """Return the protocol for a connection with access to all paths."""
         ...
 
     def probes(self) -> asyncio.Protocol:
-        """That of one which may see the probes alone."""
+        """Return the protocol for a connection with access only to probes and metrics."""
         ...
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Close all connections."""
         ...
 
 
@@ -44,7 +45,7 @@ Choose = Callable[[Pages], asyncio.Protocol]
 
 
 class HttpOnDemand:
-    """Takes connections from :meth:`start` to :meth:`close`, for what ``load`` gives."""
+    """Accepts connections from :meth:`start` until :meth:`close`. ``load`` creates the server."""
 
     def __init__(
         self, load: Callable[[], Awaitable[Pages]], fail: Callable[[BaseException], None]
@@ -57,9 +58,9 @@ class HttpOnDemand:
         self._listening: asyncio.Server | None = None
 
     async def start(self, listen: str) -> None:
-        """Listens on the port for probes alone, if there is one, and loads for who will ask there.
+        """Listen on the probe address `listen`, unless it is empty.
 
-        Raises StorageError when that cannot be had.
+        Raise StorageError if the address cannot be bound.
         """
         if not listen:
             return
@@ -73,12 +74,12 @@ class HttpOnDemand:
             )
         except OSError:
             raise StorageError(
-                f"cannot listen on {listen}: the port is in use or the host is not of this "
-                "machine; choose another --http-listen"
+                f"cannot listen on {listen}: the port is in use or the host is not a local "
+                "address; choose another --http-listen"
             ) from None
 
     def protocol(self) -> asyncio.Protocol:
-        """That of a connection which the node's own listener has taken."""
+        """Return the protocol for a connection accepted by the node's main listener."""
         return self._protocol(lambda pages: pages.protocol())
 
     def _protocol(self, choose: Choose) -> asyncio.Protocol:
@@ -93,16 +94,16 @@ class HttpOnDemand:
     async def _fetch(self) -> None:
         try:
             self._pages = await self._load()
-        except Exception as error:  # noqa: BLE001 - a bug or a broken installation: stops the node
+        except Exception as error:  # noqa: BLE001 - a bug or broken installation stops the node
             self._fail(error)
             return
-        gc.freeze()  # what was loaded stays, as does what the node has begun with
+        gc.freeze()  # exclude the new modules from garbage collection, as at startup
         for waiting, choose in self._waiting:
             waiting.go_on(choose(self._pages))
         self._waiting.clear()
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Close all connections."""
         if self._listening is not None:
             self._listening.close()
         for waiting, _ in self._waiting:
@@ -115,7 +116,7 @@ class HttpOnDemand:
 
 
 class WaitingProtocol(asyncio.Protocol):
-    """A connection whose answers are being loaded: keeps its first words, and reads no more."""
+    """Holds a connection, with reading paused, until the HTTP server is loaded."""
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport | None = None
@@ -124,12 +125,12 @@ class WaitingProtocol(asyncio.Protocol):
         self._has_left = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It begins to wait."""
+        """Pause reading."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.pause_reading()
 
     def go_on(self, other: asyncio.Protocol) -> None:
-        """Who answers is here, and goes on with the connection."""
+        """Hand the connection and its buffered data over to `other`."""
         if self._transport is None or self._has_left:
             return
         self._other = other
@@ -139,51 +140,51 @@ class WaitingProtocol(asyncio.Protocol):
         self._transport.resume_reading()
 
     def leave(self) -> None:
-        """The node stops."""
+        """Abort the connection."""
         if self._transport is not None:
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Passed on, or kept until that can be."""
+        """Forward `data`, or buffer it until the server is loaded."""
         if self._other is None:
             self._first.append(data)
         else:
             self._other.data_received(data)
 
     def eof_received(self) -> bool | None:
-        """Passed on."""
+        """Forward the call to the loaded protocol."""
         return None if self._other is None else self._other.eof_received()
 
     def pause_writing(self) -> None:
-        """Passed on."""
+        """Forward the call to the loaded protocol."""
         if self._other is not None:
             self._other.pause_writing()
 
     def resume_writing(self) -> None:
-        """Passed on."""
+        """Forward the call to the loaded protocol."""
         if self._other is not None:
             self._other.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Passed on."""
+        """Forward the call to the loaded protocol."""
         self._has_left = True
         if self._other is not None:
             self._other.connection_lost(error)
 
 
 class ProbesProtocol(FollowedProtocol):
-    """A connection on the port for probes alone, where strangers have as little time and room."""
+    """A connection on the probe port, subject to the limits for unauthenticated connections."""
 
     def __init__(self, protocol: asyncio.Protocol, strangers: UnauthenticatedConnections) -> None:
         super().__init__(protocol)
-        self._strangers = strangers
+        self._unauthenticated = strangers
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Somebody has connected."""
+        """Register the connection and start the wrapped protocol."""
         transport = cast(asyncio.Transport, transport)
         self.connection = Connection(
-            transport.get_extra_info("peername") or NOBODY,
-            strangers=self._strangers,
+            transport.get_extra_info("peername") or NO_ADDRESS,
+            strangers=self._unauthenticated,
             admission=TlsPolicy(),
             drop=transport.abort,
         )

@@ -1,9 +1,9 @@
-"""Which pages may speak with a node by the browser of whoever looks at them.
+"""Protects the dashboard against cross-site requests and DNS rebinding.
 
-A browser sends its user's cookie, and reaches what only its user reaches. So a page from elsewhere
-must not ask in his name, and no name of somebody else's may lead here: its owner could point it at
-the node when his page is loaded, and read what that answers (DNS rebinding). Addresses in numbers
-cannot be pointed anywhere.
+A browser sends the user's cookie and can reach the user's private network, so requests from other
+origins are rejected. Unknown host names are rejected too, because an attacker could point a name at
+the node after the attacker's page has loaded and then read the responses. IP addresses cannot be
+rebound and are always allowed.
 """
 
 from collections.abc import Iterable
@@ -12,8 +12,9 @@ from urllib.parse import urlsplit
 
 
 def flaw_in(host: str, origin: str, known: Iterable[str]) -> str:
-    """Why a request with these headers is refused, in one line; empty when it is not. ``known`` are
-    the names of this cluster's nodes.
+    """Return a one-line reason to reject a request with these headers, or an empty string.
+
+    `known` contains the host names of the cluster's nodes.
 
     >>> flaw_in("10.0.0.7:7400", "", ()), flaw_in("localhost:7400", "http://localhost:7400", ())
     ('', '')
@@ -31,10 +32,10 @@ def flaw_in(host: str, origin: str, known: Iterable[str]) -> str:
 
 
 def _name_in(host: str) -> str:
-    """Without the port."""
+    """Return the host name in a Host header, without the port."""
     try:
         return (urlsplit(f"//{host}").hostname or "").rstrip(".")
-    except ValueError:  # a bracket without the other one
+    except ValueError:  # unbalanced brackets
         return host
 
 

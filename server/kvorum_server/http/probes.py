@@ -1,6 +1,6 @@
-"""The answers to probes: ``/livez`` and ``/readyz``, as Kubernetes has them.
+"""Responses to the Kubernetes-style probes ``/livez`` and ``/readyz``.
 
-One line for each check that is asked for or fails, and the status for programs: 200 or 503.
+The status is 200 or 503. The body has a line for each failed check, or for all checks if verbose.
 """
 
 from collections.abc import Sequence
@@ -9,14 +9,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Something that a node needs to serve. ``failure`` says in one clause why it is missing."""
+    """A readiness condition. ``failure`` is a short reason, or empty if the check passes."""
 
     name: str
     failure: str = ""
 
 
 def report(name: str, checks: Sequence[Check], *, verbose: bool) -> tuple[int, str]:
-    """Status and text.
+    """Return the HTTP status and body for `checks`.
 
     >>> report("readyz", [Check("member"), Check("leader")], verbose=False)
     (200, 'ok\\n')

@@ -1,4 +1,4 @@
-"""Who has made a request by HTTP."""
+"""Identifies the caller of an HTTP request."""
 
 from base64 import b64decode
 
@@ -9,16 +9,16 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
 TOKEN_COOKIE = "kvorum-token"
-"""What browsers show in place of an ``Authorization``."""
+"""The cookie that browsers send instead of an ``Authorization`` header."""
 
 
 def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
-    """Whoever has sent a password was checked, which takes a while: its token does for the rest."""
+    """Store the authenticated caller on `request`, so that its password is checked only once."""
     request[CALLER] = caller
 
 
 def caller_of(request: web.Request) -> RemoteCaller:
-    """The caller, with the token of its ``Authorization`` or its cookie."""
+    """Return the caller, with the token from the ``Authorization`` header or the cookie."""
     if CALLER in request:
         known: RemoteCaller = request[CALLER]
         return known
@@ -29,7 +29,7 @@ def caller_of(request: web.Request) -> RemoteCaller:
 
 
 def password_in(request: web.Request) -> tuple[str, str] | None:
-    """User and password, where a program such as Prometheus sends them each time."""
+    """Return the user and password from Basic authentication, as used by Prometheus, or None."""
     scheme, _, encoded = request.headers.get("Authorization", "").partition(" ")
     if scheme != "Basic":
         return None
@@ -41,6 +41,6 @@ def password_in(request: web.Request) -> tuple[str, str] | None:
 
 
 def connection_of(request: web.Request) -> Connection | None:
-    """None when it is gone."""
+    """Return the connection of `request`, or None if it is closed."""
     protocol = None if request.transport is None else request.transport.get_protocol()
     return protocol.connection if isinstance(protocol, FollowedProtocol) else None

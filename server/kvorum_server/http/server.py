@@ -1,6 +1,4 @@
-"""The HTTP/1.1 side of a node, by aiohttp: on the port that it has for everybody, and for probes
-and Prometheus on one of their own if that is wanted.
-"""
+"""The node's aiohttp server, on the main port and optionally on a port for probes and metrics."""
 
 import asyncio
 import logging
@@ -21,7 +19,7 @@ from kvorum_server.transport.unauthenticated import STRANGERS_MAX
 from kvorum_server.types import OperatorLog
 
 CLOSE_SECONDS = 0.2
-"""How long an answer that is under way may take when the node stops."""
+"""The time that in-flight responses get to finish at shutdown."""
 
 IDLE_SECONDS = 20.0
 
@@ -29,24 +27,25 @@ FULL = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length
 
 _silent = logging.Logger("http")
 _silent.addHandler(logging.NullHandler())
-"""For aiohttp, which logs with a traceback what a client has done wrong."""
+"""A silent logger for aiohttp, which would log client errors with a traceback."""
 
 
 class Refusal(asyncio.Protocol):
-    """The protocol of a connection too many."""
+    """The protocol for a connection above the limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Says so, and leaves."""
+        """Send a 503 response and close the connection."""
         transport = cast(asyncio.WriteTransport, transport)
         transport.write(FULL)
         transport.close()
 
 
 class HttpServer:
-    """Answers from :meth:`start` to :meth:`close`. ``checks`` are what the node needs to serve,
-    ``metrics`` its figures with their media type, for an ``Accept`` header; ``pages`` are what
-    its own port has beside them. ``refuse`` says who may not see a path, ``logins`` checks the
-    passwords of who sends one each time.
+    """Serves HTTP from :meth:`start` until :meth:`close`.
+
+    ``checks`` returns the readiness checks. ``metrics`` returns the metrics page and its media type
+    for an ``Accept`` header. ``pages`` are additional routes for the main port. ``refuse``
+    authorizes access to a path, and ``logins`` verifies Basic authentication.
     """
 
     def __init__(
@@ -70,30 +69,30 @@ class HttpServer:
         self._probes_alone: Callable[[], asyncio.Protocol]
 
     async def start(self) -> None:
-        """Returns once it can answer."""
+        """Set up the applications for both ports."""
         self._everything = await self._run([*self._probes(), *self._pages])
         self._probes_alone = await self._run(self._probes())
 
     def protocol(self) -> asyncio.Protocol:
-        """That of a connection which the node's own listener has taken."""
+        """Return the protocol for a connection accepted by the node's main listener."""
         return self._everything()
 
     def probes(self) -> asyncio.Protocol:
-        """That of a connection on the port for probes."""
+        """Return the protocol for a connection on the probe port."""
         return self._probes_alone()
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Close all connections."""
         for runner in self._runners:
             await runner.cleanup()
 
     async def _run(self, routes: Sequence[web.RouteDef]) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocols of connections for these routes, up to a limit."""
+        """Return a protocol factory for `routes` that enforces the connection limit."""
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
 
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
-            # Idle keep-alive connections must not take the places of probes.
+            # Idle keep-alive connections must not use up the slots that probes need.
             assert runner.server is not None
             if len(runner.server.connections) > CONNECTIONS_MAX - STRANGERS_MAX:
                 response.force_close()
@@ -115,23 +114,23 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """What goes wrong in an answer is told to the operator, and harms nobody else."""
+        """Authorize the request. Log an unexpected handler error and return status 500."""
         connection = connection_of(request)
         if connection is not None and (flaw := connection.flaw(request.path)):
             raise web.HTTPUnauthorized(text=f"{flaw}\n")
-        await self._judge(request)
+        await self._authorize(request)
         if connection is not None:
             connection.served(request.path)
         try:
             return await handler(request)
         except (web.HTTPException, ConnectionError):
             raise
-        except Exception as error:  # noqa: BLE001 - pages are not worth a node
+        except Exception as error:  # noqa: BLE001 - a failed page must not stop the node
             self._log.error("page failed", path=request.path, reason=repr(error))
             raise web.HTTPInternalServerError from None
 
-    async def _judge(self, request: web.Request) -> None:
-        """Where rights count, each path takes its own."""
+    async def _authorize(self, request: web.Request) -> None:
+        """Authenticate the caller and check the permission that the path requires."""
         caller = caller_of(request)
         if given := password_in(request):
             try:
@@ -152,11 +151,11 @@ class HttpServer:
         ]
 
     async def _live(self, request: web.Request) -> web.Response:
-        """That the event loop answers is all there is to know."""
-        return _probed("livez", (Check("event loop"),), request)
+        """Report liveness, which only requires that the event loop responds."""
+        return _probe_response("livez", (Check("event loop"),), request)
 
     async def _ready(self, request: web.Request) -> web.Response:
-        return _probed("readyz", self._checks(), request)
+        return _probe_response("readyz", self._checks(), request)
 
     async def _measure(self, request: web.Request) -> web.Response:
         body, media_type = self._metrics(request.headers.get("Accept", ""))
@@ -164,10 +163,10 @@ class HttpServer:
 
 
 async def _hide_version(_: web.Request, response: web.StreamResponse) -> None:
-    """What serves these pages is nobody's business."""
+    """Replace the Server header, so that it does not reveal software versions."""
     response.headers["Server"] = "kvorum"
 
 
-def _probed(name: str, checks: Sequence[Check], request: web.Request) -> web.Response:
+def _probe_response(name: str, checks: Sequence[Check], request: web.Request) -> web.Response:
     status, text = report(name, checks, verbose="verbose" in request.query)
     return web.Response(status=status, text=text)

@@ -1,1 +1,1 @@
-"""The asyncio shell of a node: opens its state, drives the Host, syncs the log, reads clocks."""
+"""The asyncio shell of a node: startup, timers, log syncs and shutdown."""

@@ -1,8 +1,8 @@
-"""The audit log: who did what, from where, and what came of it; one line of JSON each.
+"""Writes the audit log: one JSON line per action, with its user, address and outcome.
 
-It has a file of its own. Whoever rotates it renames the file, and the next line begins a new one. A
-thread writes, so that a slow disk holds up nobody; what does not fit into its queue is lost, and a
-line says how much.
+To rotate the log, rename its file; the next line creates a new one. A background thread does the
+writing, so a slow disk does not block requests. Lines that do not fit in its queue are dropped, and
+a later line reports how many.
 """
 
 import json
@@ -18,25 +18,25 @@ from kvorum_proto.user_files import private_opener
 from kvorum_server.storage.errors import StorageError
 
 WAITING_MAX = 10_000
-"""Lines that may wait for the disk."""
+"""The capacity of the write queue, in lines."""
 
 
 class AuditLog:
-    """Written from its beginning to ``close``. ``failed`` hears once why it cannot be."""
+    """An open audit log. ``failed`` is called with the reason when writes start to fail."""
 
     def __init__(self, path: Path, node: str, failed: Callable[[str], object]) -> None:
-        """Raises StorageError when the file cannot be written."""
+        """Open the file and start the writer thread. Raise StorageError if it is not writable."""
         self._path = path
         self._node = node
         self._failed = failed
         self._lines: queue.Queue[str | None] = queue.Queue(WAITING_MAX)
         self.lost = 0
-        """Lines since the start for which there was no room, or no disk."""
-        self._told_lost = 0
+        """Lines dropped since startup because the queue was full or a write failed."""
+        self._reported_lost = 0
         self._file: IO[str] | None = None
         self._has_failed = False
         try:
-            self._file = self._opened()
+            self._file = self._open_file()
         except OSError as error:
             raise StorageError(f"cannot write the audit log {path}: {error.strerror}") from None
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
@@ -54,9 +54,9 @@ class AuditLog:
         via: str = "",
     ) -> None:
         """Queue a line. `via` is the address of the node that forwarded the request, if any."""
-        if self.lost > self._told_lost and not self._lines.full():
-            self._put(act="lost", about={"lines": self.lost - self._told_lost}, outcome="lost")
-            self._told_lost = self.lost
+        if self.lost > self._reported_lost and not self._lines.full():
+            self._put(act="lost", about={"lines": self.lost - self._reported_lost}, outcome="lost")
+            self._reported_lost = self.lost
         self._put(
             user=user,
             address=address,
@@ -77,11 +77,11 @@ class AuditLog:
             self.lost += 1
 
     def close(self) -> None:
-        """Writes what waits, and ends."""
+        """Write the queued lines and stop the thread."""
         self._lines.put(None)
         self._thread.join()
 
-    # --- In the thread ---
+    # --- Writer thread ---
 
     def _run(self) -> None:
         while (line := self._lines.get()) is not None:
@@ -100,15 +100,15 @@ class AuditLog:
             self._file.close()
 
     def _current(self) -> IO[str]:
-        """The file of this name: another one when somebody has renamed or removed the old one."""
+        """Return the open log file, reopening it if it was renamed or removed."""
         if self._file is not None and not _is_at(self._file, self._path):
             self._file.close()
             self._file = None
         if self._file is None:
-            self._file = self._opened()
+            self._file = self._open_file()
         return self._file
 
-    def _opened(self) -> IO[str]:
+    def _open_file(self) -> IO[str]:
         return open(
             self._path, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener
         )

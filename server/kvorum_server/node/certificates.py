@@ -48,7 +48,7 @@ class Certificates:
 
 def _parse(chain: bytes, ca: bytes) -> Validity:
     """Raise ValueError for data that is not PEM."""
-    from cryptography import x509  # which a node without TLS never loads
+    from cryptography import x509  # not imported on nodes without TLS
 
     own, *links = x509.load_pem_x509_certificates(chain)
     above = {one.subject: one for one in links}

@@ -1,4 +1,4 @@
-"""Whether a node can serve, and why not: what probes and load balancers are told."""
+"""The readiness checks that a node reports to probes and load balancers."""
 
 from collections.abc import Callable, Collection, Iterator
 
@@ -8,13 +8,16 @@ from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 FAILOVERS = 2
-"""For so many of the longest election timeouts a node may be without a leader and still be ready:
-the usual change of leaders takes nobody out of a load balancer."""
+"""A node without a leader stays ready for this many maximum election timeouts, so that a normal
+failover does not remove it from a load balancer.
+"""
 
 
 class Health:
-    """Looked at several times a second. ``now`` is seconds of a monotonic clock; ``joins`` says
-    whether the node wants to join a cluster that exists.
+    """The readiness of a node, updated several times per second.
+
+    ``now`` is monotonic time in seconds. ``joins`` returns whether the node is joining an existing
+    cluster.
     """
 
     def __init__(self, manager: ReplicaManager, joins: Callable[[], bool]) -> None:
@@ -25,18 +28,19 @@ class Health:
         self._led_at: float | None = None
         self._is_led = False
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
-        """The groups that a catalog, as of an entry, wants to have here."""
+        """Cache of the groups placed on this node, with the catalog and index it was built from."""
 
     def look(self, now: float) -> bool:
-        """Whether all checks hold."""
+        """Update the leader check and return whether all checks pass."""
         if self._has_leader():
             self._led_at = now
         self._is_led = self._led_at is not None and now - self._led_at <= self._grace_seconds
         return not any(check.failure for check in self.checks())
 
     def _has_leader(self) -> bool:
-        """Whether a leader of any partition of this node is known, or of the catalog where it holds
-        none. That one partition of many has lost its quorum takes no node out of service.
+        """Return whether any local partition has a leader, or the catalog if there is no partition.
+
+        A single partition without a quorum must not take the node out of service.
         """
         replicas = self._manager.replicas
         partitions = (one for group, one in replicas.items() if group != CATALOG_GROUP)
@@ -46,18 +50,18 @@ class Health:
         return len(replicas) == 1 and catalog is not None and catalog.consensus.hears_leader
 
     def checks(self) -> tuple[Check, ...]:
-        """All that the node needs, in the order in which it gets there."""
+        """Return all readiness checks, in the order in which a starting node passes them."""
         return (
-            Check("member", self._flaw_of_membership()),
-            Check("leader", "" if self._is_led else "no leader has been heard; is there a quorum?"),
+            Check("member", self._membership_failure()),
+            Check("leader", "" if self._is_led else "no contact with a leader; is there a quorum?"),
             Check(
                 "disk", "writes are refused until space is free" if self._manager.disk_full else ""
             ),
             Check("state", ", ".join(self._incomplete())),
-            Check("running", "the node hands over and leaves" if self._manager.stopping else ""),
+            Check("running", "the node is shutting down" if self._manager.stopping else ""),
         )
 
-    def _flaw_of_membership(self) -> str:
+    def _membership_failure(self) -> str:
         manager = self._manager
         if manager.was_removed:
             return "removed from the cluster"
@@ -67,7 +71,7 @@ class Health:
         return ""
 
     def _incomplete(self) -> Iterator[str]:
-        """The states that this node should have and has not: lost ones, and those of a newcomer."""
+        """Yield a message for each group whose state is missing here, whether lost or new."""
         replicas = self._manager.replicas
         missing = self._wanted().difference(replicas)
         missing.update(
@@ -95,23 +99,23 @@ class Health:
 
 
 class Absences:
-    """Since when this node has had no stream to which members; from its own start at the latest."""
+    """Tracks how long each member has been disconnected, at most since this node started."""
 
     def __init__(self, now: float) -> None:
         self._seen_at: dict[NodeId, float] = {}
-        self._begun_at = now
+        self._started_at = now
 
     def look(self, connected: Collection[NodeId], now: float) -> None:
-        """Who is there now."""
+        """Record the members that are connected at `now`."""
         for identity in connected:
             self._seen_at[identity] = now
 
     def silent_seconds(self, identity: NodeId, now: float) -> float:
-        """How long a member has been away.
+        """Return the seconds since a member was last connected.
 
         >>> absences = Absences(10.0)
         >>> absences.look({1}, 12.0)
         >>> absences.silent_seconds(1, 15.0), absences.silent_seconds(2, 15.0)
         (3.0, 5.0)
         """
-        return now - self._seen_at.get(identity, self._begun_at)
+        return now - self._seen_at.get(identity, self._started_at)

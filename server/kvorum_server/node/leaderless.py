@@ -1,4 +1,4 @@
-"""Tells an operator which groups of this node have no leader, and whom it does not reach."""
+"""Logs which local groups have no leader, and which members are unreachable."""
 
 from kvorum_proto.shorten import shorten
 from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -6,13 +6,14 @@ from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog
 
 PATIENCE_TIMEOUTS = 3
-"""For so many of the longest election timeouts nothing is said: leaders change now and then."""
+"""Maximum election timeouts to wait before warning, because leader changes are normal."""
 REPEAT_SECONDS = 60.0
 
 
 class LeaderlessGroups:
-    """One warning while there are any, repeated once a minute, and one line when there are none.
-    ``now`` is seconds of a monotonic clock.
+    """Logs a warning every minute while any group has no leader, and a line on recovery.
+
+    ``now`` is monotonic time in seconds.
     """
 
     def __init__(self, manager: ReplicaManager, peers: PeerStreams, log: OperatorLog) -> None:
@@ -23,17 +24,17 @@ class LeaderlessGroups:
         self._log = log
         self._since: dict[GroupId, float] = {}
         """When each group was first seen without a leader."""
-        self._is_told = False
-        self._told_at = float("-inf")
+        self._has_warned = False
+        self._warned_at = float("-inf")
 
     def look(self, now: float) -> None:
-        """Once in a while."""
+        """Check all groups and log if necessary. Called periodically."""
         replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.hears_leader]
         self._since = {group: self._since.get(group, now) for group in missing}
         late = [group for group in missing if now - self._since[group] > self._grace_seconds]
-        if late and now - self._told_at >= REPEAT_SECONDS:
-            self._is_told, self._told_at = True, now
+        if late and now - self._warned_at >= REPEAT_SECONDS:
+            self._has_warned, self._warned_at = True, now
             absent = self._peers.without_stream(self._manager.directory.contacts())
             self._log.warning(
                 "no leader",
@@ -41,6 +42,6 @@ class LeaderlessGroups:
                 for_seconds=round(now - min(self._since[group] for group in late)),
                 not_connected=shorten(", ".join(absent)) or "nobody",
             )
-        elif self._is_told and not missing:
-            self._is_told = False
+        elif self._has_warned and not missing:
+            self._has_warned = False
             self._log.info("all groups have a leader again")

@@ -1,12 +1,15 @@
-"""Limits that have to work together, looked at once, when a node starts.
+"""Adjusts limits that conflict with each other, once at startup.
 
-Most limits do not mind each other: where two apply, the smaller one wins, and the refusal names it.
-But a message that no frame can hold never arrives, however often it is repeated; a log that is
-smaller than an entry stays full for ever; a client whose answer is larger than what may wait for it
-is cut off each time it asks; a number that is too large for its field stops the node that writes
-it. Such values are replaced by the nearest ones that work, and the node says so. It starts all the
-same: an operator who has raised one limit too far is better served by a warning than by a node that
-is down.
+Most limits are independent: if two apply, the smaller one wins and the error names it. Some
+combinations cannot work:
+
+- A message larger than a frame is never delivered.
+- A log smaller than one entry is always full.
+- A client whose response exceeds its outbox is always disconnected.
+- A number too large for its field stops the node that writes it.
+
+The node replaces such a value with the nearest one that works and logs a warning. It still starts,
+because a warning is more useful to an operator than a node that is down.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,22 +22,23 @@ from kvorum_server.options import amount_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADS_BYTES = 64 * KIB
-"""Room for what a message has beside its contents, and a log beside its entries."""
+"""Allowance for the headers of a message or log."""
 
 ITEM_BYTES = 64
-"""What a key costs in an answer, beside its own bytes and its value."""
+"""The overhead per item in a response, in addition to its key and value."""
 
 TTL_MS_MAX = 1 << 62
-"""The end of a lease has 63 bits; the other half of them is for log time."""
+"""A lease expiry has 63 bits. Half of that range is reserved for log time."""
 
 LONG_TICKS_MIN = 20
-"""Ticks are not made shorter than it takes for so many to be an election timeout."""
+"""`tick_ms` is reduced only until this many ticks fit in the election timeout field."""
 
 
 @dataclass(frozen=True, slots=True)
 class LargestMessages:
-    """The largest message that a frame takes in, between nodes and from or to a client. What
-    gathered in a frame before it may take FRAME_BYTES_MAX.
+    """The largest messages that fit in a peer frame and in a client frame.
+
+    Earlier messages in the same frame may already use FRAME_BYTES_MAX.
     """
 
     of_nodes: int = PEER_MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES
@@ -43,14 +47,14 @@ class LargestMessages:
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """An option, the last value of it that works beside the others, and why."""
+    """An option, a function that computes its bound from the other options, and the reason."""
 
     option: str
     of: Callable[[Config, LargestMessages], int]
     reason: str
 
 
-def _largest_answer(config: Config) -> int:
+def _largest_response(config: Config) -> int:
     return max(config.scan_page_bytes_max, config.request_bytes_max)
 
 
@@ -62,13 +66,13 @@ def _fixed(option: str, most: int, reason: str) -> Bound:
     return Bound(option, lambda _config, _largest: most, reason)
 
 
-_IN_RECORD = "the bootstrap record holds no larger number"
-_IN_LEASE = "the row of a lease holds no later end"
-_IN_STATUS = "a longer election timeout does not fit into the status"
+_IN_RECORD = "the bootstrap record cannot store a larger number"
+_IN_LEASE = "a lease row cannot store a later expiry"
+_IN_STATUS = "a longer election timeout does not fit in the status"
 
 FIELDS = (
-    _fixed("weight", UINT32_MAX, "a hello holds no larger number"),
-    _fixed("session_window", UINT32_MAX, "clients can be told no larger number"),
+    _fixed("weight", UINT32_MAX, "a hello cannot carry a larger number"),
+    _fixed("session_window", UINT32_MAX, "a larger number cannot be sent to clients"),
     _fixed("session_idle_ms", UINT64_MAX, _IN_RECORD),
     _fixed("request_id_retention_ms", UINT64_MAX, _IN_RECORD),
     _fixed("request_ids_bytes_max", UINT64_MAX, _IN_RECORD),
@@ -76,9 +80,9 @@ FIELDS = (
     _fixed("transaction_outcome_retention_ms", UINT64_MAX, _IN_RECORD),
     _fixed("lease_ttl_ms_min", TTL_MS_MAX, _IN_LEASE),
     _fixed("lease_ttl_ms_max", TTL_MS_MAX, _IN_LEASE),
-    _fixed("segment_bytes", UINT64_MAX, "the head of a segment holds no larger number"),
-    _fixed("memtable_bytes", 64 * GIB, "RocksDB takes no larger write buffer"),
-    _fixed("block_cache_bytes", 1 << 63, "RocksDB takes no larger cache"),
+    _fixed("segment_bytes", UINT64_MAX, "a segment header cannot store a larger number"),
+    _fixed("memtable_bytes", 64 * GIB, "RocksDB does not support a larger write buffer"),
+    _fixed("block_cache_bytes", 1 << 63, "RocksDB does not support a larger cache"),
     Bound(
         "tick_ms",
         lambda config, _: UINT32_MAX // min(config.election_ticks_min, LONG_TICKS_MIN),
@@ -87,43 +91,43 @@ FIELDS = (
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )
-"""Options that go into fields of a fixed size. In this order each step leaves a valid Config."""
+"""Options stored in fixed-size fields. In this order, each step leaves a valid Config."""
 
 AT_MOST = (
     Bound(
         "request_bytes_max",
         lambda _, largest: largest.of_clients,
-        "a frame holds no larger request",
+        "a larger request does not fit in a frame",
     ),
     Bound(
         "scan_page_keys_max",
         lambda _, largest: largest.of_clients // 2 // ITEM_BYTES,
-        "a frame holds no longer page",
+        "a longer page does not fit in a frame",
     ),
     Bound(
         "scan_page_bytes_max",
         lambda config, largest: largest.of_clients - ITEM_BYTES * config.scan_page_keys_max,
-        "a frame holds no larger page",
+        "a larger page does not fit in a frame",
     ),
     Bound(
         "snapshot_chunk_bytes",
         lambda _, largest: largest.of_clients,
-        "backups have chunks of this size, too, and a frame holds no larger one",
+        "backups also use this chunk size, and a larger chunk does not fit in a frame",
     ),
     Bound(
         "entry_bytes_max",
         lambda _, largest: largest.of_nodes,
-        "a frame between nodes holds no more",
+        "more does not fit in a peer frame",
     ),
     Bound(
         "append_bytes_max",
         lambda _, largest: largest.of_nodes,
-        "a frame between nodes holds no more",
+        "more does not fit in a peer frame",
     ),
     Bound(
         "session_bytes_max",
-        lambda config, largest: max(1, largest.of_nodes - 2 * _largest_answer(config)),
-        "what an entry adds to a session is one row of a snapshot, and a frame holds no larger one",
+        lambda config, largest: max(1, largest.of_nodes - 2 * _largest_response(config)),
+        "the session results of one entry form one snapshot row, which must fit in a frame",
     ),
 )
 
@@ -140,18 +144,18 @@ AT_LEAST = (
     ),
     Bound(
         "client_outbox_bytes_max",
-        lambda config, _: 2 * (config.turn_reply_bytes_max + _largest_answer(config)),
-        "a turn may answer with turn_reply_bytes_max and one answer more",
+        lambda config, _: 2 * (config.turn_reply_bytes_max + _largest_response(config)),
+        "a turn may reply with turn_reply_bytes_max plus one more response",
     ),
 )
 
 
 def that_work(config: Config) -> tuple[Config, list[str]]:
-    """The limits that a node goes by, and a line for each that is not as it was told.
+    """Return a config with consistent limits, and a note for each value that was changed.
 
     >>> config, notes = that_work(Config(append_bytes_max=1 << 26))
     >>> config.append_bytes_max >> 20, notes
-    (14, ['append_bytes_max is 64MiB, 15296KiB is used: a frame between nodes holds no more'])
+    (14, ['append_bytes_max is 64MiB, 15296KiB is used: more does not fit in a peer frame'])
     """
     config, notes = kept(config, FIELDS + AT_MOST, min)
     config, more = kept(config, AT_LEAST, max)
@@ -164,14 +168,14 @@ def kept(
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """The limits with these bounds kept, each seeing what became of those before it."""
+    """Apply `bounds` in order, each to the result of the previous. Return config and notes."""
     notes = []
     for bound in bounds:
-        name, told = bound.option, getattr(config, bound.option)
-        value = nearest(told, bound.of(config, largest))
-        if value != told:
+        name, configured = bound.option, getattr(config, bound.option)
+        value = nearest(configured, bound.of(config, largest))
+        if value != configured:
             change: dict[str, Any] = {name: value}
             config = replace(config, **change)
-            was, is_now = amount_of(name, told), amount_of(name, value)
+            was, is_now = amount_of(name, configured), amount_of(name, value)
             notes.append(f"{name} is {was}, {is_now} is used: {bound.reason}")
     return config, notes

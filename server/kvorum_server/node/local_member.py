@@ -1,7 +1,7 @@
-"""This node as a member: what it says of itself, whom it wants streams with, what it may found.
+"""The local node as a cluster member: its hello, its contacts, and cluster bootstrap.
 
-What is known of the cluster comes from three places, and the surer one counts: the catalog, the
-bootstrap record, and what the operator has said at the start.
+Information about the cluster comes from three sources, in order of precedence: the catalog, the
+bootstrap record, and the startup options.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -23,7 +23,7 @@ from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
 
 
 class LocalMember:
-    """``random_bits`` draws numbers that nobody else has: of this process, and of a new cluster."""
+    """This node's membership state. ``random_bits`` generates the process and cluster ids."""
 
     def __init__(
         self,
@@ -40,51 +40,52 @@ class LocalMember:
         self._recovered_end = recovered_end
         self._random_bits = random_bits
         self._process = random_bits(64)
-        self._has_founded = False
+        self._has_made_bootstrap = False
         self.joins = parse_addresses(config.join)
-        """Members of a running cluster that this node shall join."""
+        """Addresses of members of the running cluster that this node should join."""
         self._initial_cluster = _initial_cluster_of(config)
 
-    # --- How it begins ---
+    # --- Startup ---
 
     def follow(self, initial_cluster: InitialCluster | None, joins: tuple[str, ...]) -> bool:
-        """Takes over what DNS says of the nodes; whether that is news."""
+        """Adopt the nodes found in DNS, and return whether they changed."""
         before = self._initial_cluster, self.joins
         self._initial_cluster, self.joins = initial_cluster, joins
         return before != (initial_cluster, joins)
 
     def join_again(self) -> None:
-        """The log of this node was lost: it can only come back as a new one, through the others.
-        Raises ConfigError.
+        """Prepare to rejoin as a new node after the log was lost.
+
+        Raise ConfigError if no other member is known.
         """
         self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
         if not self.joins:
             raise ConfigError(
                 f"{self._config.data} has a quarantined log: this node belonged to a cluster and "
-                "must not found another one; name members of it in --join, or restore a backup"
+                "must not bootstrap another one; name members of it in --join, or restore a backup"
             )
 
     def check_beginning(self) -> None:
-        """Raises ConfigError when the node was told something else than its directory says."""
+        """Raise ConfigError if the options contradict the data directory."""
         manager, bootstrap = self._manager, self._manager.bootstrap
         if bootstrap is not None:
-            born = {member.identity: member.name for member in bootstrap.members}
-            own = manager.directory.name_of(manager.identity) or born.get(manager.identity)
+            initial_names = {member.identity: member.name for member in bootstrap.members}
+            own = manager.directory.name_of(manager.identity) or initial_names.get(manager.identity)
             text = None if self.joins else self._initial_cluster
             check_restart(self._config, text, bootstrap, own or "")
         elif not self.joins:
             check_first_start(self._config, self._initial_cluster)
 
-    # --- What its peers ask ---
+    # --- Used by peer streams ---
 
     def introduction(self) -> Self:
-        """What it says of itself."""
+        """Return this node's side of the handshake."""
         config, manager = self._config, self._manager
         directory = manager.directory
         catalog = directory.catalog
         roster = None if catalog is None else catalog.roster
         bootstrap = manager.bootstrap if manager.has_bootstrapped else None
-        told = choices_told(config, founds=self._is_founder)
+        configured = choices_told(config, founds=self._is_bootstrapper)
         return Self(
             name=config.name,
             identity=manager.identity,
@@ -92,11 +93,11 @@ class LocalMember:
             supported_level=FEATURE_LEVEL,
             initial_cluster_hash=self._initial_cluster.hash if self._initial_cluster else b"",
             bootstrap=bootstrap,
-            choices=told if bootstrap is None else choices_of(bootstrap),
+            choices=configured if bootstrap is None else choices_of(bootstrap),
             process=self._process,
             log_end=self._wal.durable_end,
             recovered_end=self._recovered_end,
-            address=self._reached_at(),
+            address=self._advertised_address(),
             zone=config.zone,
             weight=config.weight,
             joining=bool(self.joins),
@@ -112,22 +113,22 @@ class LocalMember:
             initial_level=config.initial_level,
         )
 
-    def _reached_at(self) -> str:
-        """Where others reach it, as far as it knows: that it listens everywhere says nothing."""
+    def _advertised_address(self) -> str:
+        """Return the address to advertise, avoiding a wildcard listen address if possible."""
         config = self._config
-        told = config.advertise or self._moved.get(config.name, config.listen)
-        if not is_everywhere(told):
-            return told
+        configured = config.advertise or self._moved.get(config.name, config.listen)
+        if not is_everywhere(configured):
+            return configured
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         named = self._initial_cluster.addresses if self._initial_cluster else {}
-        return known or named.get(config.name, told)
+        return known or named.get(config.name, configured)
 
     def contacts(self, connected: int) -> list[Contact]:
-        """The nodes that it wants a stream with; it has one with so many.
+        """Return the nodes to connect to, given that `connected` streams exist.
 
-        The members, as far as it knows them; before it has a catalog, those whom its bootstrap
-        record or its operator names. Members may have moved: what the operator says of that counts
-        as well, and every address that he names while this node is without most of them.
+        These are the members in the catalog or, without a catalog, those in the bootstrap record or
+        the options. Members may have moved, so changed addresses in the options are included. While
+        this node cannot reach a majority, all configured addresses are included.
         """
         manager, bootstrap = self._manager, self._manager.bootstrap
         known = manager.directory.contacts()
@@ -142,12 +143,12 @@ class LocalMember:
         else:
             identities = {contact.name: contact.identity for contact in known}
             if 2 * (connected + 1) <= len(known):
-                # Perhaps all have moved, and back again: old addresses are better than none.
+                # All members may have moved and moved back, so try the old addresses too.
                 text = self._initial_cluster.members if self._initial_cluster else ()
                 old = _members_at(text, identities)
                 known = (*old, *known, *map(Contact, self.joins))
             known += _members_at(self._moved.items(), identities)
-            known += self._exchanged(known)
+            known += self._swapped_contacts(known)
         return [
             contact
             for contact in known
@@ -157,8 +158,10 @@ class LocalMember:
             and (contact.name or contact.address != self._config.advertise)
         ]
 
-    def _exchanged(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """A member whose address this node has today may have taken the one that this node had."""
+    def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
+        """Return contacts for a possible address swap: the member whose address this node now uses
+        may be at this node's old address.
+        """
         own = next((one.address for one in known if one.identity == self._manager.identity), "")
         here = self._config.listen
         return tuple(
@@ -174,28 +177,26 @@ class LocalMember:
         return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
-        """Where the others should reach it; empty while the cluster does not know it."""
+        """Return the address to register for this node, or an empty string if not a member."""
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
 
-    # --- A new cluster ---
+    # --- Bootstrap ---
 
     @property
-    def _is_founder(self) -> bool:
-        """Whether this node makes the bootstrap record if there is none yet."""
+    def _is_bootstrapper(self) -> bool:
+        """Whether this node is responsible for creating the bootstrap record."""
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.starter
 
     def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """The bootstrap record, once, when this node is the first-named one and all have
-        reported.
-        """
-        if self._initial_cluster is None or not self._is_founder or self._has_founded:
+        """Create the bootstrap record, once, on the first-named node when all are connected."""
+        if self._initial_cluster is None or not self._is_bootstrapper or self._has_made_bootstrap:
             return None
         config, members = self._config, self._initial_cluster.members
         if not {name for name, _ in members} - {config.name} <= set(fresh):
             return None
-        self._has_founded = True
+        self._has_made_bootstrap = True
         hellos = {**fresh, config.name: self.introduction().hello()}
         return make_bootstrap(
             cluster_id=self._random_bits(128).to_bytes(16, "big"),
@@ -214,7 +215,7 @@ class LocalMember:
 
 
 def named_others(config: Config) -> tuple[str, ...]:
-    """Where other nodes of the cluster may be, as the operator has named them."""
+    """Return the configured addresses of the other nodes."""
     joins = parse_addresses(config.join)
     return joins or _others_in(_initial_cluster_of(config), config.name)
 
@@ -226,7 +227,7 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Those of the named places (name, address) that are of members."""
+    """Return a contact for each (name, address) pair whose name is a member."""
     return tuple(
         Contact(address, name, identities[name]) for name, address in places if name in identities
     )

@@ -1,12 +1,12 @@
-"""The write-ahead log as a node uses it: appended to at once, made durable by somebody else.
+"""Appends to the write-ahead log immediately and syncs it in the background (group commit).
 
-At most one sync is under way. Writes that come meanwhile gather and share the next one, so a slow
-disk makes syncs bigger and not more frequent. When one is done, everything that had been appended
-before it began is durable.
+At most one sync is in flight. Writes that arrive meanwhile share the next sync, so a slow disk
+causes larger syncs, not more of them. When a sync completes, everything appended before it started
+is durable.
 
-On a full disk the oldest write goes alone, if it can, the rest waits, and every tick tries again.
-Whatever else an append or a sync raises ends the node: a failed sync says nothing about what is on
-disk and is never retried.
+If the disk is full, only the oldest write is attempted; the others wait, and every tick retries.
+Any other error from an append or sync stops the node. A failed sync is never retried, because the
+contents of the disk are then unknown.
 """
 
 import itertools
@@ -19,8 +19,10 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 
 class LogWriter:
-    """Takes the writes of a Host. ``sync`` has the log made durable and calls back when it is;
-    ``appended`` is told the number of the newest durable write.
+    """Writes the log records of a ReplicaManager.
+
+    ``sync`` starts a sync and calls its argument on completion. ``appended`` receives the number of
+    the newest durable write.
     """
 
     def __init__(
@@ -42,20 +44,21 @@ class LogWriter:
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
         self.durable = 0
-        """The number of the newest write that is durable."""
+        """The number of the newest durable write."""
         self.has_reserve = True
-        """Whether the log has room prepared for what it will have to write next."""
+        """Whether the log has preallocated space for its next writes."""
 
     def put(self, write: Write) -> None:
-        """The next write; it is appended at once unless a sync is under way."""
+        """Queue a write, and append it immediately unless a sync is in flight."""
         self._writes.append(write)
         if not self._is_syncing:
             self._write()
 
     def tick(self, now: float) -> None:
-        """Tries again what found the disk full. After a silence the log is given a bare claim of
-        what is durable, which lets the next start tell a torn tail from damage to what was
-        acknowledged.
+        """Retry writes that failed on a full disk, and write a claim after an idle period.
+
+        The claim records how much of the log is durable, so that recovery can distinguish a torn
+        tail from corruption of acknowledged data.
         """
         if self._was_busy:
             self._was_busy, self._busy_at = False, now
@@ -73,9 +76,7 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether a tick would bring nothing on: the log has claimed what is durable, and nothing
-        waits for the disk.
-        """
+        """Whether a tick has no work: the claim is written and no write or sync is pending."""
         return self._has_claimed and not (self._is_syncing or self._writes)
 
     def _write(self) -> None:
@@ -93,7 +94,7 @@ class LogWriter:
         self._sync([self._writes.popleft().number for _ in range(count)][-1])
 
     def _append(self, count: int) -> None:
-        """Appends the oldest ``count`` writes; raises DiskFull and leaves the log as it was."""
+        """Append the oldest `count` writes. On NoSpaceLeft the log is unchanged."""
         oldest = itertools.islice(self._writes, count)
         self._wal.append([record for write in oldest for record in write.records])
 

@@ -1,9 +1,8 @@
-"""Structured logs of a node, on standard error: coloured lines for people, or JSON for machines.
+"""Configures structured logging to standard error, as coloured text or JSON.
 
-What is logged is decided elsewhere: the Host returns its transitions as data
-(``events.Transition``) and the shell prints them here. Nothing is logged per request. Times are
-UTC in ISO 8601. A line is written with its end at once: what is killed leaves no half of one, into
-which the next start would write.
+The ReplicaManager returns its state transitions as data (``events.Transition``), and the shell logs
+them. Nothing is logged per request. Times are UTC in ISO 8601. Each line is written together with
+its newline, so a killed process leaves no partial line for the next process to append to.
 """
 
 import logging
@@ -11,11 +10,11 @@ import sys
 
 from kvorum_server.config import Config
 
-# structlog would make tracebacks pretty with rich, and imports that for as long as half of itself.
-# We want them plain.
+# structlog imports rich for pretty tracebacks, which adds half to its import time. We use plain
+# tracebacks.
 _has_rich = "rich" in sys.modules
 if not _has_rich:
-    sys.modules["rich"] = None  # type: ignore[assignment]  # to import it fails
+    sys.modules["rich"] = None  # type: ignore[assignment]  # makes the import fail
 try:
     import structlog
 finally:
@@ -26,7 +25,7 @@ get_logger = structlog.get_logger
 
 
 def configure(config: Config) -> None:
-    """Sets format and level for the whole process."""
+    """Set the log format and level for the whole process."""
     renderer: structlog.typing.Processor = (
         structlog.processors.JSONRenderer()
         if config.log_format == "json"

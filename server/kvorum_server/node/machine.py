@@ -1,4 +1,4 @@
-"""What a node sees of the machine under it: steps of the wall clock, files, its last backups."""
+"""Host-level observations: wall clock steps, open files and the times of recent backups."""
 
 import json
 import os
@@ -8,15 +8,15 @@ from pathlib import Path
 from kvorum_server.types import GroupId
 
 STEP_SECONDS = 0.5
-"""A wall clock that is so much before or behind where it should be was set."""
+"""A wall clock deviation of at least this size counts as a step."""
 
 BACKUPS_FILE = "backups.json"
 
 
 class ClockSteps:
-    """How often the wall clock was set, as seen beside one that only runs forward.
+    """Counts wall clock steps by comparing the wall clock with a monotonic clock.
 
-    The node itself does not go by it; certificates, logs and backups do.
+    The node does not depend on the wall clock, but certificates, logs and backups do.
     """
 
     def __init__(self, wall: float, steady: float) -> None:
@@ -24,7 +24,7 @@ class ClockSteps:
         self.count = 0
 
     def look(self, wall: float, steady: float) -> float:
-        """Both clocks now; by how many seconds the wall clock has stepped since the last look.
+        """Return the seconds by which the wall clock has stepped since the last call.
 
         >>> steps = ClockSteps(1000.0, 5.0)
         >>> steps.look(1001.0, 6.0), steps.look(1062.0, 7.0), steps.count
@@ -39,10 +39,10 @@ class ClockSteps:
 
 
 class LastBackups:
-    """When a client last took all items of a group from this node, in seconds since 1970.
+    """The Unix time of the last complete backup of each group taken from this node.
 
-    Kept in a file of the data directory. It is a hint for people: what cannot be read or written is
-    forgotten.
+    The times are stored in a file in the data directory. They are informational, so read and write
+    errors are ignored.
     """
 
     def __init__(self, data: Path) -> None:
@@ -55,7 +55,7 @@ class LastBackups:
             return
 
     def note(self, group: GroupId, moment: float) -> None:
-        """A client has the whole group."""
+        """Record a complete backup of `group`."""
         self.of[group] = moment
         fresh = self._path.with_suffix(".new")
         try:
@@ -66,7 +66,7 @@ class LastBackups:
 
 
 def open_files() -> tuple[int, int]:
-    """How many files and connections this process has open, and how many it may; 0 = not known."""
+    """Return the number of open file descriptors (0 if unknown) and their limit."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     try:
         return len(os.listdir("/proc/self/fd")), limit

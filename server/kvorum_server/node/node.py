@@ -1,11 +1,11 @@
-"""Drives a node with asyncio: starts it, gives it time, threads and sockets, and ends it.
+"""Runs a node with asyncio: startup, timers, threads, sockets and shutdown.
 
-The event loop takes the turns and appends to the write-ahead log, which goes into the page cache.
-One thread makes writes durable, one flushes the engine; both calls release the GIL.
+The event loop runs the turns and appends to the write-ahead log, which only writes to the page
+cache. One thread syncs the log and another flushes the engine; both calls release the GIL.
 
-Whatever a turn, a sync or a flush raises stops the node: a failed fsync says nothing about what is
-on disk and is never retried, and a bug must not go on answering. A broken machine is told in one
-line, a bug with its traceback.
+Any exception from a turn, sync or flush stops the node. A failed fsync is never retried because the
+contents of the disk are then unknown, and a node that has hit a bug must not keep serving. A
+storage error is reported in one line, a bug with its traceback.
 """
 
 import asyncio
@@ -66,11 +66,10 @@ if TYPE_CHECKING:
     from kvorum_server.http.server import HttpServer
 
 DIRECTORY_SECONDS = 0.9
-"""Between two looks at whether the data directory is still there, at least: a node that rests ticks
-once a second."""
+"""Minimum interval between data directory checks. An idle node ticks once per second."""
 
 HEALTH_SECONDS = 0.15
-"""Between two looks at whether the node can serve, at least: it is the next tick that looks."""
+"""Minimum interval between readiness checks, which run on the next tick after it."""
 
 HANDOVER_POLL_SECONDS = 0.01
 
@@ -90,7 +89,7 @@ class Node:
         self.config = config
         self.version = metadata.version("kvorum")
         self.core: NodeCore
-        """From the moment on at which it can begin."""
+        """Set by `run` once the startup checks have passed."""
         self._log = get_logger().bind(node=config.name)
         self._instruments = Instruments()
         self._slow_requests = SlowRequests(config.slow_request_ms / 1000, self._log)
@@ -101,11 +100,13 @@ class Node:
         self._revoked: object = None
         self._plaintext_alarm = ""
 
-    # --- Life ---
+    # --- Startup ---
 
     async def run(self) -> int:
-        """Serves until SIGTERM or SIGINT (0) or a bug (1). Raises ConfigError or StorageError, one
-        line for people, when the node cannot begin or cannot go on.
+        """Serve until SIGTERM or SIGINT and return 0, or return 1 after a bug.
+
+        Raise ConfigError or StorageError, with a one-line message, if the node cannot start or
+        continue.
         """
         self._loop = asyncio.get_running_loop()
         self._stopped = self._loop.create_future()
@@ -149,10 +150,10 @@ class Node:
                 log=self._log,
             )
             self._peers.streams = self.core.peers
-            resources.callback(self._end_steps)
+            resources.callback(self._stop_ticking)
             server = await self._serve(resources)
             if self.config.discovery_srv and not is_lost:
-                resources.callback(self._begin_search().cancel)
+                resources.callback(self._start_search().cancel)
             try:
                 return await self._stopped
             except StorageError as error:
@@ -171,7 +172,7 @@ class Node:
         self._log.warning("certificates not renewed", reason=reason)
 
     def _open(self, resources: contextlib.ExitStack) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-        """Opens log and engine; raises a StorageError with one line when that cannot be."""
+        """Open the log and the engine. Raise StorageError on failure."""
         opened, engine, manager = open_directory(
             self.config,
             may_join=bool(named_others(self.config) or self.config.discovery_srv),
@@ -187,7 +188,7 @@ class Node:
         return opened, engine, manager
 
     def _close_engine(self, engine: RocksEngine) -> None:
-        """What a node stops over is told, and not what its state says to that."""
+        """Close the engine without masking the error that is stopping the node."""
         try:
             engine.close()
         except StorageError:
@@ -198,7 +199,7 @@ class Node:
         self._log.error("state damaged", reason=str(damage), quarantine=str(place))
 
     async def _serve(self, resources: contextlib.ExitStack) -> Server:
-        """Lets clients and peers in, and begins to tick."""
+        """Start the listeners and the tick timer."""
         core, manager = self.core, self.core.manager
         self.absences = Absences(self._loop.time())
         self.last_backups = LastBackups(self.config.data)
@@ -221,7 +222,7 @@ class Node:
             ClientCalls(core.sessions, core.watches, self._fail),
             ClusterCalls(
                 directory=manager.directory,
-                status=lambda question: node_status(self, question),
+                status=lambda request: node_status(self, request),
                 post=core.post,
             ),
             self._peers,
@@ -242,7 +243,7 @@ class Node:
             manager.access.is_revoked,
             guard.note_rejection,
         )
-        await self._answer_dns(resources)
+        await self._start_dns(resources)
         await http.start(self.config.http_listen)
         await server.start()
         gc.collect()
@@ -250,14 +251,14 @@ class Node:
         for name in (signal.SIGTERM, signal.SIGINT):
             self._loop.add_signal_handler(name, self.begin_stop)
         core.start(boot_time())
-        self._guard(self._look_at_health)
-        self._guard(self._look_at_directory)
+        self._guard(self._check_health)
+        self._guard(self._check_directory)
         self._warn_of_slowness()
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
 
-    async def _answer_dns(self, resources: contextlib.ExitStack) -> None:
-        """If that is wanted; else what it takes is not even imported."""
+    async def _start_dns(self, resources: contextlib.ExitStack) -> None:
+        """Start the DNS server if it is configured. Otherwise it is not imported."""
         self.dns_counts = Counts()
         if self.config.dns_listen:
             from kvorum_server.discovery.members import view_of
@@ -293,7 +294,7 @@ class Node:
         return HttpOnDemand(load, self._fail)
 
     def _open_audit_log(self, resources: contextlib.ExitStack) -> Note:
-        """Where acts are noted. Raises StorageError."""
+        """Return the function that writes audit records. Raise StorageError on failure."""
         self._audit: AuditLog | None = None
         if not self.config.audit_log:
             return lambda **_: None
@@ -306,14 +307,14 @@ class Node:
         resources.callback(self._audit.close)
         return self._audit.write
 
-    def _note_acts(self, acts: Sequence[Act]) -> None:
-        """Those of a turn, if anybody wants to know."""
+    def _write_audit_records(self, acts: Sequence[Act]) -> None:
+        """Write the audit records of a turn, if the audit log is enabled."""
         if self._audit is not None:
             for act in acts:
                 caller = self.core.clients.caller_of(act.connection)
                 proved = "" if caller is None else caller.names.user
                 address, via = "" if caller is None else caller.address, ""
-                # Without TLS a node cannot be told from a client; `via` then shows who claims it.
+                # Without TLS any client can claim to be a node, so `via` records the real sender.
                 if act.origin and caller is not None and (caller.names.node or self._tls is None):
                     address, via = shorten(act.origin), address
                 self._audit.write(
@@ -327,7 +328,7 @@ class Node:
                 )
 
     def _hosts(self) -> set[str]:
-        """The names under which this node and the others are known."""
+        """Return the host names of all nodes, and those in ``http_hosts``."""
         config, known = self.config, self.core.manager.directory.addresses().values()
         addresses = [address for _, address in known] + [config.advertise or config.listen]
         return {split_address(one)[0] for one in addresses} | {
@@ -340,13 +341,13 @@ class Node:
         if reason := compilation_warning():
             self._log.warning("not compiled", reason=reason)
 
-    def _begin_search(self) -> "asyncio.Task[None]":
+    def _start_search(self) -> "asyncio.Task[None]":
         search = self._loop.create_task(self._search_again())
         search.add_done_callback(self._search_ended)
         return search
 
     async def _search_again(self) -> None:
-        """Before the cluster is born its nodes may change in DNS: one never came, for instance."""
+        """Repeat DNS discovery until the cluster exists, because a node may be replaced in DNS."""
         from kvorum_server.discovery.search import RETRY_SECONDS, search
 
         core = self.core
@@ -364,16 +365,16 @@ class Node:
         if error is not None:
             self._fail(error)
 
-    # --- The end ---
+    # --- Shutdown ---
 
     def begin_stop(self) -> None:
-        """SIGTERM: hand over what we lead, then leave."""
+        """Transfer leadership of all groups, then stop. Called on SIGTERM and SIGINT."""
         self._log.info("stopping")
         self.core.stop()
         deadline = self._loop.time() + self.config.shutdown_grace_ms / 2000
-        self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_when_led_elsewhere, deadline)
+        self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_after_handover, deadline)
 
-    def _stop_when_led_elsewhere(self, deadline: float) -> None:
+    def _stop_after_handover(self, deadline: float) -> None:
         if self._stopped.done():
             return
         manager, remaining = self.core.manager, deadline - self._loop.time()
@@ -385,17 +386,17 @@ class Node:
         if (has_log_time and not manager.leads) or remaining <= 0:
             self._stopped.set_result(0)
         else:
-            self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_when_led_elsewhere, deadline)
+            self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_after_handover, deadline)
 
-    def _end_steps(self) -> None:
-        """No tick and no turn runs on what is closed, not after a start that has failed either."""
+    def _stop_ticking(self) -> None:
+        """Stop ticks and turns before resources are closed, including after a failed start."""
         if self._alarm is not None:
             self._alarm.cancel()
         if not self._stopped.done():
             self._stopped.set_result(1)
 
     def _fail(self, error: BaseException) -> None:
-        """Stops the node: a broken machine in one line for its operator, a bug with its trace."""
+        """Stop the node. Report a storage error in one line and a bug with its traceback."""
         if self._stopped.done():
             return
         if isinstance(error, StorageError):
@@ -405,11 +406,11 @@ class Node:
             self._stopped.set_result(1)
 
     def _guard(self, step: Callable[..., None], *arguments: float) -> None:
-        """Takes a step of a node that runs; whatever it raises stops it."""
+        """Call `step` unless the node has stopped, and stop the node if it raises."""
         if not self._stopped.done():
             try:
                 step(*arguments)
-            except BaseException as error:  # noqa: BLE001 - a bug or a broken machine: stop
+            except BaseException as error:  # noqa: BLE001 - a bug or hardware fault stops the node
                 self._fail(error)
 
     def expelled(self, reason: str) -> None:
@@ -420,11 +421,11 @@ class Node:
     def leave(self) -> None:
         """See ``Driver``."""
         if not self._stopped.done():
-            reason = "removed from the cluster; its data is of no use any more and may be deleted"
+            reason = "removed from the cluster; its data is no longer needed and may be deleted"
             self._log.info("leaving", reason=reason, data=str(self.config.data))
             self._stopped.set_result(0)
 
-    # --- What the core asks for ---
+    # --- Driver interface ---
 
     def clock(self) -> float:
         """See ``Driver``."""
@@ -441,7 +442,7 @@ class Node:
             pass
         ended_at = boot_time()
         self._instruments.turned(effects, begun_at, ended_at)
-        self._note_acts(effects.acts)
+        self._write_audit_records(effects.acts)
         self._slow_requests.look(effects.served, ended_at)
         self._close_revoked()
 
@@ -463,16 +464,16 @@ class Node:
         self.core.tick(boot_time())
         now = self._loop.time()
         if now - self._health_at >= HEALTH_SECONDS:
-            self._look_at_health()
+            self._check_health()
         if now - self._directory_at >= DIRECTORY_SECONDS:
-            self._look_at_directory()
+            self._check_directory()
 
-    def _look_at_health(self) -> None:
+    def _check_health(self) -> None:
         now = self._health_at = self._loop.time()
         self._server.set_serving(self._health.look(now))
         self._activity.look(now)
 
-    def _look_at_directory(self) -> None:
+    def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._anchors.check()
         self.absences.look(self.core.manager.peers, now)
@@ -488,7 +489,7 @@ class Node:
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
-        """In the thread for it."""
+        """Sync the log. Runs in the sync thread."""
         begun_at = time.perf_counter()
         self.core.wal.sync()
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
@@ -501,22 +502,22 @@ class Node:
         """See ``Driver``."""
         self._peers.dial(address)
 
-    # --- Figures for the status ---
+    # --- Status ---
 
     @property
     def now(self) -> float:
-        """By the clock of the event loop."""
+        """The event loop's time."""
         return self._loop.time()
 
     @property
     def uptime_seconds(self) -> float:
-        """Time since the process began to start this node."""
+        """Seconds since this node was created."""
         return time.monotonic() - self._started
 
     def recent_activity(self) -> list[Activity]:
-        """What it did in the last minutes."""
+        """Return the request statistics of the last ten minutes."""
         return self._activity.recent(self._loop.time())
 
     def round_trips(self) -> dict[NodeId, float]:
-        """Seconds to each peer and back."""
+        """Return the round-trip time to each peer, in seconds."""
         return self._peers.round_trips()

@@ -1,11 +1,11 @@
-"""A node without I/O: from the event that arrives to the effects of its turn.
+"""The sans-I/O core of a node: collects events, runs turns and carries out their effects.
 
-Everything that has arrived since the last turn becomes one turn; a turn is scheduled when the first
-of it arrives, so load makes turns bigger, not more frequent. Around the Host stand the log writer,
-the streams with peers and clients, and what is looked at once a tick.
+All events that arrived since the last turn form the next turn. A turn is scheduled when its first
+event arrives, so turns get larger under load instead of more frequent. The core connects the
+ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
 
-A *driver* brings time, threads and connections: ``node.py`` those of asyncio, the simulator virtual
-ones. Whatever a method raises ends the node.
+A driver supplies time, threads and connections: ``node.py`` uses asyncio, and the simulator uses
+virtual ones. Any exception from a method stops the node.
 """
 
 from collections.abc import Callable, Iterator
@@ -40,62 +40,61 @@ from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import OperatorLog
 
 SECOND_TICKS = 40
-"""Ticks between two looks at what changes slowly: one second by default."""
+"""Ticks between checks of slowly changing state: one second by default."""
 
 SHORTAGE_TICKS = 4
-"""The same at the free disk space while there is little: a node can write a reserve full within a
-second."""
+"""Ticks between free space checks while space is low, because the reserve can fill in a second."""
 
 SHORTAGE_BYTES = 512 * MIB
 
 MEETING_TICKS = 10 * SECOND_TICKS
-"""How long another member has, from the start of this node, to say where it is."""
+"""Ticks after startup to wait for another member to report its address."""
 
 HELLO_TICKS = 8
-"""Ticks after which the hello is looked at even if no replica has changed its role."""
+"""Ticks after which the hello is refreshed even if no replica has changed its role."""
 
 
 class Driver(Protocol):
-    """What moves a node. Everything it is asked for happens later, never within the call."""
+    """The environment that runs a node. Requests complete later, never during the call."""
 
     def clock(self) -> float:
-        """Seconds of the node's clock."""
+        """Return the node's monotonic time in seconds."""
         ...
 
     def turn_soon(self) -> None:
-        """Takes a turn; asked for once until it is taken."""
+        """Schedule a turn. Not called again until that turn has run."""
         ...
 
     def tick_at(self, at: float) -> None:
-        """Has ``tick`` called at ``at`` by the node's clock, and at no other time."""
+        """Schedule ``tick`` for the time `at`, replacing any earlier schedule."""
         ...
 
     def sync(self, done: Callable[[], None]) -> None:
-        """Makes the log durable."""
+        """Make the log durable, then call `done`."""
         ...
 
     def flush(self, done: Callable[[], None]) -> None:
-        """Makes the rows durable that the engine has by now."""
+        """Make the engine's current rows durable, then call `done`."""
         ...
 
     def dial(self, address: str) -> None:
-        """Keeps a stream to whoever is at an address, as ``Dialling`` says."""
+        """Maintain a stream to `address`, following the schedule of ``Dialling``."""
         ...
 
     def expelled(self, reason: str) -> None:
-        """Ends the node: its peers will not have it, and its operator has to do something."""
+        """Stop the node with an error, because its peers reject it and an operator must act."""
         ...
 
     def leave(self) -> None:
-        """Ends the node: it is a member no more, as its operator wanted."""
+        """Stop the node normally, because an operator has removed it from the cluster."""
         ...
 
 
 class NodeCore:
-    """Made when log and state are open. ``now`` is a monotonic clock's, in seconds."""
+    """Created after the log and state are open. ``now`` is monotonic time in seconds."""
 
     _failure: Exception | None = None
-    """What went wrong between two turns."""
+    """An exception from between two turns, which the next turn raises."""
 
     def __init__(
         self,
@@ -118,16 +117,16 @@ class NodeCore:
         self._driver = driver
         self._log = log
         self._inbox: list[Event] = []
-        self._ticks, self._looked_at, self._wakes_at = 1, -1, 0.0
-        """The next tick, the last one with a look around, and when the driver calls next."""
-        self._turn_is_due = self._has_news = self._has_announced = self._has_doubted = False
+        self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
+        """The next tick, the last tick that ran the periodic checks, and the next wake-up time."""
+        self._turn_is_due = self._has_news = self._has_announced = self._has_warned = False
         self._rival = ""
-        self._told_log_end = Position(0, 0)
+        self._sent_log_end = Position(0, 0)
         self.free_bytes = 0
-        """Free disk space, as last seen."""
-        self._room_bytes = self._volume_bytes = 0
+        """Free disk space at the last check."""
+        self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
-        """A flush that waits for room on the disk."""
+        """The number of a flush that is waiting for disk space."""
         self._hello = HelloCache(manager, config.name)
         self.log_writer = LogWriter(
             wal=wal,
@@ -159,7 +158,7 @@ class NodeCore:
         )
 
     def start(self, now: float) -> None:
-        """Begins to reach the others and to count ticks; who is alone founds a cluster."""
+        """Start dialling and ticking. A single initial node bootstraps its cluster immediately."""
         self.tick_clock.next_at = now
         self._wake_when_due()
         if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
@@ -169,17 +168,17 @@ class NodeCore:
         self.peers.refresh()
 
     def stop(self) -> None:
-        """Hands over what this node leads, and admits nothing any more."""
+        """Transfer leadership of all groups and stop admitting requests."""
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
-        """What clients are told first."""
+        """Return the current hello for clients."""
         return self._hello.hello
 
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Takes in an event, or leaves it in the inbox; a turn follows if it calls for one."""
+        """Process an event directly or queue it, and schedule a turn if one is needed."""
         left = event if self._turn_is_due else self._absorb(event)
         if left is not None:
             self._inbox.append(left)
@@ -190,14 +189,12 @@ class NodeCore:
             self._wake_when_due()
 
     def _absorb(self, event: Event) -> Event | None:
-        """What is left of an event for a turn. What goes wrong here is raised there: it has to end
-        the node, and not the stream that has brought the event.
-        """
+        """Process `event` outside a turn if possible, and return the part that needs a turn."""
         now = self._driver.clock()
         try:
             self._count_rested(now)
             return self.manager.absorb(event, now)
-        except Exception as error:  # noqa: BLE001 - a bug: the next turn raises it
+        except Exception as error:  # noqa: BLE001 - the next turn raises it, so it stops the node, not just the stream
             self._failure = error
             return event
 
@@ -210,8 +207,9 @@ class NodeCore:
         return len(self._inbox) >= self.config.inbox_events_max
 
     def turn(self, now: float, waited: float = 0.0) -> Effects:
-        """Takes a turn; nothing of its effects has left yet. ``now`` is seconds of the node's
-        clock, and so long has the turn been due.
+        """Run a turn and return its effects, none of which has been carried out yet.
+
+        `now` is the node's time in seconds, and `waited` is the time since the turn was scheduled.
         """
         if self._failure is not None:
             raise self._failure
@@ -224,8 +222,9 @@ class NodeCore:
         return effects
 
     def carry_out(self, effects: Effects) -> Iterator[str]:
-        """Lets out what a turn has brought, in the order on which promises rest. The node may die
-        before each step, which is named.
+        """Carry out the effects of a turn, in the order that the safety guarantees require.
+
+        Yield the name of each step before it runs, so that the simulator can crash the node there.
         """
         for peer, envelopes in effects.messages.items():
             yield "a frame leaves"
@@ -255,7 +254,7 @@ class NodeCore:
             self._turn_soon()
 
     def _flush_if_it_fits(self) -> None:
-        """Begins the flush that the Host has asked for, or lets it wait for room on the disk."""
+        """Start the requested flush, unless it must wait for disk space."""
         number = self._flush
         if number is not None and self.engine.can_flush(self._disk.free_bytes()):
             self._flush = None
@@ -264,7 +263,7 @@ class NodeCore:
     # --- Ticks ---
 
     def _is_busy(self, effects: Effects) -> bool:
-        """Whether this node has reasons of its own to look around at the next tick."""
+        """Return whether the node has pending work that prevents skipping the next tick."""
         return (
             bool(effects.transitions)
             or self._flush is not None
@@ -274,11 +273,11 @@ class NodeCore:
         )
 
     def _rest_ticks(self) -> int:
-        """In how many of the next ticks there is nothing to look at, here and in the Host."""
+        """Return how many upcoming ticks both the core and the ReplicaManager can skip."""
         return min(self.manager.rest_ticks, -self._ticks % SECOND_TICKS)
 
     def _count_rested(self, now: float) -> None:
-        """The Host has to know how many ticks have passed before it takes in anything else."""
+        """Report skipped ticks to the ReplicaManager. This must precede any other event."""
         if rested := self.tick_clock.rested(now):
             self._ticks += rested
             self.manager.rest(rested)
@@ -290,31 +289,29 @@ class NodeCore:
             self._driver.tick_at(at)
 
     def tick(self, now: float) -> None:
-        """At each tick that is not rested through. The Host does not hear of one that only shows
-        that the node stood still.
-        """
+        """Handle a tick that was not skipped. A tick that detects a stall is not counted."""
         self._count_rested(now)
         counts = self.tick_clock.tick(now)
-        self._look_around(now)
+        self._run_periodic_checks(now)
         if counts:
-            free_bytes = self._room_bytes if self.log_writer.has_reserve else 0
+            free_bytes = self._usable_bytes if self.log_writer.has_reserve else 0
             self.post(Ticked(free_bytes, self.sessions.engine_is_behind, self._volume_bytes))
         else:
             self._log.warning("stood still", seconds=round(self.tick_clock.lag_seconds, 3))
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Whether so many ticks have passed since the last look at something."""
-        return self._ticks // every != self._looked_at // every
+        """Return whether a multiple of `every` ticks was crossed since the last periodic check."""
+        return self._ticks // every != self._checked_at // every
 
-    def _look_around(self, now: float) -> None:
-        """What needs a look now and then: disk space, the log, what clients and peers are told."""
-        self._look_at_disk()
+    def _run_periodic_checks(self, now: float) -> None:
+        """Run the periodic checks of disk space, the log, the hello and the peers."""
+        self._check_disk()
         if self._is_due(SECOND_TICKS):
-            self._look_for_members()
+            self._check_addresses()
             self._leaderless.look(now)
-            if self._told_log_end != self.wal.durable_end:
-                self._told_log_end = self.wal.durable_end
+            if self._sent_log_end != self.wal.durable_end:
+                self._sent_log_end = self.wal.durable_end
                 self.peers.tell_log_end()
         self.sessions.refresh_overload(engine_is_behind=self.engine.stats().pressure >= 1)
         self.log_writer.tick(now)
@@ -332,31 +329,32 @@ class NodeCore:
         if self.manager.has_bootstrapped and not self._has_announced:
             self._has_announced = True
             self.peers.announce()
-        self._looked_at = self._ticks
+        self._checked_at = self._ticks
         self._ticks += 1
 
-    def _look_at_disk(self) -> None:
-        is_short = self._room_bytes < SHORTAGE_BYTES
+    def _check_disk(self) -> None:
+        is_short = self._usable_bytes < SHORTAGE_BYTES
         if self._is_due(SHORTAGE_TICKS if is_short else SECOND_TICKS):
             self.free_bytes = self._disk.free_bytes()
             self._volume_bytes = self._disk.total_bytes()
-            self._room_bytes = self.engine.take_room(self.free_bytes)
+            self._usable_bytes = self.engine.take_room(self.free_bytes)
 
-    def _look_for_members(self) -> None:
-        """Tells the cluster where this node is if it has moved, and dials those who have."""
+    def _check_addresses(self) -> None:
+        """Report this node's address if it has changed, and dial members that have moved."""
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]
-            # What the cluster knows already is not said again: it would undo 'kvorum member move'.
+            # Do not resend an address that the cluster already has: that would undo 'kvorum member
+            # move'.
             is_news = address != known and not self._is_taken(address)
             self.manager.moved_to(address if is_news else "")
-            if not self._has_doubted:
-                self._has_doubted = True
+            if not self._has_warned:
+                self._has_warned = True
                 self._warn_once(address)
         self.peers.refresh()
 
     def _is_taken(self, address: str) -> bool:
-        """Whether another member has this address, or may have it: clients would be sent there."""
+        """Return whether another member uses, or may still use, `address`."""
         for identity, (name, known) in self.manager.directory.addresses().items():
             if known == address and identity != self.manager.identity:
                 hello = self.peers.hellos.get(identity)
@@ -370,13 +368,13 @@ class NodeCore:
     def _warn_of_rival(self, name: str, address: str) -> None:
         if self._rival != name:
             self._rival = name
-            reason = f"{address} is the address of {name}; give this node one of its own"
+            reason = f"{address} is the address of {name}; give this node its own address"
             self._log.warning("address taken", reason=f"{reason} in --advertise")
 
     def _warn_once(self, address: str) -> None:
-        """What an operator should know of a node that serves other than he may believe."""
-        if doubt := address_warning(self.config, address):
-            self._log.warning("known elsewhere", reason=doubt)
+        """Warn about an unexpected address and about options that are ignored."""
+        if mismatch := address_warning(self.config, address):
+            self._log.warning("known elsewhere", reason=mismatch)
         if self.manager.bootstrap is not None:
             for reason in ignored_settings(self.config, self.manager.bootstrap):
                 self._log.warning("option ignored", reason=reason)

@@ -1,8 +1,8 @@
-"""The server of a node: our services for our own programs and for everybody who speaks gRPC.
+"""Registers the node's services with the frame listener and the gRPC server.
 
-One address serves both, and HTTP/1.1 (``listener.py``). Frames pass through gRPC as bytes: parsing
-is ours, once, where it is measured. Health and reflection are the standard services, so that load
-balancers and ``grpcurl`` work. What nodes say to each other is not described: it is for them alone.
+One address serves frames, gRPC and HTTP/1.1 (``transport/listener.py``). gRPC passes messages
+through as bytes, so each is parsed once, by its handler. The standard health and reflection
+services support load balancers and ``grpcurl``. Reflection omits the internal peer service.
 """
 
 import asyncio
@@ -39,13 +39,13 @@ SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),
     ("grpc.max_receive_message_length", PEER_MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", PEER_MESSAGE_BYTES_MAX),
-    # Clients ping every few seconds; the defaults call that abuse and hang up.
+    # Clients ping every few seconds, which gRPC's defaults would treat as abuse.
     ("grpc.http2.min_ping_interval_without_data_ms", 500),
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
-    # gRPC would answer a crowd CANCELLED, and before us: who is refused shall hear why.
+    # With the default limits, gRPC cancels a burst of calls before we can return a useful error.
     ("grpc.server.max_pending_requests", 16_384),
     ("grpc.server.max_pending_requests_hard_limit", 32_768),
 )
@@ -61,26 +61,26 @@ Streaming: TypeAlias = Callable[[bytes, ServicerContext], Awaitable[None]]
 
 
 class HttpSide(Protocol):
-    """Who answers HTTP/1.1."""
+    """The HTTP/1.1 server."""
 
     def protocol(self) -> asyncio.Protocol:
-        """That of a new connection."""
+        """Return the protocol for a new connection."""
         ...
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Close all connections."""
         ...
 
 
 class GrpcOnly(Protocol):
-    """Handlers by method for callers who know nothing but gRPC: ``kvorum.v1.Store``."""
+    """The handlers of ``kvorum.v1.Store`` by method, which are available only over gRPC."""
 
     answers: dict[str, Callable[[bytes, GrpcContext], Awaitable[bytes]]]
     downloads: dict[str, Callable[[bytes, GrpcContext], Awaitable[None]]]
 
 
 class Server:
-    """Serves from :meth:`start` to :meth:`stop`."""
+    """Serves all protocols from :meth:`start` until :meth:`stop`."""
 
     def __init__(
         self,
@@ -126,12 +126,12 @@ class Server:
         self._health = HealthServicer()
         self._is_serving = False
         self._health_changed = asyncio.Event()
-        self._telling: asyncio.Task[None]
+        self._health_task: asyncio.Task[None]
 
     async def start(self) -> None:
-        """Returns once everybody can connect; raises PortInUse when the address cannot be had."""
-        self._offer_grpc()
-        self._describe()
+        """Start serving. Raise PortInUse if the listen address cannot be bound."""
+        self._register_grpc_handlers()
+        self._register_standard_services()
         self._grpc.add_insecure_port(f"unix:{self._sockets.socket(GRPC_SOCKET)}")
         await self._publish_health()
         await self._grpc.start()
@@ -141,7 +141,7 @@ class Server:
             await self._grpc.stop(None)
             self._sockets.close()
             raise
-        self._telling = asyncio.create_task(self._tell_health())
+        self._health_task = asyncio.create_task(self._publish_health_changes())
 
     def _make_listener(
         self,
@@ -181,22 +181,22 @@ class Server:
         self._listener.close_revoked()
 
     def set_serving(self, is_serving: bool) -> None:
-        """What the health service answers from now on, and tells those who watch it."""
+        """Set the status that the health service returns and sends to its watchers."""
         if is_serving != self._is_serving:
             self._is_serving = is_serving
             self._health_changed.set()
 
     async def stop(self, grace_seconds: float) -> None:
-        """Ends all connections."""
+        """Close all connections."""
         self._listener.stop_accepting()
-        self._telling.cancel()
+        self._health_task.cancel()
         await self._http.close()
         await self._health.enter_graceful_shutdown()
         await self._grpc.stop(grace_seconds)
         await self._listener.close()
         self._sockets.close()
 
-    def _offer_grpc(self) -> None:
+    def _register_grpc_handlers(self) -> None:
         methods: dict[str, dict[str, grpc.RpcMethodHandler[bytes, bytes]]] = {}
         for handlers, make in (
             (self._streams, grpc.stream_stream_rpc_method_handler),
@@ -216,14 +216,14 @@ class Server:
             ]
         )
 
-    def _describe(self) -> None:
-        """Health and reflection."""
+    def _register_standard_services(self) -> None:
+        """Register the health and reflection services."""
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._grpc)
         reflection.enable_server_reflection(
             (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), self._grpc
         )
 
-    async def _tell_health(self) -> None:
+    async def _publish_health_changes(self) -> None:
         while await self._health_changed.wait():
             self._health_changed.clear()
             await self._publish_health()
@@ -236,7 +236,7 @@ class Server:
 
 
 def answering(handler: Answering) -> Handler:
-    """A stream for a handler that takes one message and returns one."""
+    """Adapt a unary handler to the stream interface."""
 
     async def handle(_: None, context: ServicerContext) -> None:
         request = await context.read()
@@ -247,7 +247,7 @@ def answering(handler: Answering) -> Handler:
 
 
 def streaming(handler: Streaming) -> Handler:
-    """A stream for a handler that takes one message and writes many."""
+    """Adapt a server-streaming handler to the stream interface."""
 
     async def handle(_: None, context: ServicerContext) -> None:
         request = await context.read()

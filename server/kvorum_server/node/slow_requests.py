@@ -1,4 +1,4 @@
-"""The log of slow requests: what took long, how long, and where the time went."""
+"""Logs slow requests with a breakdown of their latency."""
 
 from collections.abc import Sequence
 
@@ -8,36 +8,36 @@ from kvorum_server.events import Served
 from kvorum_server.types import OperatorLog
 
 LINES_PER_SECOND = 5
-"""A node that is slow for everybody does not also fill its log."""
+"""A rate limit, so that a node on which every request is slow does not flood its log."""
 
 
 class SlowRequests:
-    """``limit_seconds`` 0: nothing is slow."""
+    """Logs requests that take at least ``limit_seconds``. A limit of 0 disables the log."""
 
     def __init__(self, limit_seconds: float, log: OperatorLog) -> None:
         self._limit_seconds = limit_seconds
         self._log = log
         self._second = 0
         self._lines = 0
-        self._untold = 0
+        self._suppressed = 0
 
     def look(self, answered: Sequence[Served], now: float) -> None:
-        """Logs what was slow of the requests that were answered by ``now``."""
+        """Log the slow requests among `answered`, which were answered at `now`."""
         if self._limit_seconds:
             for served in answered:
                 if now - served.arrived_at >= self._limit_seconds:
-                    self._tell(served, now)
+                    self._log_request(served, now)
 
-    def _tell(self, served: Served, now: float) -> None:
+    def _log_request(self, served: Served, now: float) -> None:
         if int(now) != self._second:
             self._second, self._lines = int(now), 0
         self._lines += 1
         if self._lines > LINES_PER_SECOND:
-            self._untold += 1
+            self._suppressed += 1
             return
         details: dict[str, int] = {"requests": served.count} if served.count > 1 else {}
-        if self._untold:
-            details["untold"], self._untold = self._untold, 0
+        if self._suppressed:
+            details["untold"], self._suppressed = self._suppressed, 0
         self._log.warning(
             "slow request",
             operation=served.operation,
@@ -50,16 +50,15 @@ class SlowRequests:
 
 
 def stages(served: Served, now: float) -> dict[str, float]:
-    """Where the time went, in seconds; what is not known counts to the stage after it.
+    """Return the seconds spent in each stage. An unmeasured stage is added to the next one.
 
-    ``queue`` is the time until a turn took it in, ``disk`` the log of the leader, ``peers`` what a
-    quorum took longer than that, ``apply`` everything after it. A read needs a quorum, too, and no
-    disk.
+    ``queue`` is the wait for a turn, ``disk`` the leader's log write, ``peers`` the additional wait
+    for a quorum, and ``apply`` the remainder. A read has only ``peers`` and ``read``.
     """
     agreed_at = served.agreed_at or served.taken_at
     if isinstance(served.example, Query):
         return {"peers": agreed_at - served.arrived_at, "read": now - agreed_at}
-    # Others may have been quicker than the leader's own disk.
+    # A quorum of followers may be faster than the leader's own disk.
     durable_at = min(served.durable_at or served.taken_at, agreed_at)
     return {
         "queue": served.taken_at - served.arrived_at,
@@ -70,7 +69,7 @@ def stages(served: Served, now: float) -> dict[str, float]:
 
 
 def key_of(example: Submission | Query) -> str:
-    """The key that a request is about, or the beginning of its range; empty where it has none.
+    """Return the key of a request or the start of its range, or an empty string.
 
     >>> from kvorum_proto.command_pb2 import Get, Put
     >>> key_of(Query(get=Get(key=b"orders/7"))), key_of(Submission(put=Put(key=b"\\xff")))

@@ -1,14 +1,13 @@
-"""Whether a node may begin: what it was told against what its data directory holds.
+"""Checks a node's options against its data directory at startup.
 
-A directory that belongs to no cluster yet says nothing, so the node has to be told how it gets one:
-by the names of the nodes of a new one, or by members of a running one. Afterwards the bootstrap
-record in the directory decides, and what a node is told may repeat it or be left out, never
-contradict it: somebody who asks for another protocol, other nodes or another name believes to have
-another cluster before him, and should hear so before it serves. Addresses are no contradiction:
-nodes are who they are wherever they listen, and another address is where one has moved.
+If the directory has no cluster yet, the options must name either the nodes of a new cluster or
+members of a running one. After that, the bootstrap record in the directory is authoritative.
+Options may repeat it or be omitted, but must not contradict it: a different protocol, node list or
+name suggests that the operator has the wrong cluster in mind. A different address is allowed and
+means that the node has moved.
 
-Everything wrong is a ConfigError, one line with the remedy. What nodes find out about each other
-only when they meet is in ``peers/handshake.py``.
+Every failure is a one-line ConfigError with a remedy. Checks that need another node are in
+``peers/handshake.py``.
 """
 
 from collections.abc import Mapping
@@ -22,10 +21,7 @@ from kvorum_server.placement.bootstrap import choices_of, choices_told
 
 
 def check_first_start(config: Config, initial_cluster: InitialCluster | None) -> None:
-    """For a node that belongs to no cluster and joins none: it must be one of those that found one.
-
-    Raises ConfigError.
-    """
+    """Raise ConfigError unless the options are valid for an initial node of a new cluster."""
     if initial_cluster is None:
         raise ConfigError(
             "initial_cluster is missing; name the nodes of a new cluster, this one included: "
@@ -35,33 +31,31 @@ def check_first_start(config: Config, initial_cluster: InitialCluster | None) ->
     if config.name not in initial_cluster.addresses:
         raise ConfigError(f"name is {config.name!r}, which initial_cluster does not name")
     replicas = min(config.replicas, len(initial_cluster.members))
-    flaw = flaw_in_write_quorum(config.write_quorum, replicas=replicas, protocol=config.protocol)
-    if flaw:
-        raise ConfigError(flaw)
+    problem = flaw_in_write_quorum(config.write_quorum, replicas=replicas, protocol=config.protocol)
+    if problem:
+        raise ConfigError(problem)
 
 
 def check_restart(
     config: Config, initial_cluster: InitialCluster | None, bootstrap: Bootstrap, own_name: str
 ) -> None:
-    """For a node whose directory belongs to a cluster, in which it is called ``own_name``; empty
-    when it does not know.
+    """Raise ConfigError if the options contradict the cluster in the data directory.
 
-    Raises ConfigError.
+    `own_name` is the node's name in that cluster, or empty if it is unknown.
     """
     names = {member.name for member in bootstrap.members}
     if initial_cluster is not None and names != set(initial_cluster.addresses):
         known = ",".join(f"{member.name}={member.address}" for member in bootstrap.members)
         raise ConfigError(
-            f"initial_cluster disagrees with the data in {config.data}, which began as "
-            f"{known}; name these nodes, at the addresses that they have today, or choose another "
-            "--data directory"
+            f"initial_cluster disagrees with the data in {config.data}, which began as {known}; "
+            "name these nodes, at their current addresses, or choose another --data directory"
         )
     kept = choices_of(bootstrap)
-    for option, told in choices_told(config, founds=False).items():
-        if told != kept[option]:
+    for option, configured in choices_told(config, founds=False).items():
+        if configured != kept[option]:
             raise ConfigError(
-                f"{option} is {told}, but the cluster of {config.data} has {kept[option]} for its "
-                "life; leave the option out, or choose another --data directory"
+                f"{option} is {configured}, but the cluster of {config.data} has {kept[option]}, "
+                "which cannot be changed; leave the option out, or choose another --data directory"
             )
     if own_name not in ("", config.name):
         raise ConfigError(
@@ -73,22 +67,22 @@ def check_restart(
 def moved_members(
     initial_cluster: InitialCluster | None, bootstrap: Bootstrap | None
 ) -> Mapping[str, str]:
-    """The members that the operator names with other addresses than the cluster began with."""
+    """Return the members whose configured address differs from the bootstrap record."""
     if initial_cluster is None or bootstrap is None:
         return {}
-    born = {member.name: member.address for member in bootstrap.members}
+    initial_addresses = {member.name: member.address for member in bootstrap.members}
     return {
         name: address
         for name, address in initial_cluster.members
-        if born.get(name, address) != address
+        if initial_addresses.get(name, address) != address
     }
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Where others should reach a member that the cluster has at ``known``.
+    """Return the address to advertise for a member that is registered at `known`.
 
-    What an operator says counts. Where a node listens may be how only its own machine sees it, so
-    by itself that moves a node no further than to another port.
+    An explicitly configured address wins. The listen address may be valid only on the local
+    machine, so it can change the port but not the host.
 
     >>> here = Config(listen="10.0.0.1:7500")
     >>> address_of_member(here, {}, "10.0.0.1:7400"), address_of_member(here, {}, "db1:7400")
@@ -101,9 +95,7 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
 
 
 def address_warning(config: Config, address: str) -> str:
-    """What an operator should know when a member listens elsewhere than where others reach it, by
-    IP address both; empty when nothing is odd.
-    """
+    """Return a warning if the node listens on a different IP address than it advertises."""
     hosts = [split_address(each)[0] for each in (config.listen, address)]
     if hosts[0] == hosts[1] or not all(map(is_literal, hosts)) or is_everywhere(config.listen):
         return ""

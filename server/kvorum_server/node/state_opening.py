@@ -1,17 +1,16 @@
-"""Opening the state of a node, and what becomes of one that is damaged while the log is intact.
+"""Opens a node's state, and replaces a corrupt state if the log is intact.
 
-Rows are only a copy of what the log says, so a node that has lost them is still itself: it keeps
-its identity, its log and its vote. The old directory is moved into quarantine, never deleted; the
-node begins with an empty one, makes again what its own log still tells from the beginning, and gets
-the rest from its peers (``lost_state.py``). While that lasts it acknowledges and votes, but neither
-leads nor serves, and ``status`` has an alarm.
+The rows are derived from the log, so a node that loses them keeps its identity, log and vote. The
+old state directory is quarantined, never deleted. The node starts with an empty state, replays each
+log that is still complete, and gets the rest from its peers (``storage/lost_state.py``). Meanwhile
+it acknowledges entries and votes, but does not lead or serve, and its status has an alarm.
 
-Three things count as damage: files that the engine cannot open or rows it cannot read, rows that
-contradict each other, and a state that ends before a checkpoint that was durable. A disk that is
-full or refuses access is none. What a running node finds, it notes beside the state before it
-stops, so that the next start knows.
+The state is corrupt if the engine cannot read its files or rows, if rows contradict each other, or
+if the state ends before a durable checkpoint. A full disk or a permission error is not corruption.
+A running node that detects corruption writes a note next to the state before it stops, for the next
+start.
 
-Where no other voter exists, nothing is moved and the node says so: only a backup helps.
+If there is no other voter, nothing is moved, and the error asks the operator to restore a backup.
 """
 
 import contextlib
@@ -51,7 +50,7 @@ from kvorum_server.storage.rows import DamagedRows
 
 
 def is_state_damage(error: Exception) -> bool:
-    """Whether an error says that the rows cannot be trusted, and nothing else."""
+    """Return whether `error` means that the rows, and only the rows, are corrupt."""
     if isinstance(error, EngineDamage):
         return error.is_rot
     return isinstance(error, StateDamaged | DamagedRows)
@@ -60,8 +59,9 @@ def is_state_damage(error: Exception) -> bool:
 def open_directory(
     config: Config, *, may_join: bool, moved: Callable[[StorageError, Path], None]
 ) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-    """The log of a data directory, the engine, and a Host on both; see ``open_log`` for
-    ``may_join`` and ``open_state`` for ``moved``. Raises StorageError.
+    """Open the log, the engine and the ReplicaManager. Raise StorageError on failure.
+
+    See ``open_log`` for `may_join` and ``open_state`` for `moved`.
     """
     opened = open_log(
         config.data,
@@ -96,7 +96,7 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """The engine writes some files when it opens: on a full disk in place of a spare segment."""
+    """Open the state. If the disk is full, delete a spare log segment and retry once."""
     try:
         return open_state(config, opened.recovered, moved)
     except NoRoom:
@@ -112,10 +112,10 @@ def _new_identity() -> int:
 def open_state(
     config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """The engine of a data directory and a Host on it; on an empty one if the state is damaged.
+    """Open the engine and the ReplicaManager, starting from an empty state if it is corrupt.
 
-    ``moved`` is told what was wrong and where the damaged state is now. Raises WalDamage when it is
-    the log that the state shows to be damaged, another StorageError when neither can be opened.
+    `moved` receives the error and the quarantine path. Raise WalDamage if the state shows that the
+    log is corrupt, or another StorageError if the state cannot be opened.
     """
     check_owner(config.data, recovered.identity)
     if any(not replica.state_lost for replica in recovered.replicas.values()):
@@ -141,9 +141,9 @@ def open_state(
 
 
 def leave_note(config: Config, error: StorageError) -> None:
-    """A node stops over an error: if its state is damaged, the next start has to know."""
+    """Record state corruption for the next start, if `error` indicates it."""
     if is_state_damage(error):
-        # A disk that takes no note either is not made better by another error.
+        # If the note cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):
             note_damage(config.data, error)
 

@@ -1,8 +1,7 @@
-"""What a node says of itself when asked; it needs no quorum and changes nothing.
+"""Builds a node's status. This needs no quorum and changes nothing.
 
-Everything is read from the Host between two turns, so that the figures of one answer belong
-together. What other nodes think, who is really the leader, for instance, is not known here: the CLI
-asks every node and puts the answers side by side.
+All values are read between two turns, so they are consistent with each other. They reflect only
+this node's view, for example of the leader. The CLI queries every node and compares the responses.
 """
 
 import resource
@@ -34,8 +33,8 @@ UINT32_MAX = (1 << 32) - 1
 PAGE_BYTES = resource.getpagesize()
 
 
-def node_status(node: "Node", question: StatusRequest | None = None) -> StatusResponse:
-    """The answer to ``Cluster.Status``."""
+def node_status(node: "Node", request: StatusRequest | None = None) -> StatusResponse:
+    """Return the response to ``Cluster.Status``."""
     core, manager = node.core, node.core.manager
     bootstrap = manager.bootstrap
     engine = core.engine.stats()
@@ -81,7 +80,7 @@ def node_status(node: "Node", question: StatusRequest | None = None) -> StatusRe
         compiled=IS_COMPILED,
         wall_time=time.time(),
         clock_steps=node.clock_steps.count,
-        activity=node.recent_activity() if question and question.activity else (),
+        activity=node.recent_activity() if request and request.activity else (),
     )
     _add_security(status, node)
     return status
@@ -109,7 +108,7 @@ def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str:
 
 
 def member_statuses(node: "Node") -> list[MemberStatus]:
-    """Everybody whom the catalog knows, those who are expected last."""
+    """Return the status of all members in the catalog, followed by the expected nodes."""
     manager, round_trips, now = node.core.manager, node.round_trips(), node.now
     catalog = manager.directory.catalog
     if catalog is None:
@@ -146,7 +145,7 @@ def member_statuses(node: "Node") -> list[MemberStatus]:
 
 
 def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | None:
-    """What a backup says of the cluster; None while the node belongs to none."""
+    """Return the backup header for this cluster, or None if the node has no cluster."""
     bootstrap = manager.bootstrap
     if bootstrap is None:
         return None
@@ -163,7 +162,7 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
 
 
 def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
-    """What an operator should look into; an alarm goes by itself when its reason has gone."""
+    """Return the conditions that need an operator's attention. Each clears automatically."""
     found = []
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
@@ -183,7 +182,7 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
 
 
 def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus:
-    """One replica, for the table of groups."""
+    """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
     verdict = replica.comparison.verdict
@@ -223,7 +222,7 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:
-    """The configuration in force, by replica id."""
+    """Return the members of the current configuration, ordered by replica id."""
     configuration = status.configuration
     return [
         ReplicaStatus(
@@ -242,7 +241,7 @@ def replica_statuses(status: Status) -> list[ReplicaStatus]:
 
 
 def resident_bytes() -> int:
-    """Memory of this process that is in RAM: now on Linux, the highest so far elsewhere."""
+    """Return the resident memory of this process: current on Linux, peak elsewhere."""
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * PAGE_BYTES

@@ -1,22 +1,21 @@
-"""When ticks are due and which of them count: a node that stood still must not blame its leader.
+"""Schedules ticks so that a stalled node does not start a needless election.
 
-A process can be stopped, swapped out, starved of its processor, or held up by a collection of
-garbage. When it goes on, its clock has jumped, and it has not heard its leader for that long
-because it could not hear anybody. So time is counted in ticks that the node has lived through:
+A process can be suspended, swapped out, starved of CPU or paused by garbage collection. When it
+resumes, its clock has jumped, and it has received nothing from its leader only because it was not
+running. Time is therefore counted in ticks during which the node ran:
 
--   a late tick counts once, however much time has passed, and missed ones are not made up for;
--   a tick that comes later than half an election timeout shows that the node *stood still*. It does
-    not count at all, and the next one comes a full tick later: what waited on the sockets is taken
-    in meanwhile, so that a follower has heard its leader before it can think of campaigning.
+- A late tick counts once. Missed ticks are not made up.
+- A tick that is late by half an election timeout or more indicates a stall. It does not count, and
+  the next tick comes a full interval later. This lets a follower read its leader's pending messages
+  before it can campaign.
+- Two consecutive ticks are never both discarded, because a node that is always late is still alive
+  and may be the only one.
 
-Never are two in a row left out: a node that is always late is slow, but it lives, and it is the
-only one perhaps.
+Ticks without any work may be skipped (``rest``); the node wakes up for the first tick after them.
+Skipped ticks count normally, unless the wake-up detects a stall.
 
-Ticks in which nothing is due may be *rested* through: the node is woken for the first one after
-them. They count like others, but not one of them when it wakes as late as that.
-
-For a leader that stood still nothing is needed here: it serves no read without a new round, and a
-later term makes it step down. No clock inside; all times are seconds of a monotonic one.
+A stalled leader needs no special handling: it serves no read without a new heartbeat round, and it
+steps down when it sees a higher term. This module reads no clock. All times are monotonic seconds.
 """
 
 from collections import deque
@@ -25,7 +24,7 @@ LAG_WINDOW_SECONDS = 10.0
 
 
 class TickClock:
-    """The ticks of one node.
+    """The tick schedule of one node.
 
     >>> clock = TickClock(tick_seconds=0.025, stall_seconds=0.25, now=100.0)
     >>> clock.tick(100.0), clock.next_at
@@ -35,34 +34,34 @@ class TickClock:
     """
 
     def __init__(self, *, tick_seconds: float, stall_seconds: float, now: float) -> None:
-        assert stall_seconds > tick_seconds, "a tick that is a little late is no stall"
+        assert stall_seconds > tick_seconds, "the stall threshold must exceed one tick"
         self._tick_seconds = tick_seconds
         self._stall_seconds = stall_seconds
         self._lags: deque[tuple[float, float]] = deque()
         self._resting = 0
         self.next_at = now
-        """When the first tick is due that was not counted yet."""
+        """The time of the first tick that has not been counted yet."""
         self.lag_seconds = 0.0
-        """How late the last tick came."""
+        """The delay of the last tick."""
         self.has_stalled = False
-        """Whether the last tick found that the node had stood still."""
+        """Whether the last tick detected a stall."""
 
     def rest(self, ticks: int) -> None:
-        """Nothing is due in so many ticks, from ``next_at`` on."""
+        """Skip the next `ticks` ticks, starting at ``next_at``."""
         self._resting = ticks
 
     @property
     def is_resting(self) -> bool:
-        """Whether ticks may have passed that nobody has counted yet."""
+        """Whether there may be skipped ticks that have not been counted yet."""
         return self._resting > 0
 
     @property
     def wakes_at(self) -> float:
-        """When the next tick is due that is not rested through."""
+        """The time of the next tick that is not skipped."""
         return self.next_at + self._resting * self._tick_seconds
 
     def rested(self, now: float) -> int:
-        """How many ticks have passed at rest since this was asked last."""
+        """Return the number of skipped ticks that have elapsed since the last call."""
         late = now - self.next_at
         if not self._resting or late < 0 or now - self.wakes_at >= self._stall_seconds:
             return 0
@@ -72,7 +71,7 @@ class TickClock:
         return passed
 
     def tick(self, now: float) -> bool:
-        """A tick has come; whether it counts. ``next_at`` says when the next one is due."""
+        """Record a tick, update ``next_at``, and return whether the tick counts."""
         self._resting = 0
         lag = self.lag_seconds = now - self.next_at
         self._lags.append((now, lag))

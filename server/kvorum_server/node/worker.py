@@ -1,9 +1,9 @@
-"""A thread for the calls that wait for the disk, so that the event loop does not.
+"""A thread for blocking disk calls, which keeps them off the event loop.
 
-``fdatasync`` and a flush of the engine take as long as the device takes and release the GIL
-meanwhile. Each has a worker of its own: one thread, one call after the other, outcomes handed back
-to the event loop. A call that raises ends its worker for good, because what failed says nothing
-about the disk that the next call would rely on; what becomes of the node is decided in the loop.
+``fdatasync`` and an engine flush block on the device and release the GIL. Each has its own worker,
+which runs calls one at a time and reports results to the event loop. An exception stops the worker
+permanently, because the state of the disk is then unknown. The event loop decides what happens to
+the node.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 
 class Worker:
-    """Made and stopped on the event loop, where ``failed`` and all ``done`` run."""
+    """Created and stopped on the event loop, which also runs ``failed`` and every ``done``."""
 
     def __init__(self, name: str, failed: Callable[[BaseException], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -25,7 +25,7 @@ class Worker:
         self._thread.start()
 
     def submit(self, call: Callable[[], None], done: Callable[[], None]) -> None:
-        """Runs ``call`` in the thread, then ``done`` in the event loop."""
+        """Run `call` in the thread, then `done` on the event loop."""
         self._calls.put((call, done))
 
     def _run(self) -> None:
@@ -42,11 +42,11 @@ class Worker:
         if not self._is_stopped:
             try:
                 done()
-            except BaseException as error:  # noqa: BLE001 - a bug or a broken machine: stop
+            except BaseException as error:  # noqa: BLE001 - a bug or hardware fault stops the node
                 self._failed(error)
 
     def stop(self) -> None:
-        """Finishes what was submitted and ends the thread; nobody is told of it any more."""
+        """Finish the submitted calls without running their callbacks, and stop the thread."""
         self._is_stopped = True
         self._calls.put(None)
         self._thread.join()

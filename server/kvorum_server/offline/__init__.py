@@ -1,11 +1,13 @@
-"""Tools for data directories that no node is running on: ``kvorum-server verify ...``.
+"""Offline tools for the data directory of a stopped node, such as ``kvorum-server verify``.
 
-A tool is a module with ``main(arguments) -> int``, the exit code; ``TOOLS`` names them. They read
-and write through the same log, engine and rows as a node does, so what they leave behind is what a
-node would have left. Like the node they tell what an operator can put right in one line on standard
-error: exit code 2 for a wrong option, 1 for everything else. Only ``verify`` ends with 2 whenever
-it could not look, because its 1 means damage. What they tell programs is one JSON object on a line
-of standard output.
+Each tool is a module, listed in ``TOOLS``, whose ``main(arguments)`` returns the exit code. The
+tools use the same log, engine and row code as a node, so they leave a directory that a node could
+have written.
+
+An error that an operator can fix is printed as one line on standard error. The exit code is 2 for
+an invalid option and 1 otherwise. ``verify`` is the exception: it exits with 1 for corruption and
+with 2 whenever it could not run the check. Machine-readable output is one JSON object per line on
+standard output.
 """
 
 import argparse
@@ -26,37 +28,37 @@ TOOLS = {
     "restore": "kvorum_server.offline.restore",
     "token": "kvorum_server.offline.token",
 }
-"""Subcommand -> module. A module is imported when it is asked for: a node needs none of them."""
+"""The module of each subcommand. It is imported on demand, because a node needs none of them."""
 
 
 class ToolRefused(Exception):
-    """This directory is not fit for what was asked; one line that says why and what to do."""
+    """The operation is not possible on this directory. The message gives reason and remedy."""
 
 
 class ToolOptions(argparse.ArgumentParser):
-    """The options of a tool; what is wrong with them is a ConfigError, one line."""
+    """An argument parser that raises a one-line ConfigError for invalid options."""
 
     def __init__(self, tool: str, description: str) -> None:
         super().__init__(prog=f"kvorum-server {tool}", description=description, allow_abbrev=False)
 
     def error(self, message: str) -> NoReturn:
-        """Called by argparse. Raises ConfigError."""
+        """Raise ConfigError instead of exiting."""
         raise ConfigError(f"{message}; see '{self.prog} --help'")
 
 
 def path_of(word: str) -> Path:
-    """A path as an option gives it; ``~`` is the home directory also behind ``--data=``."""
+    """Return an option value as a path, expanding ``~`` even in the form ``--data=~/x``."""
     return expand_home(word, lambda line: print(f"kvorum-server: {line}", file=sys.stderr))
 
 
 def refuse(line: str, code: int) -> int:
-    """Says in one line why a tool did not do it; returns the exit code."""
+    """Print `line` as a one-line error and return the exit code `code`."""
     print(f"kvorum-server: {shorten(' '.join(line.split()))}", file=sys.stderr, flush=True)
     return code
 
 
 def run(tool: str, arguments: Sequence[str]) -> int:
-    """The exit code of a tool that ``TOOLS`` names."""
+    """Run a tool from ``TOOLS`` and return its exit code."""
     refused = 2 if tool == "verify" else 1
     try:
         code = importlib.import_module(TOOLS[tool]).main(arguments)
@@ -67,5 +69,5 @@ def run(tool: str, arguments: Sequence[str]) -> int:
     except OSError as error:
         place = f" {error.filename}" if error.filename else ""
         return refuse(f"cannot read or write{place}: {error.strerror or error}", refused)
-    assert isinstance(code, int), f"{tool} ends with an exit code"
+    assert isinstance(code, int), f"{tool} must return an exit code"
     return code

@@ -1,8 +1,8 @@
-"""From the items of a backup file to the rows of new groups.
+"""Loads the items of a backup file into the rows of new groups.
 
-Every item goes to the partition that its token names. As long as there are as many partitions as
-before, that is the group that it came from, and the new group goes on with the leases, revisions
-and times of the old one.
+Each item goes to the partition that owns its token. If the number of partitions is unchanged, that
+is its original group, and the new group continues with the leases, revisions and log time of the
+old one.
 """
 
 import contextlib
@@ -37,22 +37,22 @@ from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 
 FLUSH_BYTES = 64 * MIB
-"""Rows that gather in memory before they are flushed."""
+"""The amount of row data to buffer in memory between flushes."""
 PROGRESS_BYTES = 4 * MIB
 
 Report = Callable[[int, int], None]
-"""Told now and then: items restored, bytes of the file read."""
+"""A progress callback that receives the items restored and the file bytes read."""
 
 
 class RestoreRefused(Exception):
-    """This file cannot become this directory; one line that says why and what to do."""
+    """The backup cannot be restored into this directory. The message gives reason and remedy."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A group as this node sees it: the replica that it holds, if any, and the space of its rows.
+    """A restored group on this node: its local replica, if any, and the space of its rows.
 
-    ``meta`` is where the group begins; the catalog begins with nothing.
+    ``meta`` is the group's starting position. The catalog has none.
     """
 
     configuration: Configuration
@@ -62,7 +62,7 @@ class RestoredGroup:
 
 
 class Loading:
-    """Reads the file into the rows of a new engine; ``places`` learn where their groups begin."""
+    """Reads a backup into a new engine and sets the starting position of each of ``places``."""
 
     def __init__(
         self,
@@ -81,24 +81,24 @@ class Loading:
         self._report = report
         self._partitions = len(places) - 1
         self._is_same = self._partitions == reader.header.partitions
-        """Whether every key stays in the group that it was in."""
+        """Whether every key stays in its original group."""
         self._unflushed_bytes = 0
         self._reported_bytes = 0
         self._items = 0
         self._last_key = b""
         self._saved: dict[GroupId, BackupGroup] = {}
-        """The groups of the file that have been read."""
+        """The backup's groups that have been read so far."""
         self._old_leases: dict[int, BackupLease] = {}
-        """The leases of the group that is being read."""
+        """The leases of the group being read."""
         self._leases: dict[GroupId, dict[int, BackupLease]] = {group: {} for group in places}
-        """Those of the new groups."""
+        """The leases of each new group."""
 
     def run(self) -> int:
-        """The number of items, when all rows are durable."""
+        """Load and flush all rows, and return the number of items."""
         try:
             with contextlib.closing(RocksEngine(self._path, Config())) as engine:
                 self._load(engine)
-                self._begin_groups(engine)
+                self._finish_groups(engine)
                 engine.flush()
         except EngineDamage as error:
             raise RestoreRefused(f"cannot write {self._path}: {error.reason}") from error
@@ -109,7 +109,7 @@ class Loading:
         for block in self._reader.blocks():
             if isinstance(block, BackupGroup):
                 saved = block
-                self._begin_reading(saved)
+                self._start_group(saved)
             elif isinstance(block, LeasesBlock):
                 self._read_leases(saved, block)
             else:
@@ -121,9 +121,9 @@ class Loading:
             if group not in self._saved:
                 raise self._damaged(f"it lacks group {group}")
 
-    def _begin_reading(self, saved: BackupGroup) -> None:
+    def _start_group(self, saved: BackupGroup) -> None:
         if not CATALOG_GROUP < saved.group <= self._reader.header.partitions:
-            raise self._damaged(f"it has a group {saved.group}, which its header does not know")
+            raise self._damaged(f"it has a group {saved.group}, which is not in its header")
         reason = impossible(saved)
         if reason is not None:
             raise self._damaged(reason)
@@ -161,7 +161,7 @@ class Loading:
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
-        """Items by their new groups, with the leases that they have there."""
+        """Group `items` by their new group, and assign new lease ids if needed."""
         if self._is_same:
             return {old_group: list(items)}
         spread: dict[GroupId, list[BackupItem]] = {}
@@ -174,14 +174,13 @@ class Loading:
             spread.setdefault(group, []).append(item)
         return spread
 
-    def _begin_groups(self, engine: RocksEngine) -> None:
-        """Everything is read: says where each new group begins, and what leases it has.
+    def _finish_groups(self, engine: RocksEngine) -> None:
+        """Write the starting position and the leases of each new group, after all items are read.
 
-        With another number of partitions a new group gets items of many old ones. What these
-        counted, each for itself, has to go on without repeating anything, so all new groups begin
-        beyond the farthest of the old ones. Leases of different groups may have the same id: they
-        get new ones, and only those with keys come along. Whoever held one in the old cluster has
-        to ask for another.
+        If the number of partitions changes, a new group gets items from several old groups. No
+        revision, index, term or log time may repeat, so all new groups start beyond the maximum of
+        the old ones. Lease ids of different groups may collide, so leases get new ids, and only
+        leases with keys are kept. Their holders must request new leases.
         """
         farthest = BackupGroup(
             revision=max(saved.revision for saved in self._saved.values()),
@@ -204,6 +203,6 @@ class Loading:
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:
-    """An id that no lease of another group gets, the same on every node."""
+    """Return a new lease id that is unique across groups and the same on every node."""
     digest = blake2b(b"%d %d" % (old_group, lease), digest_size=8).digest()
     return int.from_bytes(digest, "big") >> 1 or 1

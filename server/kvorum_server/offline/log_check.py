@@ -1,12 +1,12 @@
-"""The check of a write-ahead log that nobody uses: every segment, write, record and entry.
+"""Verifies every segment, write, record and entry of the write-ahead log of a stopped node.
 
-The pass is the one that a start makes (``storage/recovery.py``), so what it calls damage is what a
-start would refuse: checksums, the chain of writes, durable claims, the copies of the live state at
-the head of each segment, records that cannot follow each other, entries that are missing. What is
-looked at here in addition is what a start takes on trust until it applies it: that every entry
-parses as what its kind says, and that neither terms nor log time fall along a log.
+The check uses the same pass as startup (``storage/recovery.py``), so it reports the corruption that
+startup would reject: bad checksums, a broken chain of writes, unmet claims, a wrong live state at
+the start of a segment, contradictory records and missing entries. It also checks what startup
+leaves until apply: that each entry parses according to its kind, and that terms and log time never
+decrease.
 
-Nothing is changed, not even what a start would cut: a torn tail is a note.
+The check changes nothing. A torn tail is reported as a note and is not truncated.
 """
 
 from collections import Counter
@@ -28,10 +28,10 @@ from kvorum_server.types import FEATURE_LEVEL, Configuration, Entry, EntryKind, 
 
 @dataclass(slots=True)
 class LogCheck:
-    """What the log holds and what is wrong with it.
+    """The contents of a log and the problems found in it.
 
-    ``replicas`` is empty when the log is damaged: what its records add up to is not known then.
-    ``places`` has file and offset of the record of each entry that was met.
+    ``replicas`` is empty if the log is corrupt, because the replica states are then unknown.
+    ``places`` maps each entry to the file and offset of its record.
     """
 
     findings: Findings
@@ -44,8 +44,8 @@ class LogCheck:
     entries: int = 0
 
     def run(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> None:
-        """Reads everything; damage goes to ``findings``. Raises NewerFormat and OSError."""
-        self.reading.on_record = self._look_at
+        """Read the whole log and add corruption to ``findings``. Raise NewerFormat or OSError."""
+        self.reading.on_record = self._check_record
         try:
             self.files = self.reading.read(disk, advanced)
             if self.files:
@@ -59,7 +59,7 @@ class LogCheck:
 
     @property
     def used_segments(self) -> int:
-        """Segments that hold something."""
+        """The number of segments that contain data."""
         return sum(1 for file in self.files if file.number <= self.reading.end.segment)
 
     def _recovered(self) -> dict[GroupId, RecoveredReplica]:
@@ -70,7 +70,7 @@ class LogCheck:
         )
         return found.recovered_replicas()
 
-    def _look_at(self, file: str, offset: int, record: Record) -> None:
+    def _check_record(self, file: str, offset: int, record: Record) -> None:
         self.records[type(record).__name__] += 1
         if not isinstance(record, EntriesAppended):
             return
@@ -109,12 +109,12 @@ class LogCheck:
             if torn:
                 self.notes.append(
                     f"{LOG_DIRECTORY}/{file.name} at byte {start}: a torn tail of {len(torn)} "
-                    "bytes, never acknowledged to anybody; the next start cuts it"
+                    "bytes that were never acknowledged; the next start truncates it"
                 )
 
 
 def newest_configuration(replica: RecoveredReplica) -> Configuration:
-    """The one in force: the newest in the log, committed or not. Damaged ones do not count here."""
+    """Return the newest valid configuration in the log, whether or not it is committed."""
     for entry in reversed(replica.entries):
         if entry.kind is EntryKind.CONFIGURATION and entry_fault(entry) is None:
             return Configuration.decode(entry.payload)
@@ -122,7 +122,7 @@ def newest_configuration(replica: RecoveredReplica) -> Configuration:
 
 
 def entry_fault(entry: Entry) -> str | None:
-    """Why an entry is not what its kind says; None when it is.
+    """Return why `entry` is not valid for its kind, or None if it is valid.
 
     >>> entry_fault(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
     'does not parse as a configuration'

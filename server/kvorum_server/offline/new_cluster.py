@@ -1,10 +1,10 @@
-"""``recover --force-new-cluster``: a new cluster on what one node of a lost one holds.
+"""``recover --force-new-cluster``: creates a new cluster from one surviving node.
 
-When a majority is lost for ever, nobody may commit or elect, and rightly so: a survivor cannot know
-what the others had acknowledged. This makes the node the only voter of every group. It appends a
-configuration entry of one voter, at a new term; the next start elects itself and commits all that
-is in its log. What only the lost nodes had is lost. Left out: joining what several survivors hold
-(choose the one that holds most).
+After a majority is lost permanently, the cluster cannot commit or elect, because a survivor cannot
+know what the other nodes acknowledged. This tool makes the survivor the only voter of every group
+by appending a configuration entry in a new term. On its next start, the node elects itself and
+commits its whole log. Writes that only the lost nodes had are lost. The data of several survivors
+cannot be merged; choose the one with the most data.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -66,7 +66,7 @@ TRANSACTIONS_SHOWN_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class SurvivorState:
-    """What a survivor has of its cluster. ``founded``: the partitions that begin anew, empty."""
+    """The survivor's data. ``founded`` holds the lost partitions, which are recreated empty."""
 
     survivor: MemberInfo
     others: Sequence[str]
@@ -74,19 +74,19 @@ class SurvivorState:
     held: Mapping[GroupId, RecoveredReplica]
     founded: Mapping[GroupId, RecoveredReplica]
     transactions: Sequence[str]
-    """Lines about those that the loss has torn apart."""
+    """A line for each transaction whose atomicity is affected by the loss."""
     revision: int
-    """The highest that it knows."""
+    """The highest revision in any surviving partition."""
 
 
 def force_new_cluster(
     data: Path, confirm: Callable[[str], str], new_cluster_id: bytes, revision: int
 ) -> str:
-    """Makes the node the first one of a new cluster, whose partitions go on at ``revision``; what
-    to do next, for people.
+    """Make the node the first member of a new cluster, and return instructions for the operator.
 
-    ``confirm`` is shown the warning and returns what the operator typed. Raises ToolRefused when
-    that is not the id of the old cluster or the directory is not fit for it, and StorageError.
+    The partitions continue at `revision` or later. `confirm` receives the warning and returns the
+    operator's input. Raise ToolRefused if that input is not the old cluster id or the directory is
+    unsuitable, or StorageError if the storage fails.
     """
     report = verify(data, lambda what, done, count: None)
     if not report.is_clean:
@@ -99,31 +99,31 @@ def force_new_cluster(
         if state.bootstrap is None:
             raise ToolRefused(f"the node in {data} belongs to no cluster yet: start it instead")
         old = Bootstrap.FromString(state.bootstrap)
-        holding = _look_at(data, old, check)
+        holding = _inspect_survivor(data, old, check)
         typed = confirm(warning_text(old, holding))
         if typed.strip() != old.cluster_id.hex():
             raise ToolRefused(
                 f"{typed.strip()!r} is not the id of the cluster; nothing was changed"
             )
-        records = _founding(holding.founded, check)
-        # A clock may be behind the one of an earlier recovery.
+        records = _replacement_records(holding.founded, check)
+        # The clock may be behind the one used by an earlier recovery.
         revision = revision_after(holding.revision, revision)
         replicas = {**holding.held, **holding.founded}
         records += recovery(old, holding.survivor, replicas, new_cluster_id, revision)
         write_records(disk, records)
     write_lost_nodes(data, holding.others)
     return (
-        f"this node is the first one of the new cluster {new_cluster_id.hex()}; start it with the "
-        "options that it had, look at its data, then bring in others with empty directories: "
-        "kvorum member add"
+        f"this node is the first one of the new cluster {new_cluster_id.hex()}; start it with its "
+        "previous options, check its data, then add other nodes with empty directories: kvorum "
+        "member add"
     )
 
 
-# --- What there is ---
+# --- Inspecting the survivor ---
 
 
-def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
-    """Raises ToolRefused when the node cannot found anything."""
+def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
+    """Return the survivor's state. Raise ToolRefused if it cannot start a new cluster."""
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
         raise ToolRefused(
@@ -146,13 +146,13 @@ def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
         partitions = _partitions(engine, old, held)
         transactions = {group: _open_transactions(one) for group, one in partitions.items()}
         founded = {
-            group: _empty(
+            group: _empty_replica(
                 group,
                 check,
                 survivor.identity,
                 space,
                 write_quorum=old.write_quorum,
-                stamp=_time_of_all_that_waits_for(group, transactions),
+                stamp=_time_after_pending_deadlines(group, transactions),
             )
             for space, group in enumerate(missing, first_space)
         }
@@ -165,14 +165,15 @@ def _look_at(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
-    """A newcomer that has nothing yet is no replica of anything."""
+    """Return whether `replica` is a voter or has data. An empty learner does not count."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 
 
-def _applied(machine: StateMachine, replica: RecoveredReplica) -> None:
-    """All that the log has beyond the rows counts: the recovery commits it. It stays in memory,
-    because nobody flushes the overlay.
+def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
+    """Apply all remaining log entries in memory, because the recovery will commit them.
+
+    The overlay is never flushed, so the state on disk does not change.
     """
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
         if entry.index in replica.skipped:
@@ -181,18 +182,18 @@ def _applied(machine: StateMachine, replica: RecoveredReplica) -> None:
 
 
 def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
-    """The catalog as this node would have it."""
+    """Return the catalog with the node's whole log applied."""
     machine = CatalogMachine(
         space=replica.space, overlay=Overlay(engine), config=Config(), bootstrap=old
     )
-    _applied(machine, replica)
+    _apply_log(machine, replica)
     return machine
 
 
 def _partitions(
     engine: Engine, old: Bootstrap, held: Mapping[GroupId, RecoveredReplica]
 ) -> dict[GroupId, KvMachine]:
-    """The partitions as this node would have them."""
+    """Return the partitions with the node's whole log applied."""
     machines = {}
     config = with_cluster_settings(Config(), old)
     for group, replica in held.items():
@@ -201,22 +202,23 @@ def _partitions(
         machines[group] = KvMachine(
             space=replica.space, overlay=Overlay(engine), config=config, group=group
         )
-        _applied(machines[group], replica)
+        _apply_log(machines[group], replica)
     return machines
 
 
 def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
-    """What a partition knows of transactions that are not over."""
+    """Return the unfinished transactions of a partition."""
     answer = machine.read(Query(transactions=TransactionsQuery()))
-    assert isinstance(answer, Result), "a short answer"
+    assert isinstance(answer, Result), "the query must complete in one step"
     return answer.transactions.transactions
 
 
-def _time_of_all_that_waits_for(
+def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """A log time at which a lost partition would commit nothing more of what waits for its word:
-    begun there, its successor says so at the first question.
+    """Return a log time after the deadline of every transaction pending on the lost `group`.
+
+    A replacement partition that starts at this time aborts them when it is first queried.
     """
     return max(
         (
@@ -232,7 +234,7 @@ def _time_of_all_that_waits_for(
 def _torn_transactions(
     found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
 ) -> Iterator[str]:
-    """Whose parts are not all here, or whose outcome is not."""
+    """Yield a line for each transaction whose outcome or writes are partly lost."""
     waiting = {
         (group, one.transaction.number)
         for group, transactions in found.items()
@@ -258,7 +260,7 @@ def _torn_transactions(
                         )
 
 
-def _empty(
+def _empty_replica(
     group: GroupId,
     check: LogCheck,
     identity: NodeId,
@@ -267,7 +269,7 @@ def _empty(
     write_quorum: int,
     stamp: int,
 ) -> RecoveredReplica:
-    """A replica of a partition that begins anew, under an id that this node has never held."""
+    """Return an empty replica for a lost partition, with an id that this node has never used."""
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
     replica = 1 + (known if present is None else present.replica)
@@ -288,14 +290,16 @@ def _empty(
     )
 
 
-# --- What is written ---
+# --- Records to write ---
 
 
-def _founding(founded: Mapping[GroupId, RecoveredReplica], check: LogCheck) -> list[Record]:
-    """The partitions that begin anew take the place of replicas that held nothing.
+def _replacement_records(
+    founded: Mapping[GroupId, RecoveredReplica], check: LogCheck
+) -> list[Record]:
+    """Return the records that create the replacements for lost partitions.
 
-    Without them nothing that looks at all partitions would ever work again. Whoever waits for their
-    word on a transaction gets it from the new ones, which know of none: it ends.
+    Without them, operations that span all partitions would fail forever. The new partitions know no
+    transactions, so those that wait for their decision are aborted.
     """
     records: list[Record] = []
     for group, new in founded.items():
@@ -312,16 +316,17 @@ def recovery(
     cluster_id: bytes,
     revision: int,
 ) -> list[Record]:
-    """All that a recovery writes: the new bootstrap record, and in every log a configuration of one
-    voter. A command follows it. That of the catalog forgets the other members; every configuration
-    says that it follows that command, so that no leader acts on an older catalog. That of a
-    partition skips revisions.
+    """Return the recovery's records: a new bootstrap record and two entries for each group.
 
-    Revisions skip to the microseconds since 1970. The survivor does not know how far the lost nodes
-    had come, but no partition writes a million times a second for its whole life. So revisions and
-    fencing tokens begin above all that were ever given out, also by an earlier recovery, and who
-    asks for what happened since an older revision is told that it is compacted. The entry that says
-    so needs feature level 2, which the new cluster therefore has.
+    The first entry is a configuration with one voter, and the second is a command. The catalog's
+    command removes the other members and raises the cluster to the newest feature level that this
+    release supports. Every configuration has that command's index as its version, so that no leader
+    acts on an older catalog. A partition's command skips to `revision`.
+
+    `revision` is normally the Unix time in microseconds. The revisions on the lost nodes are
+    unknown, but no partition sustains a million writes per second for its whole life. New revisions
+    and fencing tokens therefore exceed all earlier ones, including those after an earlier recovery.
+    A request for an older revision fails as compacted.
     """
     forget = _end_of(replicas[CATALOG_GROUP]).index + 2
     commands = {
@@ -353,18 +358,17 @@ def recovery(
 
 
 def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
-    """The bootstrap record of the new cluster: that of the old one under another id.
+    """Return a copy of the old bootstrap record with a new cluster id.
 
-    Its members stay, although they are gone: the catalog begins as the bootstrap record says, and a
-    replica that has only the log must come to the same catalog as one that has its rows.
+    The lost members stay in the record. The catalog starts from it, and a replica that replays the
+    log must reach the same catalog as a replica that has the rows.
 
-    Were the old id kept, a lost majority that came back (a machine repaired, a network healed)
-    would elect its own leader beside the survivor, and both would be right: two clusters under one
-    name, and nobody could tell. So peers and clients of the old cluster are refused by its id, and
-    the old nodes can only come back empty. The id comes in the same write as the new
-    configurations.
+    With the old id, a lost majority that came back would elect its own leader, and two clusters
+    would be indistinguishable. The new id makes this node reject the old cluster's peers and
+    clients, so old nodes can rejoin only with empty directories. The id is written atomically with
+    the new configurations.
     """
-    assert cluster_id != old.cluster_id, "the old cluster must never take the new one for itself"
+    assert cluster_id != old.cluster_id, "the new cluster needs a different id"
     bootstrap = Bootstrap()
     bootstrap.CopyFrom(old)
     bootstrap.cluster_id = cluster_id
@@ -373,12 +377,12 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 
 
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
-    """The entry that makes a replica the only voter of its group.
+    """Return the entry that makes `replica` the only voter of its group.
 
-    Its term is above every one that this replica has heard of. It follows everything that the log
-    holds, so what was not known to be committed becomes so as well: it may have been acknowledged.
-    ``version`` may be lower than before: versions are indexes of the catalog's log, and of that the
-    survivor may have held less than the group's last leader.
+    Its term is higher than any the replica has seen. It follows the whole log, so it also commits
+    the uncommitted entries, which may have been acknowledged. `version` may be lower than the
+    previous one: versions are catalog log indexes, and the survivor's catalog may be behind that of
+    the group's last leader.
     """
     end, before = _end_of(replica), newest_configuration(replica)
     configuration = Configuration(
@@ -397,18 +401,18 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
 
 
 def _end_of(replica: RecoveredReplica) -> Entry:
-    """The last entry of a log; for a log that was cut behind its last one, what is known of it."""
+    """Return the last log entry or, if the log is fully truncated, a placeholder for it."""
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start
     return Entry(index, term, EntryKind.NO_OP, replica.log_start_stamp, INITIAL_LEVEL, b"")
 
 
-# --- What the operator has to know ---
+# --- Operator warning ---
 
 
 def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
-    """All that the operator has to know before."""
+    """Return the warning that the operator must confirm."""
     own, other_names = holding.survivor.name, ", ".join(sorted(holding.others)) or "none"
     torn = list(holding.transactions[:TRANSACTIONS_SHOWN_MAX])
     if len(holding.transactions) > len(torn):
@@ -419,31 +423,32 @@ def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
     ]
     return "\n".join(
         [
-            f"!!! This founds a NEW cluster on {own}, with what {own} holds and nothing else. !!!",
+            f"!!! This creates a NEW cluster on {own}, with only the data that {own} holds. !!!",
             "",
             f"old cluster: {old.cluster_id.hex()}",
             f"its other nodes: {other_names}",
             "",
             "ACKNOWLEDGED WRITES MAY BE LOST: all that the other nodes had and this one lacks:",
-            *(f"  {line}" for replica in holding.held.values() for line in _limits(replica)),
+            *(f"  {line}" for replica in holding.held.values() for line in _loss_lines(replica)),
             *(
-                f"  group {group}: EVERYTHING; it has no replica here, and begins anew, empty"
+                f"  group {group}: EVERYTHING; it has no replica here and is recreated empty"
                 for group in holding.founded
             ),
             *(f"  {line}" for line in torn),
             *(upgrade if holding.level < FEATURE_LEVEL else ()),
             "",
-            f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would go on",
+            f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would "
+            "continue",
             "as the old cluster, and clients would write to both. Remove their data directories.",
-            "They can come back empty only, by 'kvorum member add'.",
+            "They can rejoin only with empty directories, through 'kvorum member add'.",
             "",
-            "Clients that know the old cluster id are refused until they are started again.",
-            "Do this only when a majority is lost FOR EVER. If its disks exist, start it instead.",
+            "Clients that know the old cluster id are rejected until they are restarted.",
+            "Do this only if a majority is lost PERMANENTLY. If its disks exist, start it instead.",
         ]
     )
 
 
-def _limits(replica: RecoveredReplica) -> Iterator[str]:
+def _loss_lines(replica: RecoveredReplica) -> Iterator[str]:
     last = replica.log_start[0] + len(replica.entries)
     term = replica.entries[-1].term if replica.entries else replica.log_start[1]
     stamp = replica.entries[-1].stamp if replica.entries else replica.log_start_stamp
@@ -455,5 +460,5 @@ def _limits(replica: RecoveredReplica) -> Iterator[str]:
     if commit < last:
         yield (
             f"group {replica.group}: entries {commit + 1} to {last} were not known to be committed "
-            "here; they are kept, and become so"
+            "here; they are kept and will be committed"
         )

@@ -1,8 +1,8 @@
-"""``kvorum-server recover``: two decisions that only a person may take, written into the log.
+"""``kvorum-server recover``: writes an operator's recovery decision to the log.
 
-One is to skip an entry, the other to found a new cluster on what is left (``new_cluster.py``). Both
-refuse what is damaged, change nothing before everything is checked, and write all of it as one
-write of the log: there is no half of a recovery.
+The operator can skip an entry, or create a new cluster from a survivor (``new_cluster.py``). Both
+operations reject a corrupt directory, change nothing until all checks have passed, and use a single
+atomic log write.
 """
 
 import re
@@ -26,7 +26,7 @@ CLUSTER_ID_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class EntryName:
-    """An entry as an operator names it: where it stands, and which one it is."""
+    """Identifies a log entry by position and checksum."""
 
     group: GroupId
     index: int
@@ -34,22 +34,24 @@ class EntryName:
 
     @classmethod
     def parse(cls, word: str) -> "EntryName":
-        """
+        """Parse ``GROUP:INDEX:CHECKSUM``.
+
         >>> EntryName.parse("1:17:00c0ffee")
         EntryName(group=1, index=17, checksum=12648430)
         """
         match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,18}):([0-9a-fA-F]{8})", word)
         if match is None:
             raise ArgumentTypeError(
-                f"{word!r} must be GROUP:INDEX:CHECKSUM, as 'kvorum-server verify --entry' has them"
+                f"{word!r} must be GROUP:INDEX:CHECKSUM, as shown by 'kvorum-server verify --entry'"
             )
         return cls(int(match[1]), int(match[2]), int(match[3], 16))
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The subcommand: 0 when it is done."""
+    """Run the subcommand and return 0 on success."""
     options = ToolOptions(
-        "recover", "Skip an entry that stops apply, or found a new cluster on a lone survivor."
+        "recover",
+        "Skip an entry that cannot be applied, or create a new cluster from one survivor.",
     )
     options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
     what = options.add_mutually_exclusive_group(required=True)
@@ -57,17 +59,17 @@ def main(arguments: Sequence[str]) -> int:
         "--skip-entry",
         type=EntryName.parse,
         metavar="GROUP:INDEX:CHECKSUM",
-        help="Apply takes this entry for an empty one. The same on EVERY node that has the group.",
+        help="Apply this entry as a no-op. Run the same command on EVERY node that has the group.",
     )
     what.add_argument(
         "--force-new-cluster",
         action="store_true",
-        help="A majority is lost FOR EVER: this node founds a new cluster on what it holds.",
+        help="Create a new cluster from this node's data, after a majority is lost PERMANENTLY.",
     )
     options.add_argument(
         "--yes",
         metavar="CLUSTER_ID",
-        help="Instead of typing the id of the old cluster, for --force-new-cluster.",
+        help="Confirm --force-new-cluster with the old cluster id instead of at the prompt.",
     )
     given = options.parse_args(arguments)
     if given.skip_entry is not None:
@@ -80,17 +82,21 @@ def main(arguments: Sequence[str]) -> int:
 
     def confirm(warning: str) -> str:
         print(warning)
-        return str(given.yes) if given.yes is not None else _typed("Type the cluster id to go on: ")
+        return (
+            str(given.yes)
+            if given.yes is not None
+            else _prompt("Type the cluster id to continue: ")
+        )
 
     cluster_id, revision = secrets.token_bytes(CLUSTER_ID_BYTES), time.time_ns() // 1000
     print(force_new_cluster(given.data, confirm, cluster_id, revision))
     return 0
 
 
-def _typed(question: str) -> str:
-    """What the operator types; nothing when there is nobody, or somebody who would rather not."""
+def _prompt(prompt: str) -> str:
+    """Return the operator's input, or an empty string on end of file or Ctrl-C."""
     try:
-        return input(question)
+        return input(prompt)
     except (EOFError, KeyboardInterrupt):
         return ""
 
@@ -99,14 +105,15 @@ def _typed(question: str) -> str:
 
 
 def skip_entry(data: Path, name: EntryName) -> None:
-    """Writes the decision. Raises ToolRefused when the entry is another one or applied already, and
-    StorageError.
+    """Record that an entry must be applied as a no-op.
 
-    An entry that stops apply stops every node, at the same place, again after every start; apply
-    then takes it for an empty one. Replicas stay equal only if all of them skip it, so it is to be
-    run on every node that holds the group; the checksum (``verify --entry`` shows it) makes sure
-    that all mean the same entry. On a node that has not received the entry yet the decision waits
-    for it.
+    An entry that crashes apply stops every replica at the same index on every start. Replicas stay
+    identical only if all of them skip it, so this must run on every node that holds the group. The
+    checksum, shown by ``verify --entry``, ensures that all nodes skip the same entry. If the node
+    has not received the entry yet, the record takes effect when it arrives.
+
+    Raise ToolRefused if the entry differs or is already applied, or StorageError if the write
+    fails.
     """
     with stopped_node(data) as (disk, check):
         replica = check.replicas.get(name.group)
@@ -120,7 +127,8 @@ def skip_entry(data: Path, name: EntryName) -> None:
         if name.index <= applied:
             raise ToolRefused(
                 f"entry {name.index} of group {name.group} is applied on this node already, which "
-                f"is at {applied}: skip it nowhere, or the replicas differ for ever"
+                f"is at {applied}: do not skip it on any node, or the replicas will diverge "
+                "permanently"
             )
         held = next((entry for entry in replica.entries if entry.index == name.index), None)
         if held is not None:
@@ -133,7 +141,7 @@ def _check_named(name: EntryName, entry: Entry) -> None:
     if found != name.checksum:
         raise ToolRefused(
             f"entry {name.index} of group {name.group} has checksum {found:08x} here, not "
-            f"{name.checksum:08x}: it is another entry; look at it with 'kvorum-server verify "
+            f"{name.checksum:08x}: it is another entry; inspect it with 'kvorum-server verify "
             f"--entry {name.group}:{name.index}' on every node"
         )
     if entry.kind is not EntryKind.COMMANDS:

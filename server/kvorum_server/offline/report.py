@@ -1,11 +1,10 @@
-"""What ``kvorum-server verify`` has to say, as values, as text for people and as JSON for programs.
+"""The report of ``kvorum-server verify``, with text and JSON output.
 
-A *finding* is damage: the directory is not what a healthy node leaves behind, and the exit code is
-1. A *note* is something worth knowing that is no damage: a torn tail, which the next start cuts, or
-the rows of a snapshot that never arrived in full. A damaged disk has a lot to tell, so the number
-of findings is bounded; that there were more is said.
+A *finding* is corruption, which makes the exit code 1. A *note* is harmless but worth knowing, such
+as a torn tail or the rows of an incomplete snapshot. A corrupt disk can produce many findings, so
+only the first ones are listed and the rest are counted.
 
-Left out: colours and bars; the text is for terminals, tickets and mails alike.
+The text has no colours, so that it can be pasted into tickets and emails.
 """
 
 import json
@@ -13,19 +12,19 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 
 FINDINGS_MAX = 100
-"""Findings that are kept; the first ones are those that say where to look."""
+"""The number of findings that are kept. The first ones best locate the problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One piece of damage: where (``offset`` in bytes, None where a file has no say) and what."""
+    """One instance of corruption. ``offset`` is in bytes, or None if it does not apply."""
 
     file: str
     offset: int | None
     message: str
 
     def line(self) -> str:
-        """One line for people.
+        """Return the finding as one line of text.
 
         >>> Finding("log/0000000000000001.wal", 640, "a write cannot be read").line()
         'log/0000000000000001.wal at byte 640: a write cannot be read'
@@ -35,14 +34,14 @@ class Finding:
 
 
 class Findings:
-    """The damage found so far; at most ``FINDINGS_MAX`` are kept, all are counted."""
+    """The corruption found so far. All findings are counted, and ``FINDINGS_MAX`` are kept."""
 
     def __init__(self) -> None:
         self.kept: list[Finding] = []
         self.count = 0
 
     def add(self, file: str, offset: int | None, message: str) -> None:
-        """One more."""
+        """Record a finding."""
         self.count += 1
         if len(self.kept) < FINDINGS_MAX:
             self.kept.append(Finding(file, offset, message))
@@ -50,9 +49,9 @@ class Findings:
 
 @dataclass(slots=True)
 class GroupReport:
-    """One replica of this node. ``applied`` is None where the state could not be read.
+    """One replica on this node.
 
-    ``rows`` counts the rows of each table of its space.
+    ``applied`` is None if the state could not be read. ``rows`` has the row count of each table.
     """
 
     group: int
@@ -75,7 +74,7 @@ class GroupReport:
 
 @dataclass(slots=True)
 class DirectoryReport:
-    """Everything about one data directory."""
+    """The result of verifying one data directory."""
 
     directory: str
     identity: str = ""
@@ -92,11 +91,11 @@ class DirectoryReport:
 
     @property
     def is_clean(self) -> bool:
-        """Whether nothing is damaged."""
+        """Whether no corruption was found."""
         return not self.findings.count
 
     def as_json(self) -> str:
-        """The report as one JSON object; ``findings`` has the kept ones, ``damage`` counts all."""
+        """Return the report as JSON. ``findings`` has the kept findings; ``damage`` counts all."""
         values = {
             "directory": self.directory,
             "clean": self.is_clean,
@@ -116,7 +115,7 @@ class DirectoryReport:
         return json.dumps(values, indent=2)
 
     def as_text(self) -> str:
-        """The report for people."""
+        """Return the report as human-readable text."""
         records = ", ".join(f"{count} {name}" for name, count in sorted(self.records.items()))
         lines = [
             f"node      {self.identity}, started {self.boot} times, "
@@ -159,7 +158,8 @@ def _table(groups: Sequence[GroupReport]) -> list[str]:
 
 
 def _members(one: GroupReport) -> str:
-    """
+    """Format the voters and learners of a group.
+
     >>> _members(GroupReport(1, 1, 1, 1, 0, 0, 0, 0, 1, 0, [1, 4], [1, 2], [5], [], False))
     '1 4, outgoing 1 2, learners 5'
     """

@@ -1,10 +1,10 @@
-"""``kvorum-server restore``: the data directory of a node of a new cluster, made from a backup.
+"""``kvorum-server restore``: creates the data directory of a new cluster's node from a backup.
 
-Each node restores for itself, from the same file and the same few words, without a network.
-Everything that the nodes of a cluster must agree on is therefore a function of these: cluster id
-and identities are hashes of the file's checksum, the initial cluster, the options and a *token*, a
-text that names this restore. Who restores twice takes another token, and the two clusters refuse
-each other; so do nodes that were given different words by mistake.
+Each node restores independently, without a network, from the same file and options. Everything that
+the nodes must agree on is therefore derived from these inputs. The cluster id and node identities
+are hashes of the file's checksum, the initial cluster, the options and a *token*, a string that
+names this restore. A second restore uses a different token, so the two clusters reject each other.
+So do nodes that were given different options by mistake.
 """
 
 import argparse
@@ -56,7 +56,7 @@ REPLICAS_DEFAULT = 3
 PARTITIONS_MAX = 1 << 16
 STAGING_SUFFIX = ".restoring"
 FLUSH_BYTES = 64 * MIB
-"""Rows that gather in memory before they are flushed."""
+"""The amount of row data to buffer in memory between flushes."""
 PROGRESS_BYTES = 4 * MIB
 CLUSTER_ID_BYTES = 16
 IDENTITY_BYTES = 8
@@ -64,7 +64,7 @@ IDENTITY_BYTES = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restore:
-    """What is to be restored, and as what."""
+    """The parameters of a restore."""
 
     file: Path
     data: Path
@@ -73,17 +73,17 @@ class Restore:
     token: str
     replicas: int
     partitions: int | None = None
-    """None: as many as the old cluster had."""
+    """None keeps the number of partitions in the backup."""
     revision_bump: int = REVISION_BUMP_DEFAULT
     revision_min: int = 0
     write_quorum: int = 0
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Bytes that every node of this restore, and nobody else, comes to for a purpose."""
+        """Return bytes for `purpose` that are unique to this restore and equal on all its nodes."""
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"
-        if self.revision_min:  # Earlier releases know none, and come to the same cluster without.
+        if self.revision_min:  # omitted if 0, to match releases without this option
             numbers += f" {self.revision_min}"
         if not self.with_users:
             numbers += " without users"
@@ -94,11 +94,11 @@ class Restore:
         return digest.digest()
 
     def identity(self, name: str, checksum: bytes) -> int:
-        """The identity of a node of the new cluster."""
+        """Return the identity of the node `name` in the new cluster."""
         return int.from_bytes(self.derive(f"node {name}", checksum, IDENTITY_BYTES), "big") or 1
 
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
-        """The bootstrap record of the new cluster. Raises ConfigError."""
+        """Return the bootstrap record of the new cluster. Raise ConfigError for invalid options."""
         names = [name for name, _ in self.cluster.members]
         return make_bootstrap(
             cluster_id=self.derive("cluster", checksum, CLUSTER_ID_BYTES),
@@ -123,9 +123,9 @@ class Restore:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The subcommand: progress as lines of JSON, then a last line about what was restored."""
+    """Run the subcommand, printing progress and then a summary as JSON lines."""
     try:
-        restored = restore(_wanted(arguments), _print_progress)
+        restored = restore(_parse_arguments(arguments), _print_progress)
     except (BackupError, RestoreRefused) as error:
         return refuse(str(error), 1)
     print(json.dumps({"restored": restored}), flush=True)
@@ -133,12 +133,12 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def restore(wanted: Restore, report: Report) -> dict[str, object]:
-    """Makes the directory; what it holds, for people and programs.
+    """Create the data directory and return a summary of its contents.
 
-    Raises BackupError for the file, RestoreRefused, StorageError or OSError for the directory,
-    ConfigError for the options. Then nothing is left behind.
+    Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreRefused,
+    StorageError or OSError for problems with the directory. A failure leaves nothing behind.
     """
-    _check_place(wanted.data)
+    _check_target(wanted.data)
     with wanted.file.open("rb") as file:
         reader = BackupReader(file, str(wanted.file))
         _check_header(reader.header, str(wanted.file))
@@ -174,8 +174,8 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
     }
 
 
-def _check_place(data: Path) -> None:
-    """A restore fills a directory that does not exist yet or is empty, and nothing else."""
+def _check_target(data: Path) -> None:
+    """Raise RestoreRefused unless `data` is missing or empty and can be replaced atomically."""
     if data.is_mount():
         raise RestoreRefused(
             f"{data} is a mount point, which cannot be replaced in one step; "
@@ -186,8 +186,8 @@ def _check_place(data: Path) -> None:
     staging = data.with_name(data.name + STAGING_SUFFIX)
     if staging.exists():
         raise RestoreRefused(
-            f"{staging} is there: another restore is under way, or one has crashed; "
-            "remove it when none is"
+            f"{staging} exists: another restore is running or has crashed; remove it if none is "
+            "running"
         )
 
 
@@ -199,8 +199,8 @@ def _check_header(header: BackupHeader, name: str) -> None:
         )
     if header.protocol not in PROTOCOLS:
         raise RestoreRefused(
-            f"{name} comes from a cluster that agrees by {header.protocol!r}, "
-            "which this program does not know; upgrade kvorum"
+            f"{name} comes from a cluster that uses the protocol {header.protocol!r}, which this "
+            "program does not know; upgrade kvorum"
         )
     if not 1 <= header.partitions <= PARTITIONS_MAX:
         raise RestoreRefused(f"{name} comes from a cluster of {header.partitions} partitions")
@@ -208,11 +208,10 @@ def _check_header(header: BackupHeader, name: str) -> None:
 
 @contextlib.contextmanager
 def _staging(data: Path) -> Iterator[Path]:
-    """A directory that becomes ``data`` at the end, or nothing.
+    """Yield a staging directory that atomically becomes `data` on success.
 
-    It is made beside its place, under the name ``<data>.restoring``, synced, and renamed: there is
-    a whole data directory or none. A failure removes what it has begun, a crash leaves a name that
-    no node is started with.
+    The directory ``<data>.restoring`` is synced and then renamed. It is removed on failure. A crash
+    leaves it behind, under a name that no node is configured to use.
     """
     staging = data.with_name(data.name + STAGING_SUFFIX)
     staging.mkdir(parents=True)
@@ -237,11 +236,10 @@ def _sync_directory(path: Path) -> None:
 def _write_log(
     path: Path, identity: int, bootstrap: Bootstrap, places: dict[GroupId, RestoredGroup]
 ) -> None:
-    """The log of a node that was born, and then installed a snapshot of each of its groups.
+    """Write the log of a node that has bootstrapped and installed a snapshot of each group.
 
-    It has the bootstrap record and one installed snapshot for each group, at an index that the old
-    cluster never reached (see ``kv/group_view.py``): what a running node would have left behind.
-    The catalog has no rows: as in every new cluster it makes them from the bootstrap record.
+    Each snapshot is at an index that the old cluster never reached (see ``kv/group_view.py``). The
+    catalog has no rows; as in any new cluster, it builds them from the bootstrap record.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, place in places.items():
@@ -286,20 +284,22 @@ def _number(least: int, most: int) -> Callable[[str], int]:
     return number
 
 
-def _wanted(arguments: Sequence[str]) -> Restore:
-    """The command line. Raises ConfigError."""
-    options = ToolOptions("restore", "Make a node of a new cluster from a backup.")
-    options.add_argument("file", type=path_of, help="What 'kvorum backup save' has written.")
-    options.add_argument("--data", type=path_of, required=True, help="Directory to make.")
+def _parse_arguments(arguments: Sequence[str]) -> Restore:
+    """Parse the command line. Raise ConfigError if it is invalid."""
+    options = ToolOptions("restore", "Create a node of a new cluster from a backup.")
+    options.add_argument("file", type=path_of, help="File written by 'kvorum backup save'.")
+    options.add_argument("--data", type=path_of, required=True, help="Data directory to create.")
     options.add_argument("--name", required=True, help="Name of this node.")
     options.add_argument(
         "--initial-cluster",
         required=True,
         metavar="NAME=HOST:PORT,...",
-        help="The nodes of the new cluster, the same text on each.",
+        help="The nodes of the new cluster. Use the same value on each node.",
     )
     options.add_argument(
-        "--token", required=True, help="Names this restore: the same on each node, never again."
+        "--token",
+        required=True,
+        help="Unique name for this restore. Use the same value on each node.",
     )
     options.add_argument(
         "--replicas",
@@ -309,7 +309,7 @@ def _wanted(arguments: Sequence[str]) -> Restore:
     options.add_argument(
         "--partitions",
         type=_number(1, PARTITIONS_MAX),
-        help="Partitions of the new cluster. [those of the old one]",
+        help="Partitions of the new cluster. [as in the backup]",
     )
     _add_changes(options)
     given = options.parse_args(arguments)
@@ -332,7 +332,7 @@ def _wanted(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """What the new cluster shall have other than the old one."""
+    """Add the options that make the new cluster differ from the old one."""
     options.add_argument(
         "--revision-bump",
         type=_number(1, REVISION_BUMP_MAX),
@@ -343,18 +343,17 @@ def _add_changes(options: ToolOptions) -> None:
         "--revision-min",
         type=_number(0, COUNTER_MAX),
         default=0,
-        help="Revisions begin here at least: the same on each node.",
+        help="Minimum starting revision. Use the same value on each node.",
     )
     options.add_argument(
         "--write-quorum",
         type=_number(0, 1 << 16),
         default=0,
-        help="With paxos: how many replicas have a write before it is acknowledged. "
-        "[more than half]",
+        help="With paxos: replicas that must store a write before it is acknowledged. [a majority]",
     )
     options.add_argument(
         "--without-users",
         action="store_true",
-        help="Leave out users and roles: whoever reaches the new cluster may do everything. "
-        "The same on each node.",
+        help="Omit users and roles, so that any client may do everything. Use it on all nodes "
+        "or on none.",
     )

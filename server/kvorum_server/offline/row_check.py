@@ -1,8 +1,8 @@
-"""The check of all rows of one replica: each by itself, against the others, and against the log.
+"""Verifies the rows of one replica: individually, against each other, and against the log.
 
-The engine verifies the checksum of every block it reads, so reading every row is the check of the
-files. On top of that the rows have to be what the state machine writes (``kv/rows.py``). Left out:
-a comparison with other nodes; that is what state hashes are for.
+The engine verifies the checksum of every block it reads, so reading all rows also verifies the
+files. In addition, the rows must match what the state machine writes (``kv/rows.py``). Comparison
+with other nodes is done by state hashes, not here.
 """
 
 import struct
@@ -70,7 +70,7 @@ from kvorum_server.storage.rows import (
 M = TypeVar("M", bound=Message)
 
 PROGRESS_ROWS = 10_000
-"""Rows between two signs of life."""
+"""The number of rows between progress reports."""
 
 _TABLES = {table.value: table for table in Table}
 _CATALOG_ROWS: dict[Table, type[Message]] = {
@@ -86,25 +86,25 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
 }
 
 
-class Wrong(Exception):
-    """A row is not what it has to be; the message says what it is instead."""
+class InvalidRow(Exception):
+    """A row is invalid. The message describes what was found."""
 
 
 class RowCheck:
-    """The check of one space; ``counts`` has the rows of each table afterwards.
+    """Verifies one space. Afterwards, ``counts`` has the number of rows in each table.
 
-    *   The meta row stands at an entry that the log knows, no older than the durable checkpoint.
-    *   A current row and the event that wrote it hold the same bytes; revisions of a key are in
-        order and none is in the future.
-    *   Every event above the compacted revision is the current version of its key or has a history
-        row.
-    *   A history row that can still be read leads to its bytes.
-    *   A session row belongs to an entry that was applied.
-    *   A key and its lease know of each other.
-    *   What is kept of a transaction or a request id parses, and is not of the future.
-    *   A row of the catalog parses.
+    - The meta row refers to an entry in the log that is not older than the durable checkpoint.
+    - A current row and the event that wrote it have the same bytes. A key's revisions are in order
+      and none is in the future.
+    - Every event above the compacted revision is the current version of its key or has a history
+      row.
+    - A history row that is still readable points to its data.
+    - A session row belongs to an applied entry.
+    - A key and its lease refer to each other.
+    - Transaction and request id rows parse and are not from the future.
+    - Catalog rows parse.
 
-    What compaction has forgotten and not yet cleared away may be there or not: it is not looked at.
+    Compacted rows that have not been deleted yet are ignored.
     """
 
     def __init__(self, engine: Engine, replica: RecoveredReplica, findings: Findings) -> None:
@@ -119,7 +119,8 @@ class RowCheck:
         self._lease_prefix = table_prefix(replica.space, Table.LEASE)
         self._lease_key_prefix = table_prefix(replica.space, Table.LEASE_KEY)
         self._unmatched = 0
-        """Current rows and pointers without their event, so far; below 0 events without a row."""
+        """Current rows and pointers without a matching event so far. Negative for surplus events.
+        """
         self._findings = findings
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,
@@ -136,9 +137,7 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Reads every row; tells now and then how many. Raises EngineDamage where the engine
-        cannot.
-        """
+        """Check every row, reporting the count to `advanced`. May raise EngineDamage."""
         self._check_meta()
         start, end = space_prefix(self._space), space_prefix(self._space + 1)
         for number, (key, row) in enumerate(self._engine.scan(start, end), 1):
@@ -151,28 +150,27 @@ class RowCheck:
     def _check_row(self, key: bytes, row: bytes) -> None:
         table = _TABLES.get(key[PREFIX_BYTES - 1])
         if table is None:
-            self._blame(key, f"table {key[PREFIX_BYTES - 1]} is unknown to this program")
+            self._report(key, f"table {key[PREFIX_BYTES - 1]} is unknown to this program")
             return
         self.counts[table.name.lower()] += 1
         check = self._checks.get(table)
         if check is not None and self.meta is not None:
-            self._judge(check, key, row)
+            self._run_check(check, key, row)
 
-    def _judge(self, check: Callable[[bytes, bytes], None], key: bytes, row: bytes) -> None:
+    def _run_check(self, check: Callable[[bytes, bytes], None], key: bytes, row: bytes) -> None:
         try:
             check(key[PREFIX_BYTES:], row)
-        except Wrong as error:
-            self._blame(key, str(error))
+        except InvalidRow as error:
+            self._report(key, str(error))
         except struct.error as error:
             table = _TABLES[key[PREFIX_BYTES - 1]].name.lower()
-            self._blame(key, f"a {table} row of a wrong length: {error}")
+            self._report(key, f"a {table} row of a wrong length: {error}")
 
     def _search_events(self) -> None:
-        """Some current row or pointer has no event of its own: which?
+        """Find the current rows and pointers that have no matching event.
 
-        Events lead to their current and history rows by two point reads each. The other way round,
-        from a current row or a pointer to its event, is a search; it is made only when the numbers
-        show that some row has no event, or another one's.
+        Going from an event to its rows takes two point reads, but the reverse direction takes a
+        search. It therefore runs only if the counts do not match.
         """
         for table, check in (
             (Table.CURRENT, self._event_of_current),
@@ -180,9 +178,9 @@ class RowCheck:
         ):
             start, end = table_prefix(self._space, table), table_end(self._space, table)
             for key, row in self._engine.scan(start, end):
-                self._judge(check, key, row)
+                self._run_check(check, key, row)
 
-    def _blame(self, key: bytes, message: str) -> None:
+    def _report(self, key: bytes, message: str) -> None:
         group = self._replica.group
         self._findings.add(STATE_DIRECTORY, None, f"group {group}, row {key.hex()}: {message}")
 
@@ -194,59 +192,59 @@ class RowCheck:
         least = max(replica.checkpoint_index, replica.log_start[0])
         if row is None:
             if least:
-                self._blame(
+                self._report(
                     MetaRow.key(self._space), f"it is missing, but a checkpoint at {least} was made"
                 )
             return
         try:
             self.meta = meta = MetaRow.decode(self._space, row)
         except StorageError as error:
-            self._blame(MetaRow.key(self._space), str(error))
+            self._report(MetaRow.key(self._space), str(error))
             return
         last = replica.log_start[0] + len(replica.entries)
         if not least <= meta.index <= last:
-            self._blame(
+            self._report(
                 MetaRow.key(self._space),
                 f"the state ends at entry {meta.index}, the log says between {least} and {last}",
             )
         elif meta.index > replica.log_start[0]:
             entry = replica.entries[meta.index - replica.log_start[0] - 1]
             if (entry.term, entry.stamp) != (meta.term, meta.stamp):
-                self._blame(
+                self._report(
                     MetaRow.key(self._space),
                     f"entry {meta.index} was applied with term {meta.term} and log time "
                     f"{meta.stamp}, the log has it with {entry.term} and {entry.stamp}",
                 )
 
-    # --- Each row, and its counterpart ---
+    # --- Checks by table ---
 
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):
-            raise Wrong("the key has no end")
-        meta = self._known()
+            raise InvalidRow("the key has no terminator")
+        meta = self._meta_row()
         create, mod, number, lease, _, _ = VERSION.unpack_from(version)
         if not 0 < create <= mod <= meta.revision or number < 1:
-            raise Wrong(
+            raise InvalidRow(
                 f"created at {create}, changed at {mod}, version {number}; "
                 f"the group is at revision {meta.revision}"
             )
         if lease and self._engine.get(self._lease_key_prefix + LEASE_ID.pack(lease) + rest) is None:
-            raise Wrong(f"its lease {lease} does not know it")
+            raise InvalidRow(f"it is missing from its lease {lease}")
         if mod > meta.compacted_revision:
             self._unmatched += 1
 
     def _event_of_current(self, rest: bytes, version: bytes) -> None:
         _, mod, _, _, chunk, offset = VERSION.unpack_from(version)
-        if mod <= self._known().compacted_revision:
+        if mod <= self._meta_row().compacted_revision:
             return
         if self._event_at(mod, chunk, offset) != (rest, version):
-            raise Wrong(f"the event of revision {mod} is another or missing")
+            raise InvalidRow(f"the event of revision {mod} is another or missing")
 
     def _history(self, rest: bytes, row: bytes) -> None:
-        meta = self._known()
+        meta = self._meta_row()
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
         if not escaped.endswith(KEY_END) or not row or revision > meta.revision:
-            raise Wrong("no history of a key")
+            raise InvalidRow("no history of a key")
         match row[0]:
             case HistoryKind.POINTER:
                 _, superseding, _, _ = POINTER.unpack(row)
@@ -258,53 +256,55 @@ class RowCheck:
                         self._event_of_pointer(rest, row)
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
-                    raise Wrong(f"it holds revision {mod_revision(row[1:])}")
+                    raise InvalidRow(f"it holds revision {mod_revision(row[1:])}")
             case HistoryKind.TOMBSTONE:
                 if len(row) != 1:
-                    raise Wrong("a deleted key with a value")
+                    raise InvalidRow("a deleted key with a value")
             case kind:
-                raise Wrong(f"kind {kind} is unknown")
+                raise InvalidRow(f"kind {kind} is unknown")
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
         if row[0] != HistoryKind.POINTER:
             return
         _, superseding, chunk, offset = POINTER.unpack(row)
-        if superseding <= self._known().compacted_revision:
+        if superseding <= self._meta_row().compacted_revision:
             return
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
-            raise Wrong(f"the event of revision {revision} is another or missing")
+            raise InvalidRow(f"the event of revision {revision} is another or missing")
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """The version that took a version's place is there, and the next one."""
+        """Check that the version that superseded this one exists."""
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
         if current is not None and mod_revision(current) == superseding:
             return
         if self._engine.get(history + REVISION.pack(superseding)) is None:
-            raise Wrong(f"revision {superseding}, which took its place, is missing")
+            raise InvalidRow(f"revision {superseding}, which took its place, is missing")
 
     def _event(self, rest: bytes, row: bytes) -> None:
-        meta = self._known()
+        meta = self._meta_row()
         last_revision, chunk = EVENT_KEY.unpack(rest)
         if last_revision > meta.revision:
-            raise Wrong(f"revision {last_revision}, the group is at {meta.revision}")
+            raise InvalidRow(f"revision {last_revision}, the group is at {meta.revision}")
         if last_revision <= meta.compacted_revision:
             return
         for offset, (previous, key, version) in _events(row):
             revision = mod_revision(version)
             if not previous < revision <= last_revision:
-                raise Wrong(f"revision {revision} after {previous} in an entry of {last_revision}")
+                raise InvalidRow(
+                    f"revision {revision} after {previous} in an entry of {last_revision}"
+                )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
-                raise Wrong(f"the event of revision {revision} stands in another place")
+                raise InvalidRow(f"the event of revision {revision} stands in another place")
             if revision <= meta.compacted_revision:
                 continue
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """An event has its row: the current one, or a history row that leads here."""
+        """Check that an event has a current row, or a history row that points to it."""
         if number:
             current = self._engine.get(self._current_prefix + escaped)
             if current == version:
@@ -313,13 +313,15 @@ class RowCheck:
         history_key = self._history_prefix + escaped + REVISION.pack(revision)
         past = self._engine.get(history_key)
         if past is None:
-            raise Wrong(f"revision {revision} of key {unescape(escaped)!r} can no longer be found")
+            raise InvalidRow(
+                f"revision {revision} of key {unescape(escaped)!r} can no longer be found"
+            )
         place = VERSION.unpack_from(version)[4:]
         if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
             self._unmatched -= 1
 
     def _session(self, rest: bytes, row: bytes) -> None:
-        meta = self._known()
+        meta = self._meta_row()
         identity, index = SESSION_KEY.unpack(rest)
         stamp, _, count = SESSION_ROW.unpack_from(row)
         offset = SESSION_ROW.size
@@ -327,9 +329,9 @@ class RowCheck:
             _, size = SESSION_RESULT.unpack_from(row, offset)
             offset += SESSION_RESULT.size + size
         if len(row) not in (offset, offset + OWNER.size):
-            raise Wrong(f"{count} results in {len(row)} bytes")
+            raise InvalidRow(f"{count} results in {len(row)} bytes")
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
-            raise Wrong(
+            raise InvalidRow(
                 f"session {identity} at entry {index} and log time {stamp}; "
                 f"the state is at {meta.index} and {meta.stamp}"
             )
@@ -338,18 +340,18 @@ class RowCheck:
         (lease,) = LEASE_ID.unpack(rest)
         ttl_ms, deadline, is_ending, _ = LEASE_ROW.unpack_from(row)
         if len(row) not in (LEASE_ROW.size, LEASE_ROW.size + OWNER.size):
-            raise Wrong(f"lease {lease} has {len(row)} bytes")
-        latest = self._known().stamp + (0 if is_ending else ttl_ms)
+            raise InvalidRow(f"lease {lease} has {len(row)} bytes")
+        latest = self._meta_row().stamp + (0 if is_ending else ttl_ms)
         if not lease or ttl_ms <= 0 or deadline > latest:
-            raise Wrong(f"lease {lease} of {ttl_ms} ms until {deadline}, at most {latest}")
+            raise InvalidRow(f"lease {lease} of {ttl_ms} ms until {deadline}, at most {latest}")
 
     def _lease_key(self, rest: bytes, row: bytes) -> None:
         (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
         if row or self._engine.get(self._lease_prefix + LEASE_ID.pack(lease)) is None:
-            raise Wrong(f"there is no lease {lease}")
+            raise InvalidRow(f"there is no lease {lease}")
         current = self._engine.get(self._current_prefix + escaped)
         if current is None or VERSION.unpack_from(current)[3] != lease:
-            raise Wrong(f"the key is not under lease {lease}")
+            raise InvalidRow(f"the key is not under lease {lease}")
 
     def _prepared(self, rest: bytes, row: bytes) -> None:
         (since,) = PREPARED_ROW.unpack_from(row)
@@ -360,32 +362,32 @@ class RowCheck:
         phase = _parsed(Phase, row)
         self._check_transaction(rest, phase.transaction.number, phase.since)
         if self._engine.get(table_prefix(self._space, Table.PREPARED) + rest) is None:
-            raise Wrong("a transaction in three phases that has not prepared")
+            raise InvalidRow("a transaction in three phases that has not prepared")
 
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:
-        if number != rest or since > self._known().stamp:
-            raise Wrong(f"transaction {number.hex()} at log time {since}")
+        if number != rest or since > self._meta_row().stamp:
+            raise InvalidRow(f"transaction {number.hex()} at log time {since}")
 
     def _decided(self, rest: bytes, row: bytes) -> None:
         DECIDED_KEY.unpack(rest)
         outcome, since, _ = DECIDED_ROW.unpack_from(row)
         participants = len(row) - DECIDED_ROW.size
         if outcome not in (COMMITTED, ABORTED) or participants % PARTICIPANT.size:
-            raise Wrong(f"outcome {outcome}, {participants} bytes of participants")
-        if since > self._known().stamp:
-            raise Wrong(f"decided at log time {since}")
+            raise InvalidRow(f"outcome {outcome}, {participants} bytes of participants")
+        if since > self._meta_row().stamp:
+            raise InvalidRow(f"decided at log time {since}")
 
     def _request(self, rest: bytes, row: bytes) -> None:
         if not rest:
             REQUEST_BYTES.unpack(row)
             return
         (period,) = REQUEST_PERIOD.unpack_from(rest)
-        if period > self._known().stamp:
-            raise Wrong(f"a request of period {period}, log time is {self._known().stamp}")
+        if period > self._meta_row().stamp:
+            raise InvalidRow(f"a request of period {period}, log time is {self._meta_row().stamp}")
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Escaped key and version of the event at a place; None when there is none."""
+        """Return the escaped key and version of the event at a position, or None."""
         prefix = self._event_prefix
         end = table_end(self._space, Table.EVENT)
         first = next(self._engine.scan(prefix + EVENT_KEY.pack(revision, 0), end), None)
@@ -401,26 +403,26 @@ class RowCheck:
         escaped = escape(key)
         return escaped, row[start : start + version_bytes]
 
-    def _known(self) -> MetaRow:
-        assert self.meta is not None, "rows are judged against their meta row"
+    def _meta_row(self) -> MetaRow:
+        assert self.meta is not None, "the meta row must be checked first"
         return self.meta
 
 
 def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
-    """(offset, (previous revision, key, version)) of each event of a row that may be damaged."""
+    """Yield (offset, (previous revision, key, version)) for each event in an untrusted row."""
     offset = EVENT_ROW.size
     while offset < len(row):
         previous, key_bytes, version_bytes = EVENT.unpack_from(row, offset)
         start = offset + EVENT.size
         end = start + key_bytes + version_bytes
         if end > len(row):
-            raise Wrong(f"an event of {end - start} bytes at {offset} of {len(row)}")
+            raise InvalidRow(f"an event of {end - start} bytes at {offset} of {len(row)}")
         yield offset, (previous, row[start : start + key_bytes], row[start + key_bytes : end])
         offset = end
 
 
 def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
-    """The check of a catalog's row, which is one message."""
+    """Return a check that a catalog row parses as `message`."""
 
     def check(_: bytes, row: bytes) -> None:
         _parsed(message, row)
@@ -432,4 +434,4 @@ def _parsed(message: type[M], row: bytes) -> M:
     try:
         return message.FromString(row)
     except DecodeError:
-        raise Wrong(f"it does not parse as {message.__name__}") from None
+        raise InvalidRow(f"it does not parse as {message.__name__}") from None

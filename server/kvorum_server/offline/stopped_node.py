@@ -1,8 +1,8 @@
-"""The log of a node that does not run: read whole, and written on in one piece.
+"""Reads and atomically appends to the log of a stopped node, for the recovery tools.
 
-For tools that decide something in place of the node. The log is locked, so no node can start
-meanwhile, and read to its end before anything is written: what is damaged is refused and stays as
-it is. All records of a decision go into one write, so that there is all of it or nothing.
+The log is locked so that no node can start meanwhile. It is read to the end before anything is
+written, and a corrupt log is rejected unchanged. All records of one operation go into a single
+atomic write.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,11 +24,12 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 @contextmanager
 def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
-    """The locked log of a node that does not run, read and unchanged. Raises ToolRefused when it is
-    damaged, ConfigError when there is none.
+    """Lock and read the log of a stopped node, without changing it.
+
+    Raise ToolRefused if the log is corrupt, or ConfigError if there is none.
     """
     if not (data / LOG_DIRECTORY).is_dir():
-        raise ConfigError(f"{data} is no data directory of a node: it has no {LOG_DIRECTORY}/")
+        raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
     with closing(FileDisk(data / LOG_DIRECTORY)) as disk:
         findings = Findings()
         check = LogCheck(findings, [])
@@ -43,7 +44,7 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
 
 
 def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
-    """Makes the records durable, all or none; new segments get the size of the smallest one."""
+    """Append and sync `records` atomically. New segments get the size of the smallest one."""
     sizes = []
     for name in disk.names():
         if segment_number(name) is not None:
@@ -59,4 +60,4 @@ def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
 
 
 def _no_identity() -> int:
-    raise AssertionError("the log was there a moment ago")
+    raise AssertionError("the log must already exist")

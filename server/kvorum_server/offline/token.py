@@ -1,8 +1,8 @@
-"""``kvorum-server token``: a way in for an operator who is locked out.
+"""``kvorum-server token``: restores access for an operator who is locked out.
 
-Who has the disk of a node has the cluster: its catalog holds what signs tokens. So this makes one
-for somebody who may do everything, for an hour; with it he gives a user another password. Nothing
-is changed on the node, which has to stand still for it.
+A node's catalog contains the token signing key, so access to its disk implies full access to the
+cluster. This tool prints a token with all permissions, valid for one hour, with which the operator
+can reset a password. The node must be stopped, and its data is not changed.
 """
 
 from collections.abc import Sequence
@@ -19,10 +19,10 @@ TOKEN_MS = 3_600_000
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The subcommand: prints the token and nothing else."""
+    """Run the subcommand, which prints only the token."""
     options = ToolOptions(
         "token",
-        "Make a token with all rights, good for an hour: start the node again, then "
+        "Print a token with all permissions, valid for one hour. Restart the node, then run "
         "KVORUM_TOKEN=... kvorum user passwd NAME.",
     )
     options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
@@ -31,12 +31,14 @@ def main(arguments: Sequence[str]) -> int:
         encoded = check.reading.state.bootstrap
         replica = check.replicas.get(CATALOG_GROUP)
         if encoded is None or replica is None or replica.state_lost:
-            raise ToolRefused("this node has no catalog: ask another one")
+            raise ToolRefused("this node has no catalog: use another node")
         catalog = catalog_of(engine, Bootstrap.FromString(encoded), replica)
     accounts = catalog.accounts
     if not accounts.enabled:
-        raise ToolRefused("rights do not count in this cluster: nobody is locked out")
+        raise ToolRefused("auth is not enabled in this cluster: no token is needed")
     if not accounts.state.token_key:
-        raise ToolRefused("the cluster has drawn no key yet: start it for a moment")
+        raise ToolRefused(
+            "the cluster has no token signing key yet: start it briefly, then try again"
+        )
     print(make_token(accounts, RESCUE, catalog.status().log_time + TOKEN_MS))
     return 0

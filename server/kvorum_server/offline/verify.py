@@ -1,8 +1,8 @@
-"""``kvorum-server verify``: is this data directory what a healthy node leaves behind?
+"""``kvorum-server verify``: checks the data directory of a stopped node for corruption.
 
-Read-only in the strict sense: not a byte, not a name, not a time stamp of the directory changes,
-and it may lie on a read-only mount. A node that runs holds the lock of the log; then verify
-refuses, because it would take a log in motion for a damaged one.
+The check is strictly read-only. It changes no data, name or timestamp, and works on a read-only
+mount. It fails if a running node holds the log's lock, because a log that is being written would
+appear corrupt.
 """
 
 import argparse
@@ -42,21 +42,19 @@ from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 BAR_CELLS = 30
 
 Progress = Callable[[str, int, int], None]
-"""What is being read, how much of it is done, and how much there is (0 = not known)."""
+"""A callback that receives a label, the amount done, and the total (0 if unknown)."""
 
 _PLACE = re.compile(r"(\d+\.sst) offset (\d+)")
 _COPIED = ("CURRENT", "rocksdict-config.json")
-"""Small files that the binding writes again when it opens an instance."""
+"""Small files that the RocksDB binding rewrites when it opens a database."""
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The subcommand: 0 when all is well or the entry was found, 1 when something is damaged, 2
-    when it could not look.
-    """
-    options = ToolOptions("verify", "Check a data directory, changing nothing in it.")
+    """Run the subcommand. Return 0 on success, or 1 if corruption was found."""
+    options = ToolOptions("verify", "Check a data directory without changing it.")
     options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
     options.add_argument(
-        "--output", choices=("text", "json"), default="text", help="Form of the report. [text]"
+        "--output", choices=("text", "json"), default="text", help="Format of the report. [text]"
     )
     options.add_argument(
         "--entry",
@@ -68,13 +66,13 @@ def main(arguments: Sequence[str]) -> int:
     if given.entry is not None:
         print(show_entry(given.data, *given.entry))
         return 0
-    report = verify(given.data, _bar if sys.stderr.isatty() else _silence)
+    report = verify(given.data, _bar if sys.stderr.isatty() else _no_progress)
     print(report.as_json() if given.output == "json" else report.as_text())
     return 0 if report.is_clean else 1
 
 
 def entry_place(word: str) -> tuple[GroupId, int]:
-    """Group and index of ``GROUP:INDEX``.
+    """Parse ``GROUP:INDEX``.
 
     >>> entry_place("1:17")
     (1, 17)
@@ -85,12 +83,12 @@ def entry_place(word: str) -> tuple[GroupId, int]:
     return int(match[1]), int(match[2])
 
 
-def _silence(what: str, done: int, count: int) -> None:
-    """Progress for programs: none."""
+def _no_progress(what: str, done: int, count: int) -> None:
+    """Discard progress reports."""
 
 
 def _bar(what: str, done: int, count: int) -> None:
-    """Progress for people, on one line of the terminal that is wiped at the end."""
+    """Draw a one-line progress bar, and erase it on completion."""
     filled = BAR_CELLS * done // count if count else 0
     bar = f"[{'=' * filled}{' ' * (BAR_CELLS - filled)}] {done} of {count}" if count else f"{done}"
     end = "\r\x1b[K" if count and done == count else ""
@@ -98,12 +96,14 @@ def _bar(what: str, done: int, count: int) -> None:
 
 
 def verify(data: Path, progress: Progress) -> DirectoryReport:
-    """Checks all of a data directory. Raises ConfigError when it is none, DirectoryInUse when a
-    node runs on it, NewerFormat when this program is too old for it.
+    """Check a whole data directory and return the report.
 
-    The log comes first: it says which replicas there are, in which spaces, and how far their states
-    have to reach. When it is damaged, the rows are read all the same, for their checksums, but
-    there is nothing to compare them with.
+    The log is checked first, because it defines the replicas, their spaces and the index that each
+    state must have reached. If the log is corrupt, the rows are still read to verify their
+    checksums.
+
+    Raise ConfigError if `data` is not a data directory, DirectoryInUse if a node is running on it,
+    or NewerFormat if this program is too old for it.
     """
     with _log_of(data) as disk:
         report = DirectoryReport(str(data))
@@ -115,10 +115,10 @@ def verify(data: Path, progress: Progress) -> DirectoryReport:
 
 
 def show_entry(data: Path, group: GroupId, index: int) -> str:
-    """One entry for people; what of the log can be read is enough. Raises ConfigError when the log
-    does not hold the entry, and what :func:`verify` raises.
+    """Return one decoded entry as text, with the checksum that ``recover --skip-entry`` needs.
 
-    It is decoded, with the checksum by which ``recover --skip-entry`` asks for it.
+    This works on the readable part of a corrupt log. Raise ConfigError if the log does not contain
+    the entry, and otherwise the same errors as :func:`verify`.
     """
     with _log_of(data) as disk:
         findings = Findings()
@@ -131,13 +131,14 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
             raise ConfigError(f"the log holds no entry {index} of group {group}; it holds {there}")
         file, offset = check.places[group, index]
         damage = [f"damage: {finding.line()}" for finding in findings.kept]
-        return "\n".join([*_shown(group, entry, f"{file}, write at byte {offset}"), *damage])
+        return "\n".join([*_entry_lines(group, entry, f"{file}, write at byte {offset}"), *damage])
 
 
 @contextmanager
 def state_of(data: Path) -> Iterator[Engine]:
-    """The rows of a stopped node, for reading only; none when there are no files. Raises
-    EngineDamage.
+    """Open the state of a stopped node read-only. Raise EngineDamage on failure.
+
+    The engine is empty if there are no state files.
     """
     if not _has_state(data / STATE_DIRECTORY):
         yield MemoryEngine()
@@ -152,7 +153,7 @@ def state_of(data: Path) -> Iterator[Engine]:
 @contextmanager
 def _log_of(data: Path) -> Iterator[ReadOnlyDisk]:
     if not (data / LOG_DIRECTORY).is_dir():
-        raise ConfigError(f"{data} is no data directory of a node: it has no {LOG_DIRECTORY}/")
+        raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
     with closing(ReadOnlyDisk(data / LOG_DIRECTORY)) as disk:
         yield disk
 
@@ -222,7 +223,7 @@ def _check_state(data: Path, check: LogCheck, report: DirectoryReport, progress:
         with state_of(data) as engine:
             _check_spaces(engine, check, report, progress)
     except EngineDamage as damage:
-        _blame_engine(damage, report.findings)
+        _report_engine_error(damage, report.findings)
 
 
 def _has_state(directory: Path) -> bool:
@@ -231,10 +232,10 @@ def _has_state(directory: Path) -> bool:
 
 @contextmanager
 def _shadow(directory: Path) -> Iterator[Path]:
-    """A directory that looks like another one; what is written into it goes nowhere.
+    """Yield a temporary directory with links to the files in `directory`.
 
-    It has links to the files of the engine, because RocksDB and its binding like to write beside
-    them.
+    RocksDB and its binding create files even when opened read-only, and these must not go into the
+    data directory.
     """
     with tempfile.TemporaryDirectory(prefix="kvorum-verify-") as name:
         shadow = Path(name)
@@ -249,9 +250,7 @@ def _shadow(directory: Path) -> Iterator[Path]:
 def _check_spaces(
     engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
 ) -> None:
-    """Every space that the log names against its replica; the rows of others for their checksums
-    only.
-    """
+    """Check each replica's space against its log. For other spaces, verify only checksums."""
     spaces = {replica.space: replica for replica in check.replicas.values()}
     groups = {group.group: group for group in report.groups}
     for space in sorted({*spaces, *engine.spaces()}):
@@ -259,7 +258,7 @@ def _check_spaces(
         try:
             if replica is not None and not replica.state_lost:
                 rows = RowCheck(engine, replica, report.findings)
-                rows.run(_of_group(replica.group, progress))
+                rows.run(_group_progress(replica.group, progress))
                 group = groups[replica.group]
                 group.rows = dict(rows.counts)
                 group.applied = rows.meta.index if rows.meta is not None else 0
@@ -271,15 +270,15 @@ def _check_spaces(
                     "never arrived in full, or a state that was replaced); the next start drops it"
                 )
         except EngineDamage as damage:
-            _blame_engine(damage, report.findings)
+            _report_engine_error(damage, report.findings)
 
 
-def _of_group(group: GroupId, progress: Progress) -> Callable[[int], None]:
+def _group_progress(group: GroupId, progress: Progress) -> Callable[[int], None]:
     return lambda done: progress(f"rows of group {group}", done, 0)
 
 
-def _blame_engine(damage: EngineDamage, findings: Findings) -> None:
-    """RocksDB names the file and the block that it could not read."""
+def _report_engine_error(damage: EngineDamage, findings: Findings) -> None:
+    """Add a finding, with the file and block offset if RocksDB's message contains them."""
     place = _PLACE.search(damage.reason)
     reason = damage.reason.replace(damage.directory, STATE_DIRECTORY).strip()
     if place is None:
@@ -291,7 +290,7 @@ def _blame_engine(damage: EngineDamage, findings: Findings) -> None:
 # --- One entry ---
 
 
-def _shown(group: GroupId, entry: Entry, place: str) -> Iterator[str]:
+def _entry_lines(group: GroupId, entry: Entry, place: str) -> Iterator[str]:
     yield f"group     {group}"
     yield f"index     {entry.index}"
     yield f"term      {entry.term}"

@@ -1,16 +1,15 @@
-"""Envelopes as bytes: the only place that knows how messages between replicas look on the wire.
+"""The wire encoding of messages between replicas.
 
-Every message dataclass of ``types`` has one arm in ``peer.proto``; the two tables below pair an
-encoder and a decoder with it, and the contract test asserts that nothing is missing on either
-side. Decoding is the edge of trust: whatever bytes arrive, the outcome is a value or
-:class:`MalformedFrame`.
+Every message dataclass in ``types`` has one oneof field in ``peer.proto``. ``_CODECS`` pairs it
+with an encoder and a decoder, and a contract test checks that the table is complete. Input is
+untrusted: decoding any bytes returns a value or raises :class:`MalformedFrame`.
 
-Heartbeats are the exception: there are so many of them that they travel in columns, all of a frame
-together and before everything else in it.
+Heartbeats are so numerous that all heartbeats of a frame are encoded together in columns, ahead of
+the other messages.
 
-Encoders fill in a message where it stands in its frame: protobuf copies one that is put into
-another by encoding and decoding it. Decoders take repeated fields as slices: a loop over the field
-itself asks for one item after the other, and ends with an exception.
+For speed, encoders fill in messages in place, because protobuf copies a nested message by encoding
+and decoding it. Decoders slice repeated fields, because direct iteration fetches items one by one
+and ends with an exception.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -56,11 +55,11 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 class MalformedFrame(ValueError):
-    """Bytes from the network that are no frame of ours; the stream they came from is closed."""
+    """A peer sent bytes that are not a valid frame. Its stream is closed."""
 
 
 def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
-    """A PeerFrame with these envelopes; heartbeats come first.
+    """Encode `envelopes` as a PeerFrame, with heartbeats first.
 
     >>> frame = encode_frame([Envelope(1, 1, 2, TimeoutNow(term=3))])
     >>> decode_frame(frame)
@@ -85,7 +84,7 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
 
 
 def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
-    """The frame itself, envelopes still undecoded; raises MalformedFrame."""
+    """Parse a frame without decoding its envelopes. Raise MalformedFrame."""
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:
@@ -93,12 +92,12 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
-    """The envelopes of a frame; raises MalformedFrame."""
+    """Decode the envelopes of a frame. Raise MalformedFrame."""
     return envelopes_of(parse_frame(data))
 
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:
-    """The envelopes of a frame that is parsed already; raises MalformedFrame."""
+    """Decode the envelopes of a parsed frame. Raise MalformedFrame."""
     envelopes: list[Envelope] = []
     if frame.HasField("heartbeat_requests"):
         envelopes += _decode_requests(frame.heartbeat_requests)
@@ -117,7 +116,7 @@ def _encode_envelope(envelope: Envelope, proto: peer_pb2.Envelope) -> None:
 
 
 def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
-    """The value of a wire form; raises MalformedFrame."""
+    """Convert a protobuf envelope to an ``Envelope``. Raise MalformedFrame."""
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame("an envelope without a message that this version knows")
@@ -127,7 +126,7 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
 
 
 def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
-    """Encoder and decoder of a message that carries a part of a log."""
+    """Return the encoder and decoder for a message that carries log entries."""
 
     def encode(message: AppendRequest | LogResponse, proto: Any) -> None:
         proto.term = message.term
@@ -140,8 +139,8 @@ def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
     def decode(proto: Any) -> Any:
         previous: int = proto.previous_index
         entries = [_decode_entry(entry) for entry in proto.entries[:]]
-        for place, entry in enumerate(entries):
-            if entry.index != (index := previous + 1 + place):
+        for offset, entry in enumerate(entries):
+            if entry.index != (index := previous + 1 + offset):
                 raise MalformedFrame(f"entry {entry.index} where {index} belongs")
         return value_type(proto.term, previous, proto.previous_term, tuple(entries), proto.commit)
 
@@ -165,12 +164,14 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
         try:
             Configuration.decode(proto.payload)
         except DecodeError as error:
-            raise MalformedFrame(f"entry {proto.index} is no configuration: {error}") from None
+            raise MalformedFrame(
+                f"entry {proto.index} is not a valid configuration: {error}"
+            ) from None
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 
 
 def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
-    """What stands side by side in repeated fields; the ``newer`` one is absent from older nodes."""
+    """Zip columns into rows. The `newer` column defaults to zeros, since older nodes omit it."""
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
     columns.append(newer[:] or [0] * count)
@@ -266,9 +267,7 @@ def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
 
 
 def _plain(value_type: type[Any]) -> tuple[Any, Any]:
-    """Encoder and decoder of a message whose fields have the same names and plain types on both
-    sides.
-    """
+    """Return the encoder and decoder for a message with the same scalar fields as its protobuf."""
     names: tuple[str, ...] = value_type.__match_args__
 
     def encode(message: Any, proto: Any) -> None:

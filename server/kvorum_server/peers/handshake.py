@@ -1,19 +1,19 @@
-"""Who may speak with whom: the first frame of every stream between two nodes, and what it decides.
+"""The handshake that starts every stream between two nodes.
 
-Both sides send a PeerHello and judge the other's. A refusal is one line that says what to do; the
-refusing side closes the stream with it. Only a node that is still *fresh* takes a refusal as
-final and stops (its operator is watching its first start); a node that belongs to a cluster logs
-it and goes on, so that no stranger can stop a healthy member.
+Each side sends a PeerHello and validates the other's. The rejecting side closes the stream with a
+one-line reason and remedy. A fresh node treats a rejection as fatal, because an operator is
+watching its first start. A cluster member logs it and continues, so that an outsider cannot stop a
+healthy member.
 
-A data directory counts its starts and every process draws a number, so that two processes on copies
-of one directory are told apart as soon as one peer has heard both. Nodes also tell each other how
-far their logs are durable, in the hello and once a second while they grow: a directory that comes
-back and ended before that when it was opened is an old copy, with votes and entries missing, and is
-not let in, whatever it writes from then on. Peers keep this in memory: they recognise a copy as
-long as they live, not after a restart of their own.
+A data directory counts its starts, and every process picks a random number. A peer that has seen
+two processes running on copies of one directory can therefore distinguish them. Nodes also report
+the durable end of their log, in the hello and once per second while it grows. A directory whose log
+ended before that position when it was opened is an old copy that lacks votes and entries. It is
+rejected regardless of what it writes later. Peers keep these positions only in memory, so they
+cannot detect a copy after their own restart.
 
-The bootstrap record that a fresh node takes over is made once, by the first-named initial node,
-when all have reported (see ``placement/bootstrap.py``).
+The first-named initial node creates the bootstrap record once, after all initial nodes have
+connected. Fresh nodes adopt it (see ``placement/bootstrap.py``).
 """
 
 from collections.abc import Mapping
@@ -27,20 +27,20 @@ WIRE_VERSION_MAX = 1
 
 
 class HandshakeRejected(Exception):
-    """The other node must not speak with this one; the message names the reason and the remedy."""
+    """The other node is rejected. The message gives the reason and the remedy."""
 
 
 class Removed(HandshakeRejected):
-    """Never again: the cluster has decided that the other node is no member any more."""
+    """A permanent rejection: the other node was removed from the cluster."""
 
 
 class NotExpected(HandshakeRejected):
-    """Not yet: an operator can still let the other node in."""
+    """A temporary rejection: an operator can still admit the other node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Self:
-    """What this node says of itself."""
+    """This node's side of the handshake."""
 
     name: str
     identity: int
@@ -49,36 +49,36 @@ class Self:
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
     choices: Mapping[str, str] = field(default_factory=dict)
-    """How its cluster agrees, by option; before there is one, as far as the node was told."""
+    """The cluster-wide options by name; before bootstrap, those configured on this node."""
     process: int = 0
-    """Drawn anew at every start."""
+    """A random number chosen at every start."""
     log_end: tuple[int, int] = (0, 0)
-    """Segment and offset up to which its write-ahead log is durable."""
+    """The segment and offset up to which the write-ahead log is durable."""
     recovered_end: tuple[int, int] = (0, 0)
-    """Where the log ended when the process opened it."""
+    """The end of the log when this process opened it."""
     address: str = ""
     zone: str = ""
     weight: int = 1
     joining: bool = False
-    """Whether it was started to join a running cluster."""
+    """Whether the node was started to join a running cluster."""
     discovers: bool = False
-    """Whether it knows the other nodes from DNS, which may change."""
+    """Whether the node finds its peers through DNS, whose records may change."""
     members: tuple[Contact, ...] = ()
-    """The members as its catalog has them; those of the bootstrap record while it has none."""
+    """The members in the local catalog, or in the bootstrap record until there is a catalog."""
     expected: frozenset[str] = frozenset()
     """Names of nodes that may join."""
     removed: frozenset[int] = frozenset()
-    """Identities that were members and never will be again."""
+    """Identities of removed members, which can never rejoin."""
     removed_names: frozenset[str] = frozenset()
-    """The names that these had; others may have them today."""
+    """Names of removed members. Other nodes may have reused them."""
     level: int = 1
-    """The feature level of its cluster: whoever joins has to support it."""
+    """The cluster's feature level, which a joining node must support."""
     initial_level: int = 0
     """The highest feature level at which a new cluster may start; 0 = no limit."""
     accepts_plaintext: bool = False
 
     def hello(self) -> PeerHello:
-        """The first frame of a stream."""
+        """Return the hello that starts a stream."""
         return PeerHello(
             wire_version_min=WIRE_VERSION_MIN,
             wire_version_max=WIRE_VERSION_MAX,
@@ -103,7 +103,7 @@ class Self:
 
 
 def position(message: LogPosition) -> tuple[int, int]:
-    """A place in a log as a pair that can be compared."""
+    """Return a log position as a comparable tuple."""
     return message.segment, message.offset
 
 
@@ -113,10 +113,10 @@ def judge(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Raises Refused unless the two may speak.
+    """Validate a peer's hello. Raise HandshakeRejected if the nodes must not communicate.
 
-    ``before`` is the last hello of the same identity, ``reached`` the furthest place in its log
-    that it has ever told this process of.
+    `before` is the previous hello from the same identity. `reached` is the highest log position
+    that the peer has reported to this process.
 
     >>> own = Self("n1", 7, 1, 1, b"hash", None)
     >>> try:
@@ -147,8 +147,8 @@ def judge(
             "or second copy of the other; stop one of them and remove its copy"
         )
     if other.identity in own.removed:
-        _refuse_removed(own, other)
-    # A process that was let in has written more since than what it began with.
+        _reject_removed(own, other)
+    # An already accepted process has written past the position at which it started.
     is_known = before is not None and (before.boot, before.process) == (other.boot, other.process)
     if position(other.recovered_end) < reached and not is_known:
         raise HandshakeRejected(
@@ -157,13 +157,13 @@ def judge(
             f"an empty --data directory and run `kvorum member replace {other.name}`"
         )
     if own.bootstrap is None:
-        _judge_as_fresh(own, other)
+        _validate_as_fresh(own, other)
     else:
-        _judge_as_member(own, own.bootstrap, other)
+        _validate_as_member(own, own.bootstrap, other)
 
 
 def check_certificate(other: PeerHello, certified: str) -> None:
-    """Raises NotExpected when a node gives another name than its certificate, if it has one."""
+    """Raise NotExpected if the peer has a certificate and its hello gives a different name."""
     if certified and other.name != certified:
         raise NotExpected(
             f"{other.name} has the certificate of {certified}: give it one of its own, with "
@@ -172,10 +172,10 @@ def check_certificate(other: PeerHello, certified: str) -> None:
 
 
 def judge_name(own: Self, other: PeerHello) -> None:
-    """Raises NotExpected for a removed node that comes with another identity than it had.
+    """Raise NotExpected if a removed node returns under a new identity.
 
-    The name is certain, the identity is what a node says. It is no final refusal: our copy of the
-    catalog may not tell yet that a node of this name has joined again.
+    The certificate proves the name, but the identity is only claimed. The rejection is temporary
+    because the local catalog may not yet show that a node with this name has rejoined.
     """
     present = {member.name for member in own.members} | own.expected
     if other.name in own.removed_names - present:
@@ -186,13 +186,13 @@ def judge_name(own: Self, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """A data directory counts its starts: none comes twice, and later ones are higher."""
+    """Detect a copied data directory: a boot count must increase with every process."""
     return hello.boot < before.boot or (
         hello.boot == before.boot and hello.process != before.process
     )
 
 
-def _judge_as_fresh(own: Self, other: PeerHello) -> None:
+def _validate_as_fresh(own: Self, other: PeerHello) -> None:
     if own.joining:
         if other.fresh:
             raise NotExpected(
@@ -202,7 +202,7 @@ def _judge_as_fresh(own: Self, other: PeerHello) -> None:
     if other.joining and other.fresh:
         raise NotExpected(f"the cluster of {own.name} is not complete yet; wait for its nodes")
     if other.joining:
-        return  # A member that has joined later knows no such text; it judges this node.
+        return  # A member that joined later has no --initial-cluster; it validates this node.
     if other.initial_cluster_hash != own.initial_cluster_hash and own.discovers:
         raise NotExpected(
             f"{own.name} and {other.name} have found different SRV records; waiting until they "
@@ -213,22 +213,24 @@ def _judge_as_fresh(own: Self, other: PeerHello) -> None:
             f"{own.name} and {other.name} were started with different --initial-cluster texts; "
             "give all initial nodes the same text"
         )
-    if option := _contradiction(own, other):
+    if option := _conflicting_option(own, other):
         raise HandshakeRejected(
             f"{own.name} and {other.name} were started with different values of {option}; give all "
             "initial nodes the same"
         )
 
 
-def _judge_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
-    """The bootstrap record is the proof of membership: a node that has it and was not removed may
-    speak, also while our copy of the catalog does not know it yet.
+def _validate_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
+    """Validate a hello on a node that belongs to a cluster.
+
+    The bootstrap record proves membership. A peer that has it and was not removed is accepted, even
+    if the local catalog does not list the peer yet.
     """
     if other.cluster_id and other.cluster_id == bootstrap.recovered_from:
         raise HandshakeRejected(
-            f"the data directory of {other.name} belongs to the cluster that the one of {own.name} "
-            f"was recovered from, and must not come back; remove it, give {other.name} an empty "
-            f"--data directory and run `kvorum member add {other.name} {other.address}`"
+            f"the data directory of {other.name} belongs to the cluster from which the cluster of "
+            f"{own.name} was recovered, and must not come back; remove it, give {other.name} an "
+            f"empty --data directory and run `kvorum member add {other.name} {other.address}`"
         )
     if not other.fresh and other.cluster_id != bootstrap.cluster_id:
         raise HandshakeRejected(
@@ -243,36 +245,34 @@ def _judge_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
             f"give {other.name} its own --data directory"
         )
     if name is None and other.fresh and other.name not in own.expected:
-        _refuse_unexpected(own, other)
+        _reject_unexpected(own, other)
     if other.fresh and other.supported_level < own.level:
         raise HandshakeRejected(
             f"the cluster of {own.name} is at feature level {own.level}, {other.name} supports "
             f"{other.supported_level} only: upgrade kvorum-server on that node"
         )
     if name is not None and other.fresh and not other.joining:
-        _check_text(own, bootstrap, other)
-    if other.fresh and (option := _contradiction(own, other)):
+        _check_initial_cluster(own, bootstrap, other)
+    if other.fresh and (option := _conflicting_option(own, other)):
         raise HandshakeRejected(
-            f"{other.name} was started with {option} = {other.choices[option]}, but the cluster "
-            f"of {own.name} has {own.choices[option]} for its life; leave the option out"
+            f"{other.name} was started with {option} = {other.choices[option]}, but the cluster of "
+            f"{own.name} has {own.choices[option]}, which cannot be changed; leave the option out"
         )
 
 
-def _contradiction(own: Self, other: PeerHello) -> str:
-    """The first option on which two nodes were told different things; who was told nothing takes
-    what the cluster has.
-    """
+def _conflicting_option(own: Self, other: PeerHello) -> str:
+    """Return the first option that both nodes set to different values, or an empty string."""
     return next(
         (
             option
-            for option, told in sorted(other.choices.items())
-            if own.choices.get(option, told) != told
+            for option, value in sorted(other.choices.items())
+            if own.choices.get(option, value) != value
         ),
         "",
     )
 
 
-def _refuse_removed(own: Self, other: PeerHello) -> None:
+def _reject_removed(own: Self, other: PeerHello) -> None:
     if other.name in {member.name for member in own.members}:
         raise Removed(
             f"this data directory of {other.name} was removed from the cluster of {own.name}, "
@@ -284,7 +284,7 @@ def _refuse_removed(own: Self, other: PeerHello) -> None:
     )
 
 
-def _refuse_unexpected(own: Self, other: PeerHello) -> None:
+def _reject_unexpected(own: Self, other: PeerHello) -> None:
     if other.joining:
         raise NotExpected(
             f"the cluster of {own.name} does not expect {other.name}; run "
@@ -298,7 +298,7 @@ def _refuse_unexpected(own: Self, other: PeerHello) -> None:
     )
 
 
-def _check_text(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
+def _check_initial_cluster(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
     if other.initial_cluster_hash != bootstrap.initial_cluster_hash:
         raise HandshakeRejected(
             f"{other.name} was started with another --initial-cluster text than the one that the "
@@ -307,9 +307,7 @@ def _check_text(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
 
 
 def is_member(own: Self, identity: int, name: str = "") -> bool:
-    """Whether this node knows another one, by identity, as a member of its cluster, and by name if
-    one is given.
-    """
+    """Return whether `identity` is a known member, and has `name` if one is given."""
     if own.bootstrap is None:
         return False
     return any(

@@ -1,4 +1,4 @@
-"""Drives the streams between nodes with asyncio; what is decided is in ``peer_streams.py``."""
+"""Drives the streams between nodes with asyncio. The logic is in ``peer_streams.py``."""
 
 import asyncio
 import contextlib
@@ -23,11 +23,11 @@ HELLO_SECONDS_MAX = 2.0
 REFUSAL_SECONDS_MAX = 1.0
 
 EXPECTED = (*STREAM_ERRORS, MalformedFrame, RefusedByPeer)
-"""What may end a stream; all else is a bug."""
+"""Exceptions that end a stream normally. Any other is a bug."""
 
 
 class PeerConnections:
-    """The tasks that dial and serve them. Runs on the node's event loop."""
+    """The tasks that dial and serve peer streams. Runs on the node's event loop."""
 
     def __init__(
         self,
@@ -43,10 +43,10 @@ class PeerConnections:
         self._is_closing = False
         self._transports: dict[NodeId, Transport] = {}
         self._only_frames: set[str] = set()
-        """Addresses of nodes of release 0.1, which take no peers by gRPC."""
+        """Addresses of release 0.1 nodes, which do not accept peers over gRPC."""
 
     def round_trips(self) -> dict[NodeId, float]:
-        """How many seconds a packet takes to each peer and back, where that is known."""
+        """Return the round-trip time in seconds for each peer for which it is known."""
         times = {
             identity: transport.round_trip_seconds()
             for identity, transport in self._transports.items()
@@ -68,14 +68,14 @@ class PeerConnections:
         task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """What our own tasks do not expect is a bug, and a node with a bug does not go on."""
+        """Stop the node if a task failed, because an unhandled exception is a bug."""
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._fail(error)
 
     async def close(self) -> None:
-        """Ends all streams."""
+        """Close all streams."""
         self._is_closing = True
         self.streams.close()
         tasks = list(self._tasks)
@@ -86,7 +86,7 @@ class PeerConnections:
     # --- Dialling ---
 
     def dial(self, address: str) -> None:
-        """Begins to keep a stream to whom an address belongs."""
+        """Start a task that maintains a stream to `address`."""
         self._spawn(self._keep(Dialling(self.streams, address, random.random)))
 
     async def _keep(self, dialling: Dialling) -> None:
@@ -97,7 +97,7 @@ class PeerConnections:
                 dialling.ended(await self._dial_once(contact))
 
     async def _dial_once(self, contact: Contact) -> NodeId:
-        """One stream from hello to end; with whom it stood, 0 when it did not."""
+        """Dial and run one stream. Return the peer's identity, or 0 if it was not established."""
         try:
             stream = await self._open(contact.address)
         except StreamBroken as broken:
@@ -106,12 +106,12 @@ class PeerConnections:
         verdict = StreamDecision(PeerHello())
         try:
             await stream.write(self.streams.hello(contact))
-            first = await _first_of(stream)
+            first = await _read_hello(stream)
             if first is None:
                 return 0
             verdict = self.streams.answered(contact, first, stream.names.node)
             if verdict.last_frame:
-                await _say_and_leave(stream, verdict.last_frame)
+                await _send_and_close(stream, verdict.last_frame)
             if not verdict.stands:
                 return 0
             verdict = await self._exchange(verdict.peer, stream)
@@ -141,7 +141,7 @@ class PeerConnections:
     # --- Accepting ---
 
     async def accept(self, _: object, context: ServicerContext) -> None:
-        """Handler of ``Peer.Exchange``."""
+        """Handle ``Peer.Exchange``."""
         first = await context.read()
         if not isinstance(first, bytes) or self._is_closing:
             return
@@ -159,14 +159,14 @@ class PeerConnections:
             await context.abort(grpc.StatusCode[verdict.status], verdict.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
-        """The other side dials: give it the time of one attempt before its silence counts."""
+        """Report a peer as lost unless it redials within the grace period."""
         await asyncio.sleep(self.streams.grace_seconds(random.random()))
         self.streams.report_lost(identity)
 
-    # --- Both ---
+    # --- Established streams ---
 
     async def _exchange(self, peer: PeerHello, transport: Transport) -> StreamDecision:
-        """A stream from its beginning to its end, and how this node ends it."""
+        """Run an established stream and return how this node ends it."""
         stream = self.streams.begin(peer)
         verdicts: list[StreamDecision] = []
         self._transports[peer.identity] = transport
@@ -181,17 +181,17 @@ class PeerConnections:
         return verdicts[0]
 
 
-async def _first_of(stream: AnyStream) -> bytes | None:
-    """What the other side says first. Raises StreamBroken."""
+async def _read_hello(stream: AnyStream) -> bytes | None:
+    """Return the peer's first frame. Raise StreamBroken on timeout."""
     try:
         async with asyncio.timeout(HELLO_SECONDS_MAX):
             return await stream.read()
     except TimeoutError:
-        raise StreamBroken(f"it did not say hello within {HELLO_SECONDS_MAX:g} s") from None
+        raise StreamBroken(f"it did not send a hello within {HELLO_SECONDS_MAX:g} s") from None
 
 
-async def _say_and_leave(stream: AnyStream, frame: bytes) -> None:
-    """The other side may stop at once: that its stream breaks then changes nothing for us."""
+async def _send_and_close(stream: AnyStream, frame: bytes) -> None:
+    """Send a final frame and close. Errors are ignored, since the peer may stop immediately."""
     with contextlib.suppress(TimeoutError, StreamBroken):
         async with asyncio.timeout(REFUSAL_SECONDS_MAX):
             await stream.write(frame)

@@ -1,7 +1,7 @@
-"""What waits for a peer, as frames: how much goes into one, and what goes first.
+"""Packs the messages queued for a peer into frames.
 
-A message is never cut, so a frame may be larger than is aimed at by one message. Both ends have a
-limit for that, and the options that say how large messages get are kept below it (``limits.py``).
+A message is never split, so a frame may exceed the target size by one message. Both ends enforce a
+hard limit, and ``node/limits.py`` keeps the message size options below it.
 """
 
 from kvorum_server.peers.codec import encode_frame
@@ -9,19 +9,19 @@ from kvorum_server.replica.outbox import URGENT
 from kvorum_server.types import AppendRequest, Envelope, SnapshotChunk
 
 FRAME_BYTES_MAX = 1024 * 1024
-"""A frame that holds so much takes nothing more: a single message may make it larger."""
+"""The target frame size. The last message may exceed it."""
 
 PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-"""What a node takes in: a larger frame ends its stream."""
+"""The hard limit for incoming frames. A larger frame ends the stream."""
 
 ENVELOPE_BYTES = 64
 
 Packet = list[Envelope] | bytes
-"""Envelopes of one turn, or a frame that is encoded already."""
+"""The envelopes of one turn, or an already encoded frame."""
 
 
 def envelope_bytes(envelope: Envelope) -> int:
-    """About how much room an envelope takes in a frame."""
+    """Return the approximate encoded size of `envelope`."""
     message = envelope.message
     if isinstance(message, AppendRequest):
         return ENVELOPE_BYTES + sum(len(e.payload) + ENVELOPE_BYTES for e in message.entries)
@@ -31,10 +31,10 @@ def envelope_bytes(envelope: Envelope) -> int:
 
 
 def encode_packets(packets: list[Packet]) -> list[bytes]:
-    """Frames of about FRAME_BYTES_MAX; votes and heartbeats first."""
+    """Return frames of about FRAME_BYTES_MAX, with votes and heartbeats first."""
     frames = [packet for packet in packets if isinstance(packet, bytes)]
     envelopes = [envelope for packet in packets if isinstance(packet, list) for envelope in packet]
-    if len(packets) > 1:  # a turn puts them first by itself
+    if len(packets) > 1:  # a single turn's packet is already sorted
         envelopes.sort(key=lambda envelope: not isinstance(envelope.message, URGENT))
     part: list[Envelope] = []
     size = 0

@@ -1,15 +1,15 @@
-"""Streams between nodes, without I/O: who dials whom, who is let in, what a lost stream means.
+"""Sans-I/O logic for streams between nodes: dialling, admission and disconnects.
 
-One stream per pair of nodes carries the envelopes of all groups. The smaller identity dials. While
-a node is fresh it knows no identities, so it dials everybody; a stream dialled the wrong way round
-ends after both hellos. Between members it stays when there is no other, so who has moved is with
-the others before DNS leads them to it. Nothing here is repeated or acknowledged: what a broken
-stream swallows, the protocol sends again.
+One stream per pair of nodes carries the envelopes of all groups. The node with the smaller identity
+dials. A fresh node knows no identities, so it dials all peers, and a stream dialled in the wrong
+direction ends after the hellos. Between members such a stream is kept if there is no other, so a
+node that has moved reconnects before DNS is updated. This layer has no retries or acknowledgements;
+the consensus protocol resends lost messages.
 
-As long as DNS is old a name may lead to a node that was not meant. That is no reason to stop, and
-does not tell where that node is to be reached; behind an IP address it would be both.
+With stale DNS records, a host name may lead to the wrong node. That neither stops this node nor
+updates the other node's address. A wrong node behind an IP address can do both.
 
-``peers.py`` drives it with asyncio, the simulator in virtual time.
+``peer_connections.py`` drives this module with asyncio; the simulator uses virtual time.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -55,78 +55,78 @@ REFUSED = "FAILED_PRECONDITION"
 NOT_EXPECTED = "PERMISSION_DENIED"
 MALFORMED = "INVALID_ARGUMENT"
 REPLACED = "ABORTED"
-"""With which status of gRPC a stream ends, by its reason."""
+"""The gRPC status with which a stream ends, by reason."""
 
 
 class RefusedByPeer(Exception):
-    """The other node will not speak with this one; the message is its reason and remedy."""
+    """A peer rejected this node. The message is the peer's reason and remedy."""
 
 
 class LocalPeer(Protocol):
-    """This node as its peers get to know it."""
+    """The local node's state that peer streams need."""
 
     def introduction(self) -> Self:
-        """What it says of itself."""
+        """Return this node's side of the handshake."""
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
-        """The nodes that it wants a stream with; it has one with so many."""
+        """Return the nodes to connect to, given that `connected` streams exist."""
         ...
 
     def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """The record of a new cluster, once, if it is on this node to found it with these."""
+        """Return a bootstrap record, once, if this node must bootstrap the cluster with `fresh`."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class StreamDecision:
-    """What becomes of a stream after both hellos, or at its end."""
+    """The outcome of a handshake, or of a stream that has ended."""
 
     peer: PeerHello
     stands: bool = False
     status: str = ""
-    """With which status this node ends the stream; empty: in peace."""
+    """The status with which this node ends the stream, or empty for a normal close."""
     reason: str = ""
     removal: str = ""
-    """Why the other side is no member any more, for the answer."""
+    """The removal notice to send in the reply, if the peer is no longer a member."""
     last_frame: bytes = b""
-    """What is said before the end: who has dialled can refuse with a frame only."""
+    """A frame to send before closing. The dialling side can reject a peer only this way."""
 
 
 class PeerStream(QueuedStream[Packet]):
-    """A stream that stands."""
+    """An established stream to a peer."""
 
     __slots__ = ("_receive", "has_ended", "peer")
 
-    gathers = False  # a turn has one packet for each peer, and its disk is waited for after that
+    gathers = False  # a turn sends one packet per peer and then waits for the disk
 
     def __init__(self, peer: PeerHello, receive: Callable[[NodeId, bytes], None]) -> None:
         super().__init__()
         self.peer = peer
         self._receive = receive
         self.has_ended = False
-        """Whether it was the other side that ended it."""
+        """Whether the peer ended the stream."""
 
     def receive(self, data: bytes) -> None:
-        """A frame has arrived. Raises MalformedFrame and RefusedByPeer."""
+        """Handle a frame. Raise MalformedFrame or RefusedByPeer."""
         self._receive(self.peer.identity, data)
 
     def receive_end(self) -> None:
-        """The other side has ended the stream."""
+        """Close the stream, because the peer has ended it."""
         self.has_ended = True
         self.close()
 
     def frames(self) -> list[bytes]:
-        """Everything that waits; votes and heartbeats first."""
+        """Return the queued messages as frames, with votes and heartbeats first."""
         return encode_packets(self.take())
 
 
 class Dialling:
-    """The attempts to keep a stream to whom an address belongs.
+    """The retry schedule for maintaining a stream to one address.
 
-    Who waits in vain to be dialled dials itself, soon after its start and then now and then: the
-    others may not know where it is, or take it for somebody else. The driver waits for
-    :meth:`pause`, dials :meth:`contact`, and says with whom the stream stood (:meth:`ended`).
+    A node that should be dialled but is not also dials, soon after startup and then periodically,
+    because its peers may have a wrong address for it. The driver sleeps for :meth:`pause`, dials
+    :meth:`contact`, and reports the result to :meth:`ended`.
     """
 
     def __init__(self, streams: "PeerStreams", address: str, chance: Callable[[], float]) -> None:
@@ -135,14 +135,14 @@ class Dialling:
         self._chance = chance
         self._wanted: Contact | None = None
         self._lost: NodeId = 0
-        self._rest = 0.0
+        self._backoff = 0.0
         self._wait = RETRY_SECONDS_MAX
-        """How long the other side has to dial, where that is on it."""
+        """How long to wait for the peer to dial, if dialling is its responsibility."""
 
     def pause(self) -> float | None:
-        """How many seconds to wait now; None: nobody is to be reached at this address any more."""
-        if self._rest:
-            rest, self._rest, self._wanted = self._rest, 0.0, None
+        """Return the seconds to wait, or None if the address should no longer be dialled."""
+        if self._backoff:
+            rest, self._backoff, self._wanted = self._backoff, 0.0, None
             return rest * self._chance()
         self._wanted = self._streams.known(self._address)
         if self._wanted is None:
@@ -155,28 +155,28 @@ class Dialling:
         return wait * (1 + self._chance()) / 2
 
     def contact(self) -> Contact | None:
-        """Whom to dial now, if anybody."""
+        """Return the node to dial now, or None."""
         wanted, streams = self._wanted, self._streams
         if wanted is None or streams.is_connected(wanted) or streams.known(self._address) != wanted:
             return None
         return wanted
 
     def ended(self, stood: NodeId) -> None:
-        """An attempt is over, and the stream that came of it; 0: there was none.
+        """Record the end of an attempt. `stood` is the peer's identity, or 0 if it failed.
 
-        A broken stream is a hint that the other node is gone: one attempt is made before it counts.
+        After a stream breaks, the peer is reported as lost only if the next attempt fails too.
         """
         if not stood:
             self._streams.report_lost(self._lost)
         self._lost = stood
-        self._rest = self._streams.retry_seconds_max if stood else RETRY_SECONDS_MAX
+        self._backoff = self._streams.retry_seconds_max if stood else RETRY_SECONDS_MAX
 
 
 class PeerStreams:
-    """All streams of a node with its peers.
+    """All streams between a node and its peers.
 
-    ``dial`` has the driver begin to keep a stream to an address; ``expelled`` hears why the peers
-    will not have this node.
+    ``dial`` asks the driver to maintain a stream to an address. ``expelled`` is called with the
+    reason when the peers reject this node.
     """
 
     def __init__(
@@ -201,24 +201,23 @@ class PeerStreams:
         self._streams: dict[NodeId, PeerStream] = {}
         self._reported: set[NodeId] = set()
         self._moved: dict[NodeId, Contact] = {}
-        """Members who listen elsewhere than this node knew, each at an address of its own."""
+        """Members found at an unexpected address. No two have the same address."""
         self._first_members: list[Contact] = []
-        """The members when the cluster let this node in, whose own catalog comes later: those of
-        the bootstrap record may be long gone."""
+        """The members at the time this node joined, used until its catalog arrives. The members in
+        the bootstrap record may have been removed long ago.
+        """
         self.hellos: dict[NodeId, PeerHello] = {}
-        """The last of each node that this process has met."""
+        """The latest hello of each node that this process has met."""
         self.reached: dict[NodeId, tuple[int, int]] = {}
-        """How far the log of each node was durable, as this process has been told."""
+        """The highest durable log position that each node has reported to this process."""
         self._refused_by: set[str] = set()
-        self._told: dict[tuple[str, str], str] = {}
+        self._warned: dict[tuple[str, str], str] = {}
         self._is_closing = False
 
-    # --- Whom to reach ---
+    # --- Contacts ---
 
     def refresh(self) -> None:
-        """Begins to dial those whom this node should reach and does not dial yet; who is none of
-        them any more is let go when its stream ends.
-        """
+        """Update the contacts and dial new ones. An old contact is dropped when its stream ends."""
         own = self._member.introduction()
         contacts = self._member.contacts(len(self._streams))
         if not own.members:
@@ -229,7 +228,7 @@ class PeerStreams:
             for identity, contact in self._moved.items()
             if identity not in own.removed and not _is_at(known, contact.address, identity)
         }
-        # Where somebody was met counts more than where somebody else ought to be.
+        # An observed address takes precedence over a configured one.
         self._contacts = known | {contact.address: contact for contact in self._moved.values()}
         for address in self._contacts:
             if address not in self._dialled:
@@ -237,47 +236,48 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Who ought to be at an address; None: it is not dialled any more."""
+        """Return the node expected at `address`, or None if it is no longer dialled."""
         return None if self._is_closing else self._contacts.get(address)
 
     def let_go(self, address: str, lost: NodeId) -> None:
-        """An address is dialled no more, and whoever was there last is lost."""
+        """Stop dialling `address` and report its last peer as lost."""
         self._dialled.discard(address)
         self.report_lost(lost)
 
     def has_to_dial(self, contact: Contact) -> bool:
-        """Whether it is on this node to dial: the smaller identity does, and who has no cluster."""
+        """Return whether this node must dial: it has the smaller identity, or no cluster yet."""
         own = self._member.introduction()
         is_ours = own.bootstrap is None or not contact.identity or contact.identity > own.identity
         return is_ours and not self.is_connected(contact)
 
     def is_connected(self, contact: Contact) -> bool:
-        """Whether there is a stream with this node."""
+        """Return whether there is a stream to `contact`."""
         return contact.identity in self._streams
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
-        """The names of those, this node aside, with whom there is no stream."""
+        """Return the names of the other `members` to which there is no stream."""
         there = {self._member.introduction().identity, *self._streams}
         return [one.name for one in members if one.identity not in there]
 
-    # --- What is said ---
+    # --- Sending ---
 
     def send(self, peer: NodeId, envelopes: list[Envelope]) -> None:
-        """Sends what may leave; dropped when there is no stream or too much waits for it."""
+        """Queue `envelopes`, or drop them if `peer` has no stream or a full outbox."""
         stream = self._streams.get(peer)
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
     def tell_log_end(self) -> None:
-        """This node's log has grown: its peers will know an older copy of it."""
+        """Send the durable end of the log to all peers, so that they can detect an old copy."""
         segment, offset = self._member.introduction().log_end
         frame = PeerFrame(log_end=LogPosition(segment=segment, offset=offset)).SerializeToString()
         for stream in self._streams.values():
             stream.put(frame, len(frame))
 
     def announce(self) -> None:
-        """The bootstrap record of the cluster is durable here: who is connected should have it,
-        too. Only nodes that hold it durably pass it on, so it cannot be made twice.
+        """Send the bootstrap record to all connected peers, now that it is durable.
+
+        A node forwards the record only after storing it durably, so it cannot be created twice.
         """
         self.refresh()
         for stream in self._streams.values():
@@ -294,7 +294,7 @@ class PeerStreams:
             stream.put(frame, len(frame))
 
     def close(self) -> None:
-        """The node stops: ends all streams, and begins no other."""
+        """Close all streams and accept no new ones."""
         self._is_closing = True
         for stream in self._streams.values():
             stream.close()
@@ -302,7 +302,7 @@ class PeerStreams:
     # --- Hellos ---
 
     def hello(self, contact: Contact) -> bytes:
-        """The first frame to whom this node dials."""
+        """Return the first frame to send to a dialled node."""
         own = self._member.introduction()
         hello = own.hello()
         hello.expected_peer = contact.name
@@ -310,44 +310,47 @@ class PeerStreams:
         return PeerFrame(hello=hello).SerializeToString()
 
     def answer(self, verdict: StreamDecision) -> bytes:
-        """The first frame to who has dialled, and was not refused."""
+        """Return the first frame to send to a node that dialled and was not rejected."""
         hello = self._member.introduction().hello()
         hello.keeps_stream, hello.removal = verdict.stands, verdict.removal
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
-        """Somebody has dialled. Unless the verdict has a status, our hello is the answer.
+        """Validate an incoming hello. Unless the result has a status, reply with our hello.
 
-        ``certified`` is the name in the certificate of the other side; none without TLS.
+        `certified` is the name in the peer's certificate, or empty without TLS.
         """
-        hello = PeerHello(name="a stranger")
+        hello = PeerHello(name="an unknown node")
         try:
             hello = _hello_in(first)
             if hello.expected_peer not in ("", self._member.introduction().name):
                 return StreamDecision(hello)
-            self._meet(hello, certified)
+            self._record_hello(hello, certified)
         except NotExpected as refusal:
             return self._reject(hello, "peer not expected", NOT_EXPECTED, refusal)
         except Removed as refusal:
-            told = self._reject(hello, "peer refused", REFUSED, refusal)
-            return StreamDecision(hello, removal=told.reason) if hello.expected_peer else told
+            previous = self._reject(hello, "peer refused", REFUSED, refusal)
+            return (
+                StreamDecision(hello, removal=previous.reason) if hello.expected_peer else previous
+            )
         except HandshakeRejected as refusal:
             return self._reject(hello, "peer refused", REFUSED, refusal)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
         own = self._member.introduction()
         if not self._may_exchange(hello):
-            # A hello would have the newcomer begin a stream, again and again until it is in.
-            reason = f"the cluster of {own.name} has yet to let {hello.name} in"
+            # Replying with a hello would make the joining node open streams repeatedly until it is
+            # admitted.
+            reason = f"the cluster of {own.name} has not admitted {hello.name} yet"
             return StreamDecision(hello, status=NOT_EXPECTED, reason=reason)
         stands = not self._is_closing
         if hello.identity > own.identity:
-            self._has_waited(hello)
+            self._learn_address(hello)
             stands = stands and hello.keeps_stream and not self._has_stream_with(hello)
         return StreamDecision(hello, stands=stands)
 
     def _has_stream_with(self, hello: PeerHello) -> bool:
-        """Whether there is a stream with this process; one with an earlier process is dead."""
+        """Return whether there is a stream to this process. One to an earlier process is dead."""
         stream = self._streams.get(hello.identity)
         return stream is not None and stream.peer.process == hello.process
 
@@ -358,7 +361,7 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Whom we have dialled has said hello, too; ``certified`` is as for :meth:`accept`."""
+        """Validate the hello of a dialled node. `certified` is as in :meth:`accept`."""
         peer = contact.name or contact.address
         hello = PeerHello(name=peer)
         try:
@@ -369,7 +372,7 @@ class PeerStreams:
                 return StreamDecision(hello)
             is_elsewhere = bool(contact.name) and hello.name != contact.name
             own = self._member.introduction()
-            if is_elsewhere and _is_led_astray(contact, hello):
+            if is_elsewhere and _is_misrouted(contact, hello):
                 reason = f"{contact.address} leads to {hello.name}, not to {contact.name}"
                 remedy = "if it should, check --initial-cluster and --advertise"
                 self._warn_once("peer unreachable", peer, "", f"{reason}; {remedy}")
@@ -385,17 +388,18 @@ class PeerStreams:
                     ),
                 )
                 return StreamDecision(hello)
-            self._meet(hello, certified)
+            self._record_hello(hello, certified)
         except HandshakeRejected as refusal:
             self._refuse(peer, refusal)
-            # It may run on an old copy of its data, and not hear otherwise that it must stop.
-            is_told = not isinstance(refusal, NotExpected)
-            last = PeerFrame(refusal=str(refusal)).SerializeToString() if is_told else b""
+            # The peer may be running on an old copy of its data, and must learn that it has to
+            # stop.
+            should_notify = not isinstance(refusal, NotExpected)
+            last = PeerFrame(refusal=str(refusal)).SerializeToString() if should_notify else b""
             return StreamDecision(hello, last_frame=last)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
         if is_elsewhere:
-            self._is_found_at(contact.address, hello)
+            self._record_move(contact.address, hello)
             reason = f"{contact.name} was expected at {contact.address}"
             return StreamDecision(hello, status=REPLACED, reason=reason)
         is_kept = hello.keeps_stream and hello.identity not in self._streams
@@ -403,7 +407,7 @@ class PeerStreams:
         return StreamDecision(hello, stands=stands and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
-        """Whom we have dialled has not said hello, but ended the stream, or was not there."""
+        """Handle a dial that failed or was rejected before the peer's hello."""
         peer = contact.name or contact.address
         if status == REFUSED:
             self._refused(peer, reason)
@@ -412,8 +416,8 @@ class PeerStreams:
         else:
             self._warn_once("peer unreachable", peer, "", reason)
 
-    def _meet(self, hello: PeerHello, certified: str) -> None:
-        """A peer has introduced itself; one that is expected may be let in. Raises Refused."""
+    def _record_hello(self, hello: PeerHello, certified: str) -> None:
+        """Validate and record a hello; request a join if needed. Raise HandshakeRejected."""
         reached = self.reached.get(hello.identity, (0, 0))
         own = self._member.introduction()
         check_certificate(hello, certified)
@@ -436,22 +440,25 @@ class PeerStreams:
             )
 
     def _may_exchange(self, hello: PeerHello) -> bool:
-        """Whether there is more to say than hello: not to a node that is no member yet."""
+        """Return whether to keep the stream. A joining node must become a member first."""
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
-    def _has_waited(self, hello: PeerHello) -> None:
-        """A member has waited in vain to be dialled: it may listen elsewhere than we think, or have
-        joined while we were away, when nobody else may be left who could tell us of it.
+    def _learn_address(self, hello: PeerHello) -> None:
+        """Learn the address of a member that dialled because this node did not dial it.
+
+        The member may have moved. It may also have joined while this node was down, and no other
+        known member may be left to report it.
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
         if not is_everywhere(hello.address) and not self._is_taken(hello):
-            self._is_found_at(hello.address, hello)
+            self._record_move(hello.address, hello)
 
     def _is_taken(self, hello: PeerHello) -> bool:
-        """Whether the address that a node gives is dialled for it already, or is certainly that of
-        another one: we are connected with that, and it says so itself.
+        """Return whether the peer's address is already dialled for it or belongs to another node.
+
+        It belongs to another node only if that node is connected and advertises the address.
         """
         dialled = self._contacts.get(hello.address)
         if dialled is None or dialled.identity in (0, hello.identity):
@@ -463,8 +470,8 @@ class PeerStreams:
             and (other.address == hello.address)
         )
 
-    def _is_found_at(self, address: str, hello: PeerHello) -> None:
-        """A member is where nobody, or another one, was thought to be."""
+    def _record_move(self, address: str, hello: PeerHello) -> None:
+        """Record a member at an address that was unknown or belonged to another node."""
         self._moved = {
             identity: contact
             for identity, contact in self._moved.items()
@@ -474,11 +481,13 @@ class PeerStreams:
         self._log.info("peer has moved", peer=hello.name, address=address)
         self.refresh()
 
-    # --- Refusals ---
+    # --- Rejections ---
 
     def _removed(self, peer: str, hello: PeerHello) -> None:
-        """A member says that this node is none any more. That was decided by the cluster, so one is
-        enough: the others that this node knows may be long gone.
+        """Handle a notice that this node was removed from the cluster.
+
+        One member's notice is enough, because the cluster decided the removal and the other members
+        known to this node may no longer exist.
         """
         own = self._member.introduction()
         ours = own.bootstrap.cluster_id if own.bootstrap is not None else b""
@@ -489,8 +498,10 @@ class PeerStreams:
             self._refused(peer, hello.removal)
 
     def _refused(self, name: str, reason: str) -> None:
-        """A fresh node stops; a member stops only when most of its cluster will not speak with it:
-        no stranger can stop a healthy one.
+        """Handle a rejection by a peer.
+
+        A fresh node stops. A member stops only if most peers reject it and none is connected, so
+        that an outsider cannot stop a healthy member.
         """
         self._warn_once("refused by peer", name, reason, reason)
         self._refused_by.add(name)
@@ -501,28 +512,28 @@ class PeerStreams:
             self._expelled(reason)
 
     def _refuse(self, name: str, refusal: HandshakeRejected) -> None:
-        """A fresh node stops, because its operator is watching; a member says so and goes on."""
+        """Log the rejection of a peer. A fresh node also stops, because an operator is watching."""
         self._warn_once("peer refused", name, str(refusal), str(refusal))
         is_fresh = self._member.introduction().bootstrap is None
         if is_fresh and not isinstance(refusal, NotExpected):
             self._expelled(str(refusal))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
-        """What is repeated several times a second is told when it begins and when it changes."""
-        if self._told.get((event, peer)) == kind:
+        """Log a recurring warning only the first time and when its `kind` changes."""
+        if self._warned.get((event, peer)) == kind:
             return
-        if len(self._told) >= NOTICES_MAX:  # the names are those that strangers give themselves
-            self._told.clear()
-        self._told[event, peer] = kind
+        if len(self._warned) >= NOTICES_MAX:  # unauthenticated peers can choose any name
+            self._warned.clear()
+        self._warned[event, peer] = kind
         self._log.warning(event, peer=peer, reason=reason)
 
-    # --- A stream that stands ---
+    # --- Established streams ---
 
     def begin(self, hello: PeerHello) -> PeerStream:
-        """A stream stands; it takes the place of an older one with the same peer."""
+        """Register an established stream, replacing any older stream to the same peer."""
         identity = hello.identity
-        for told in [told for told in self._told if told[1] == hello.name]:
-            del self._told[told]
+        for previous in [previous for previous in self._warned if previous[1] == hello.name]:
+            del self._warned[previous]
         self._log.info("peer connected", peer=hello.name)
         older = self._streams.get(identity)
         if older is not None:
@@ -532,12 +543,14 @@ class PeerStreams:
         plaintext = hello.accepts_plaintext if hello.HasField("accepts_plaintext") else None
         self._post(PeerConnected(identity, plaintext))
         self._pass_on_bootstrap(stream)
-        self._found_when_complete()
+        self._bootstrap_when_complete()
         return stream
 
-    def _found_when_complete(self) -> None:
-        """The first-named node founds the cluster once all have reported; only those count with
-        whom a stream stands: others may be gone by now.
+    def _bootstrap_when_complete(self) -> None:
+        """Bootstrap the cluster if this is the first-named node and all initial nodes are
+        connected.
+
+        A hello without a live stream does not count, because that node may have stopped.
         """
         if self._member.introduction().bootstrap is None:
             present = [self.hellos[identity] for identity in self._streams]
@@ -550,21 +563,21 @@ class PeerStreams:
         if frame.refusal:
             raise RefusedByPeer(frame.refusal)
         if frame.HasField("bootstrap"):
-            self._learn(frame.bootstrap, frame.members)
+            self._adopt_bootstrap(frame.bootstrap, frame.members)
         if frame.HasField("log_end"):
             self.reached[identity] = max(self.reached[identity], position(frame.log_end))
         if envelopes := envelopes_of(frame):
             self._post(Received(identity, envelopes))
 
-    def _learn(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Taken by a node without a cluster, if it is the one it was started for and names it."""
+    def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
+        """Adopt a bootstrap record if this node is fresh, expects that cluster and is listed."""
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash
         is_named = any(one.identity == own.identity for one in (*bootstrap.members, *members))
         if own.bootstrap is None and is_ours and is_named:
-            flaw = flaw_in(bootstrap, PROTOCOLS)
-            if flaw:
-                raise MalformedFrame(f"no cluster can begin with this bootstrap record: {flaw}")
+            problem = flaw_in(bootstrap, PROTOCOLS)
+            if problem:
+                raise MalformedFrame(f"invalid bootstrap record: {problem}")
             self._first_members = [
                 Contact(one.address, one.name, one.identity)
                 for one in members
@@ -573,8 +586,9 @@ class PeerStreams:
             self._post(Bootstrapped(bootstrap))
 
     def end(self, stream: PeerStream, error: BaseException | None) -> StreamDecision:
-        """A stream is over, because of this error or without one. Whoever ends a stream that stood
-        says why, so that the reason is in the logs of both.
+        """Unregister a stream that ended with `error`, or normally if it is None.
+
+        The side that closes an established stream sends its reason, so that both nodes log it.
         """
         peer = stream.peer
         if self._streams.get(peer.identity) is stream:
@@ -594,18 +608,18 @@ class PeerStreams:
         return StreamDecision(peer, status=REPLACED if ours else "", reason=ours)
 
     def grace_seconds(self, chance: float) -> float:
-        """How long the other side, which dials, has for one attempt before its silence counts."""
+        """Return the time that the dialling peer has to reconnect before it is reported as lost."""
         return ACCEPT_GRACE_SECONDS + chance * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
-        """There is no stream with a node any more, unless there is."""
+        """Report a peer as disconnected, unless a new stream to it exists."""
         if identity in self._reported and identity not in self._streams:
             self._reported.discard(identity)
             self._post(PeerDisconnected(identity))
 
 
-def _is_led_astray(contact: Contact, hello: PeerHello) -> bool:
-    """Whether a name has led to a node that is to be reached elsewhere, as it says itself."""
+def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
+    """Return whether a host name led to a node that advertises a different address."""
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address
 
@@ -617,5 +631,5 @@ def _is_at(contacts: Mapping[str, Contact], address: str, identity: NodeId) -> b
 def _hello_in(frame: bytes) -> PeerHello:
     parsed = parse_frame(frame)
     if not parsed.HasField("hello"):
-        raise MalformedFrame("the first frame of a stream is no hello")
+        raise MalformedFrame("the first frame of a stream is not a hello")
     return parsed.hello

@@ -1,1 +1,1 @@
-"""What survives a crash: the write-ahead log, the engine, and the disk under them."""
+"""Durable storage: the write-ahead log, the engine, and the disk interface beneath them."""

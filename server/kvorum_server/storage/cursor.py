@@ -1,8 +1,8 @@
-"""How the rows of RocksDB are walked, forwards and backwards, and over the tombstones of deleted
-ones.
+"""Iterates over RocksDB rows in both directions, skipping runs of tombstones.
 
-A *cursor* holds the iterators of one scan, or of one old state that several scans share, so that
-the engine can take them away from whoever holds the scan: iterators keep an instance open.
+A *cursor* owns the iterators of one scan, or of one snapshot that several scans share. Iterators
+keep the database open, so the engine must be able to release them while a caller still holds the
+scan.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,25 +13,25 @@ from rocksdict import RdictIter
 from kvorum_server.storage.gaps import Gaps
 
 TOMBSTONES_MAX = 100
-"""To walk over so many deleted rows costs a scan next to nothing, even when RocksDB is busy."""
+"""Stepping over this many tombstones is cheap, even when RocksDB is busy."""
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""The gaps of the state that a scan reads; None when something was written since it began."""
+"""Returns the gaps that apply to a scan, or None if there was a write since it started."""
 
 
 class Cursor:
-    """The iterators of a scan, which can be taken away.
+    """The iterators of a scan, which the engine can release at any time.
 
-    ``bound`` is where they end: it keeps them from reading on through the deleted rows after the
-    range. RocksDB keeps a pointer to its bytes and the binding does not keep them, so the cursor
-    does. ``moves`` counts seeks, so that a scan notices when another one moved a shared cursor.
-    Using a released cursor is a bug and raises AttributeError.
+    ``bound`` is their upper bound, which stops them from reading the tombstones after the range.
+    RocksDB keeps only a pointer to its bytes and the binding does not keep them alive, so the
+    cursor does. ``moves`` counts seeks, so that a scan can detect that another scan moved a shared
+    cursor. Using a released cursor is a bug and raises AttributeError.
 
-    There are two iterators of the same state. The *hurried* one gives up when it has walked over
-    TOMBSTONES_MAX deleted rows at a stretch. Then the scan leaps, if the stretch is known as a gap
-    (``gaps``), and else has the other one, which never gives up, find the end of it; so that is
-    walked over once and not by every scan that comes along.
+    Both iterators see the same state. ``hurried`` stops after TOMBSTONES_MAX consecutive
+    tombstones. The scan then skips the run if it is a known gap (``gaps.py``). Otherwise
+    ``iterator``, which has no such limit, finds its end, and the gap is recorded so that later
+    scans can skip it.
     """
 
     __slots__ = ("__weakref__", "_fail", "bound", "hurried", "iterator", "moves")
@@ -50,15 +50,14 @@ class Cursor:
         self._fail = fail
 
     def release(self) -> None:
-        """Lets go of the rows and of the instance. Once."""
+        """Release the iterators and their hold on the database. Call at most once."""
         del self.iterator, self.hurried
 
     def check(self) -> None:
-        """Raises EngineDamage when the iterator ended before its rows did.
+        """Raise EngineDamage if the iterator stopped because of an error.
 
-        An iterator ends early, without a word, when it meets rotten bytes, and a scan cut short
-        would be a replica that silently differs. Only the plain iterators of the binding let us ask
-        why they ended; the comfortable ones do not.
+        An iterator stops silently on corrupt data, and a truncated scan would make the replica
+        diverge. Only the binding's raw iterators expose their status.
         """
         try:
             self.iterator.status()
@@ -66,7 +65,7 @@ class Cursor:
             raise self._fail(error) from error
 
     def has_given_up(self) -> bool:
-        """Why the hurried iterator ended: before too many tombstones, or at the end of its rows."""
+        """Return whether ``hurried`` stopped at the tombstone limit rather than at the end."""
         try:
             self.hurried.status()
         except Exception as error:
@@ -77,7 +76,7 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """From ``start`` to the cursor's bound. No local keeps an iterator while the caller works."""
+    """Yield rows from `start` to the cursor's bound, holding no iterator in a local variable."""
     while True:
         gaps = present()
         if gaps is not None:
@@ -102,7 +101,7 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
 
 
 def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """From the cursor's bound back to ``start``."""
+    """Yield rows from the cursor's bound backwards to `start`."""
     end = cursor.bound
     while start < end:
         gaps = present()
@@ -121,7 +120,8 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
             return
         gaps = present()
         if gaps is None or gaps.backwards(end) == end:
-            # Rows may have died between the gap and here; the gap itself is not walked over again.
+            # Rows between the last gap and here may have been deleted. Do not scan the gap itself
+            # again.
             first = start if gaps is None else gaps.last_end(end, start)
             last = _end_of_last(cursor, first, end)
             if gaps is not None:
@@ -130,11 +130,10 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
 
 
 def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
-    """Just behind the last row of [start, end); ``start`` when there is none.
+    """Return the key just after the last row in [start, end), or `start` if there is none.
 
-    RocksDB offers no bound against the deleted rows *before* a range that does its duty in the
-    binding: a scan backwards would read on through all of them to find that there is nothing more.
-    So before it looks for the last row backwards it looks for any row forwards.
+    The binding's lower bound does not work, so a reverse seek in an empty range would read all
+    tombstones before it. A forward seek therefore checks first that the range has a row.
     """
     cursor.iterator.seek(start)
     cursor.check()
@@ -153,7 +152,7 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
-    """Rows of [start, end) from a cursor without bounds that others move, too."""
+    """Yield the rows in [start, end) from an unbounded cursor that other scans also move."""
     _seek(cursor, end if reverse else start, reverse, past=reverse)
     while cursor.iterator.valid():
         moves, key = cursor.moves, cursor.iterator.key()
@@ -170,7 +169,7 @@ def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iter
 
 
 def _seek(cursor: Cursor, key: bytes, reverse: bool, *, past: bool) -> None:
-    """To the first row at ``key`` or after it, in scan order; never at it when ``past``."""
+    """Seek to the first row at or after `key` in scan order, or strictly after it if `past`."""
     cursor.moves += 1
     iterator = cursor.iterator
     if reverse:

@@ -1,11 +1,11 @@
-"""The parts of a data directory, and how they are set aside when the log is damaged.
+"""The layout of a data directory, and the quarantine of a corrupt log or state.
 
 ::
 
-    DATA/log            the write-ahead log, with the lock of the directory
-    DATA/state          the engine, and identity.txt, which says whose rows these are
-    DATA/quarantine-1   a log that was damaged, its state, and damage.txt, which says what was found
-    DATA/quarantine-state-1     a state that was damaged while its log was intact, with damage.txt
+    DATA/log                 the write-ahead log and the directory's lock
+    DATA/state               the engine, and identity.txt with the identity of its node
+    DATA/quarantine-1        a corrupt log, its state, and damage.txt with the error
+    DATA/quarantine-state-1  a corrupt state whose log was intact, with damage.txt
 """
 
 import contextlib
@@ -38,9 +38,9 @@ STATE_DIRECTORY = "state"
 DAMAGE_FILE = "damage.txt"
 IDENTITY_FILE = "identity.txt"
 ENGINE_FILE = "CURRENT"
-"""Whatever else a directory of RocksDB holds, this is in it."""
+"""A file that every RocksDB directory contains."""
 DISK_FILE = "lost+found"
-"""What a disk has that is empty."""
+"""An entry that even an empty file system contains."""
 
 _OWNER = re.compile(r"[0-9a-f]{16}")
 _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
@@ -48,8 +48,10 @@ _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
 
 @dataclass(frozen=True, slots=True)
 class OpenLog:
-    """The log of a node that starts. ``damage`` and ``place``: what was set aside just now, and
-    where it is.
+    """The open log of a starting node.
+
+    If the previous log was just quarantined, ``damage`` is the error and ``place`` the new
+    location.
     """
 
     disk: FileDisk
@@ -59,7 +61,7 @@ class OpenLog:
     place: Path | None = None
 
     def close(self) -> None:
-        """Gives the directory back."""
+        """Close the log and unlock the directory."""
         self.log.close()
         self.disk.close()
 
@@ -67,18 +69,18 @@ class OpenLog:
 def open_log(
     data: Path, *, segment_bytes: int, new_identity: Callable[[], int], may_join: bool
 ) -> OpenLog:
-    """Opens the log of a data directory; one that is damaged is set aside for a new one.
+    """Open the log of a data directory, replacing a corrupt log if `may_join` is true.
 
-    Unless the node ``may_join``, knows others to join, that is: then a damaged log stays where it
-    is and WalDamage is raised, because a new node alone could only found an empty cluster. Raises
-    NoRoom and every other StorageError.
+    `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
+    place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
+    failures raise NoRoom or another StorageError.
     """
     with _usable(data):
-        _check_log_is_there(data)
+        _check_log_exists(data)
     _make_private(data)
     disk = FileDisk(data / LOG_DIRECTORY)
     try:
-        return OpenLog(disk, *_opened(disk, segment_bytes, new_identity))
+        return OpenLog(disk, *_open_wal(disk, segment_bytes, new_identity))
     except WalDamage as damage:
         if not may_join:
             disk.close()
@@ -87,7 +89,7 @@ def open_log(
     except BaseException:
         disk.close()
         raise
-    return _begin_anew(disk, data, found, segment_bytes, new_identity)
+    return _quarantine_and_reopen(disk, data, found, segment_bytes, new_identity)
 
 
 def replace_log(
@@ -98,24 +100,24 @@ def replace_log(
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    """Sets an open log aside for a new one: what is wrong with it has shown after it was opened.
+    """Quarantine an open log that turned out to be corrupt, and open a new one.
 
-    A node whose log has lost something that it had promised must not come back as its old self: it
-    may have forgotten a vote or an entry that it acknowledged. So what it has is moved away, never
-    deleted. Then the directory is that of a new node, under a new identity, that holds nothing.
+    A node that has lost durable log records may have forgotten a vote or an acknowledged entry, so
+    it must not return under its old identity. Its data is moved, never deleted, and the directory
+    becomes that of a new, empty node.
     """
     opened.log.close()
-    return _begin_anew(opened.disk, data, damage, segment_bytes, new_identity)
+    return _quarantine_and_reopen(opened.disk, data, damage, segment_bytes, new_identity)
 
 
-def _begin_anew(
+def _quarantine_and_reopen(
     disk: FileDisk,
     data: Path,
     found: WalDamage,
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    # The lock is held until everything has moved, so no other process can begin in between.
+    # Hold the lock until everything has moved, so that no other process can start meanwhile.
     try:
         place = quarantine(data, found)
     except OSError as error:
@@ -124,7 +126,7 @@ def _begin_anew(
         disk.close()
     disk = FileDisk(data / LOG_DIRECTORY)
     try:
-        return OpenLog(disk, *_opened(disk, segment_bytes, new_identity), found, place)
+        return OpenLog(disk, *_open_wal(disk, segment_bytes, new_identity), found, place)
     except BaseException:
         disk.close()
         raise
@@ -139,11 +141,11 @@ def _make_private(data: Path) -> None:
                 path.chmod(mode & ~0o077)
 
 
-def _check_log_is_there(data: Path) -> None:
-    """Raises PartMissing when there is a state and no log.
+def _check_log_exists(data: Path) -> None:
+    """Raise PartMissing if there is a state but no log.
 
-    A log is made before the first state, and moves away after it: so a state without a log means
-    that the log is on a disk that is not mounted, and the directory is no new one.
+    The log is created before the state and quarantined after it. A state without a log therefore
+    means that the log's disk is not mounted, not that the directory is new.
     """
     log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
@@ -152,7 +154,7 @@ def _check_log_is_there(data: Path) -> None:
 
 @contextlib.contextmanager
 def _usable(directory: Path) -> Iterator[None]:
-    """What the operating system refuses is a DirectoryUnusable."""
+    """Convert OSError to DirectoryUnusable."""
     try:
         yield
     except OSError as error:
@@ -164,7 +166,7 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raises PartMissing when the state belongs to another node than the log."""
+    """Raise PartMissing if the state and the log belong to different nodes."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -175,8 +177,10 @@ def check_owner(data: Path, identity: NodeId) -> None:
 
 
 def _owner(note: Path) -> str:
-    """Empty when it is not known: there is no state yet, release 0.1.0 has made it, or the note was
-    not durable when the power failed.
+    """Return the identity in `note`, or an empty string if it is unknown.
+
+    It is unknown if there is no state yet, if release 0.1.0 created the state, or if a power
+    failure lost the file.
     """
     try:
         text = note.read_text(encoding="utf-8", errors="replace").strip()
@@ -186,11 +190,11 @@ def _owner(note: Path) -> str:
 
 
 def check_state_is_there(data: Path) -> None:
-    """For a log that has a state. Raises PartMissing when its directory is there, and empty.
+    """Raise PartMissing if the state directory exists but is empty. Call if the log has a state.
 
-    An empty one is the place of a disk, too. If all nodes began with new states there, each would
-    wait for the others to have the old one, and drop that as superfluous when its disk is back. A
-    node itself never leaves an empty one. Who has lost a state removes the directory.
+    A node never leaves the directory empty, so it is probably the mount point of a missing disk. If
+    all nodes started new states there, each would wait for the others' old state, and would discard
+    its own when the disk returned. An operator who has really lost the state removes the directory.
     """
     state = data / STATE_DIRECTORY
     with _usable(state):
@@ -203,10 +207,7 @@ def check_state_is_there(data: Path) -> None:
 
 
 def make_state_directory(data: Path, identity: NodeId) -> None:
-    """Makes the directory of a new state; a crash leaves none, or one that is not empty.
-
-    It is made with ``identity.txt`` in it, under another name.
-    """
+    """Create the state directory atomically, with ``identity.txt``, so that it is never empty."""
     state = data / STATE_DIRECTORY
     if state.exists() or state.is_symlink():
         return
@@ -219,20 +220,20 @@ def make_state_directory(data: Path, identity: NodeId) -> None:
 
 
 def _write_owner(note: Path, identity: NodeId) -> None:
-    """A full disk can do without."""
+    """Write the identity file. It is optional, so errors such as a full disk are ignored."""
     with contextlib.suppress(OSError):
         note.write_text(f"{identity:016x}\n", encoding="utf-8")
 
 
 def note_owner(data: Path, identity: NodeId) -> None:
-    """Writes beside the state whose it is, unless that is known."""
+    """Write the identity file of the state, unless a valid one exists."""
     note = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(note):
         _write_owner(note, identity)
 
 
 class Anchors:
-    """Whether the directories that a node has opened are still those of their names."""
+    """Detects that the node's open directories have been deleted, moved or mounted over."""
 
     def __init__(self, data: Path) -> None:
         self._places = {
@@ -240,7 +241,7 @@ class Anchors:
         }
 
     def check(self) -> None:
-        """Raises DirectoryGone."""
+        """Raise DirectoryGone if a path no longer refers to the original directory."""
         for path, inode in self._places.items():
             if _inode(path) != inode:
                 raise DirectoryGone(str(path))
@@ -254,7 +255,7 @@ def _inode(path: Path) -> tuple[int, int]:
     return found.st_dev, found.st_ino
 
 
-def _opened(
+def _open_wal(
     disk: FileDisk, segment_bytes: int, new_identity: Callable[[], int]
 ) -> tuple[WriteAheadLog, Recovered]:
     try:
@@ -264,18 +265,17 @@ def _opened(
 
 
 def must_join(data: Path, recovered: Recovered) -> bool:
-    """Whether a node may only join a running cluster: it belonged to one, and knows nothing of it
-    any more.
+    """Return whether the node has lost its log, and so may only join a running cluster.
 
-    Three nodes that were damaged together would otherwise found an empty cluster in the place of
-    their own. The quarantine of a log is the memory of that, so it may be removed when the node has
-    joined a cluster again, and not before.
+    Otherwise three nodes corrupted at the same time would bootstrap an empty cluster in place of
+    their own. The quarantine directory is the only record of the loss, so it must not be removed
+    until the node has rejoined.
     """
     return recovered.bootstrap is None and bool(quarantines(data))
 
 
 def quarantines(data: Path) -> list[Path]:
-    """What was set aside in a data directory, oldest first."""
+    """Return the log quarantine directories, oldest first."""
     if not data.is_dir():
         return []
     numbered = [(_QUARANTINE.fullmatch(path.name), path) for path in data.iterdir()]
@@ -284,13 +284,11 @@ def quarantines(data: Path) -> list[Path]:
 
 
 def quarantine(data: Path, damage: WalDamage) -> Path:
-    """Moves log and state away; where they are now. The log must be closed; its lock may be held.
+    """Move the log and state into quarantine and return its path. Raise OSError on failure.
 
-    Goes on with what an earlier call began and a crash interrupted. Raises OSError.
-
-    The log moves last. Until it has moved, the next start finds the same damage and goes on with
-    the same quarantine, which is the newest one and has no log yet; afterwards the quarantine is
-    complete. So a crash leaves no state without its log, and never a new log beside an old state.
+    The log must be closed, but its lock may be held. The log moves last. After a crash, the next
+    start finds the same corruption and resumes with the newest quarantine, which has no log yet. A
+    crash therefore never leaves a state without its log, or a new log with an old state.
     """
     place = _place(data)
     place.mkdir(exist_ok=True)
@@ -302,19 +300,19 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     for part in (STATE_DIRECTORY, LOG_DIRECTORY):
         if (data / part).exists():
             _move(data, part, place)
-    assert (place / LOG_DIRECTORY).exists(), "the damaged log is in quarantine"
+    assert (place / LOG_DIRECTORY).exists(), "the log was not moved into quarantine"
     return place
 
 
 def _move(data: Path, part: str, place: Path) -> None:
-    """A disk of its own cannot be moved. The files of a state then move into a directory there; a
-    log must not go in parts, for what a crash leaves of it might pass for a whole one.
-    """
+    """Move `part` of the data directory into the quarantine `place`."""
     try:
         os.rename(data / part, place / part)
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
+        # A mount point cannot be renamed. State files can move one by one into a subdirectory. Log
+        # files cannot, because a crash could leave a partial log that appears complete.
         if part == LOG_DIRECTORY:
             raise LogStays(str(data / part), str(place / part)) from error
         _move_files(data / part, data / part / place.name)
@@ -323,9 +321,9 @@ def _move(data: Path, part: str, place: Path) -> None:
 
 
 def note_damage(data: Path, damage: StorageError) -> None:
-    """Leaves a note in the state directory: the next start must not trust it. Raises OSError.
+    """Mark the state as corrupt for the next start. Raise OSError on failure.
 
-    A running node that meets rotten rows does so, and stops.
+    A running node calls this when it detects corrupt rows, and then stops.
     """
     note = data / STATE_DIRECTORY / DAMAGE_FILE
     note.write_text(f"{damage}\n", encoding="utf-8")
@@ -335,40 +333,39 @@ def note_damage(data: Path, damage: StorageError) -> None:
 
 
 def noted_damage(data: Path) -> str:
-    """What an earlier run found wrong with the state; empty when it found nothing."""
+    """Return the corruption recorded by an earlier run, or an empty string."""
     note = data / STATE_DIRECTORY / DAMAGE_FILE
     with _usable(note.parent):
         return note.read_text("utf-8", errors="replace").strip() if note.exists() else ""
 
 
 def quarantine_state(data: Path, damage: StorageError) -> Path:
-    """Moves the state away, with a note; where it is now. It must be closed. Raises OSError.
+    """Move the closed state into quarantine and return its path. Raise OSError on failure.
 
-    A disk of its own cannot be moved: there the files move into a directory beside the new ones.
-
-    The node stays who it is and gets another state from its peers (``node/state_opening.py``).
+    If the state is a mount point, its files move into a subdirectory instead. The node keeps its
+    identity and gets a new state from its peers (``node/state_opening.py``).
     """
     note_damage(data, damage)
     state = data / STATE_DIRECTORY
     number = 1
-    while any((parent / _state_place(number)).exists() for parent in (data, state)):
+    while any((parent / _state_quarantine_name(number)).exists() for parent in (data, state)):
         number += 1
     try:
-        os.rename(state, data / _state_place(number))
+        os.rename(state, data / _state_quarantine_name(number))
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
-        return _move_files(state, state / _state_place(number))
+        return _move_files(state, state / _state_quarantine_name(number))
     _sync(data)
-    return data / _state_place(number)
+    return data / _state_quarantine_name(number)
 
 
-def _state_place(number: int) -> str:
+def _state_quarantine_name(number: int) -> str:
     return f"quarantine-{STATE_DIRECTORY}-{number}"
 
 
 def _move_files(state: Path, place: Path) -> Path:
-    """The note of the damage moves last: after a crash the next start goes on."""
+    """Move the state files into `place`. The note moves last, so a restart resumes the move."""
     place.mkdir(exist_ok=True)
     files = [path for path in state.iterdir() if path.is_file()]
     for path in sorted(files, key=lambda path: path.name == DAMAGE_FILE):
@@ -382,7 +379,7 @@ def _move_files(state: Path, place: Path) -> Path:
 
 
 def _place(data: Path) -> Path:
-    """The quarantine that is not complete yet, or a new one."""
+    """Return the path of the incomplete quarantine, or of a new one."""
     held = quarantines(data)
     if not held:
         return data / "quarantine-1"

@@ -1,86 +1,87 @@
-"""What the write-ahead log needs of a file system, small enough to be simulated.
+"""The file system interface of the write-ahead log, kept small so that it can be simulated.
 
-The contract is that of POSIX and no better. Written bytes survive a crash only after ``sync`` of
-their file returned; a created, renamed or removed name survives only after ``sync_directory``.
-After a crash an unsynced write may be there in full, in part (torn at any byte) or not at all. A
-failed ``sync`` says nothing about what is on disk and must never be retried: the process stops.
+It gives only POSIX guarantees. Written data survives a crash only after ``sync`` of its file has
+returned. A created, renamed or removed name survives only after ``sync_directory``. After a crash,
+an unsynced write may be complete, torn at any byte, or absent. After a failed ``sync`` the contents
+of the disk are unknown, so the process must stop instead of retrying.
 """
 
 from typing import Protocol
 
 
 class NoSpaceLeft(OSError):
-    """No space left: the caller refuses new work and goes on serving what frees space."""
+    """The disk is full. The caller rejects new work but still serves requests that free space."""
 
 
 class DiskFile(Protocol):
-    """An open file of the log's directory. Offsets and sizes are bytes."""
+    """An open file in the log directory. Offsets and sizes are in bytes."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """Writes all of ``data`` at ``offset``; not durable yet."""
+        """Write all of `data` at `offset`, without syncing."""
         ...
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to ``size`` bytes from ``offset``; fewer only at the end of the file."""
+        """Return `size` bytes from `offset`, or fewer at the end of the file."""
         ...
 
     def sync(self) -> None:
-        """Makes all writes of this file durable (fdatasync). Releases the GIL."""
+        """Make all writes to this file durable (fdatasync). Releases the GIL."""
         ...
 
     def size(self) -> int:
-        """Length of the file."""
+        """Return the length of the file."""
         ...
 
     def close(self) -> None:
-        """Releases the file; does not sync."""
+        """Close the file without syncing it."""
         ...
 
 
 class LogDirectory(Protocol):
-    """As much of a disk as reading a log takes."""
+    """The subset of ``Disk`` that is needed to read a log."""
 
     def open(self, name: str) -> DiskFile:
-        """An existing file; FileNotFoundError when there is none."""
+        """Open an existing file. Raise FileNotFoundError if it is missing."""
         ...
 
     def names(self) -> list[str]:
-        """All file names, sorted."""
+        """Return all file names, sorted."""
         ...
 
 
 class Disk(Protocol):
-    """One directory, flat: names have no slash."""
+    """A single flat directory. Names contain no slash."""
 
     def create(self, name: str, size: int) -> DiskFile:
-        """A new file of ``size`` zero bytes, blocks allocated.
+        """Create a file of `size` zero bytes, with its blocks allocated.
 
-        DiskFull when there is no room: then no file is left. FileExistsError for a taken name.
+        Raise NoSpaceLeft, leaving no file, if the disk is full. Raise FileExistsError if the name
+        is in use.
         """
         ...
 
     def open(self, name: str) -> DiskFile:
-        """An existing file; FileNotFoundError when there is none."""
+        """Open an existing file. Raise FileNotFoundError if it is missing."""
         ...
 
     def rename(self, old: str, new: str) -> None:
-        """Replaces ``new`` if it exists."""
+        """Rename `old` to `new`, replacing `new` if it exists."""
         ...
 
     def remove(self, name: str) -> None:
-        """FileNotFoundError when there is none."""
+        """Remove a file. Raise FileNotFoundError if it is missing."""
         ...
 
     def names(self) -> list[str]:
-        """All file names, sorted."""
+        """Return all file names, sorted."""
         ...
 
     def sync_directory(self) -> None:
-        """Makes created, renamed and removed names durable."""
+        """Make created, renamed and removed names durable."""
         ...
 
     def free_bytes(self) -> int:
-        """Space that new files could take."""
+        """Return the space available for new files."""
         ...
 
     def total_bytes(self) -> int:

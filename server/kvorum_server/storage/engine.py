@@ -1,10 +1,9 @@
-"""What a replica's state rests on: an ordered table of byte rows.
+"""The interface of the storage engine: an ordered table of byte rows that holds replica state.
 
-One engine serves all replicas of a node; the first four bytes of a row key are the *space* of the
-replica it belongs to. A turn writes once, with the rows and the applied indexes of all groups
-together, so that data and applied index cannot come apart. After a crash the engine holds some
-prefix of its writes, at batch boundaries, at least as new as the last completed ``flush``. The
-write-ahead log fills the rest.
+One engine serves all replicas of a node. The first four bytes of a row key are the *space* of its
+replica. Each turn writes the rows and applied indexes of all groups in one batch, so data and
+applied index always match. After a crash, the engine holds a prefix of its batches that includes
+the last completed ``flush``. The rest is replayed from the write-ahead log.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,12 +13,12 @@ from typing import Protocol
 SPACE_BYTES = 4
 
 RESERVED_SPACE = 0xFFFFFFFF
-"""The last space belongs to the engine itself (format number); no replica ever gets it."""
+"""The last space is reserved for the engine's format number."""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineStats:
-    """Sizes for limits and status. ``pressure`` in [0, 1]: at 1 admit no more writes."""
+    """Sizes for limits and status. ``pressure`` is in [0, 1]; writes are rejected at 1."""
 
     disk_bytes: int
     memory_bytes: int
@@ -27,81 +26,80 @@ class EngineStats:
 
 
 class EngineSnapshot(Protocol):
-    """The rows as they were when the snapshot was taken; costs nothing until it is old."""
+    """A point-in-time view of the rows. It costs nothing until the engine is written to."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
+        """Return the value of a row, or None if it is absent."""
         ...
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order, or from the end backwards; lazily."""
+        """Iterate lazily over the rows in [start, end), in key order or in reverse."""
         ...
 
     def close(self) -> None:
-        """Lets the engine forget the old rows. Idempotent; scans begun before may go on."""
+        """Release the snapshot. Idempotent. Scans that have started may continue."""
         ...
 
 
 class Engine(Protocol):
-    """The table itself. All calls but ``flush`` come from the thread that takes the turns.
+    """The table of rows. All methods except ``flush`` run in the thread that runs the turns.
 
-    A row that cannot be read and a write that fails raise :class:`~.errors.EngineDamage`: the
-    process stops. Whoever reads in slices over several turns holds on to a scan, or to a snapshot
-    when one scan is not enough. Both stay as they were and both keep old rows alive, so they are
-    let go when done.
+    A failed read or write raises :class:`~.errors.EngineDamage`, which stops the process. A reader
+    that spans several turns holds a scan, or a snapshot if it needs several scans. Both are
+    isolated from later writes and keep old rows alive, so they must be released after use.
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
+        """Return the value of a row, or None if it is absent."""
         ...
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order or backwards; lazily, of the state at the call."""
+        """Iterate lazily over the rows in [start, end) as of this call, optionally in reverse."""
         ...
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Puts all rows at once, all or nothing; None deletes."""
+        """Write `rows` atomically. A value of None deletes the row."""
         ...
 
     def snapshot(self) -> EngineSnapshot:
-        """A view that later writes do not change."""
+        """Return a view that later writes do not change."""
         ...
 
     def flush(self) -> None:
-        """Makes every write so far durable. Slow, releases the GIL: called from its own thread."""
+        """Make all previous writes durable. Slow; releases the GIL and runs in its own thread."""
         ...
 
     def drop(self, space: int) -> None:
-        """Deletes all rows of a space."""
+        """Delete all rows of a space."""
         ...
 
     def spaces(self) -> list[int]:
-        """Spaces that hold at least one row, ascending."""
+        """Return the spaces that have at least one row, in ascending order."""
         ...
 
     def stats(self) -> EngineStats:
-        """Cheap; may be called every tick."""
+        """Return sizes and backlog. This is cheap enough to call on every tick."""
         ...
 
     def take_room(self, free_bytes: int) -> int:
-        """The part of the free disk space that new rows may take."""
+        """Return how much of `free_bytes` new rows may use."""
         ...
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Whether the rows in memory fit on the disk."""
+        """Return whether the unflushed rows fit in `free_bytes`."""
         ...
 
     def close(self) -> None:
-        """Releases files and locks, promises nothing about rows not flushed. Idempotent."""
+        """Release files and locks. Unflushed rows may be lost. Idempotent."""
         ...
 
 
 def space_prefix(space: int) -> bytes:
-    """The first bytes of every row key of a space.
+    """Return the prefix of all row keys in `space`.
 
     >>> space_prefix(1)
     b'\\x00\\x00\\x00\\x01'

@@ -1,36 +1,36 @@
-"""What can be wrong with a data directory, as one tree of errors, each with a one-line message.
+"""Errors of the data directory, each with a one-line message.
 
-None of them is retried and none is a bug: the node stops and prints the message. ``DiskFull`` is
-not here, because it is an expected refusal that a running node lives with (see ``disk.py``).
+These are not bugs and are never retried: the node prints the message and stops. ``NoSpaceLeft`` is
+defined in ``disk.py`` instead, because a running node tolerates a full disk.
 """
 
 REMEDY = (
     "nothing was changed; start the node with --join and addresses of other members, or restore a "
-    "backup; `kvorum-server verify` tells more"
+    "backup; run `kvorum-server verify` for details"
 )
 
 
 ROT = ("Corruption", "No such file", "no format number", "was found damaged")
-"""What RocksDB, or the engine, says when files are rotten or missing."""
+"""Fragments of the RocksDB and engine messages that indicate corrupt or missing files."""
 
 
 class StorageError(Exception):
-    """Root of the tree: this node cannot go on with this directory or this disk."""
+    """Base class: the node cannot continue with this directory or disk."""
 
 
 class DirectoryInUse(StorageError):
-    """A second process on one data directory would write over the first one's records."""
+    """Another process has locked the data directory."""
 
     def __init__(self, directory: str) -> None:
         super().__init__(
-            f"{directory} is in use by another kvorum-server; "
-            "stop it or give this node a --data of its own"
+            f"{directory} is in use by another kvorum-server; stop it or give this node its own "
+            "--data directory"
         )
         self.directory = directory
 
 
 class DirectoryUnusable(StorageError):
-    """The operating system refuses the data directory."""
+    """The operating system denies access to the data directory."""
 
     def __init__(self, directory: str, reason: str) -> None:
         super().__init__(
@@ -42,7 +42,7 @@ class DirectoryUnusable(StorageError):
 
 
 class NoRoom(StorageError):
-    """The disk has no room for what a start has to write; a running node lives with a full disk."""
+    """The disk is too full for the node to start. A running node tolerates a full disk."""
 
     def __init__(self, directory: str, free_bytes: int) -> None:
         super().__init__(
@@ -51,7 +51,7 @@ class NoRoom(StorageError):
 
 
 class PartMissing(StorageError):
-    """Log and state belong together, and one of them is not there or is another node's."""
+    """The log or the state is missing, or they belong to different nodes."""
 
     def __init__(
         self,
@@ -60,36 +60,36 @@ class PartMissing(StorageError):
     ) -> None:
         super().__init__(
             f"{found}: is a disk not mounted, or the wrong one? Nothing was changed; if the data "
-            f"is lost for good, {remedy}"
+            f"is lost permanently, {remedy}"
         )
 
 
 class LogStays(StorageError):
-    """A damaged log is on a disk of its own, and cannot be set aside by a new name."""
+    """A corrupt log cannot be quarantined because its directory is a mount point."""
 
     def __init__(self, log: str, place: str) -> None:
         super().__init__(
-            f"the write-ahead log in {log} is damaged, and cannot be set aside because a disk is "
+            f"the write-ahead log in {log} is damaged, and cannot be quarantined because a disk is "
             f"mounted there; move its files to {place}, then start the node"
         )
 
 
 class DirectoryGone(StorageError):
-    """What a node writes from now on would be lost with its last open file."""
+    """An open directory has disappeared, so further writes would be lost."""
 
     def __init__(self, directory: str) -> None:
         super().__init__(
             f"{directory} was deleted, moved or mounted over while the node ran; the node stops, "
-            "for nothing that it writes would be found again"
+            "because further writes would be lost"
         )
 
 
 class CorruptRecord(StorageError):
-    """A body that is not what its kind says; the checksum did not catch it or was never asked."""
+    """A record body is invalid for its kind, and no checksum detected that."""
 
 
 class NewerFormat(StorageError):
-    """A file of a later format: opening it could only misread it."""
+    """A file has a newer format than this program supports."""
 
     def __init__(self, file: str, found: int, known: int) -> None:
         super().__init__(
@@ -101,14 +101,14 @@ class NewerFormat(StorageError):
 
 
 class WalDamage(StorageError):
-    """Something below the durable end of the write-ahead log is gone, or not the same any more.
+    """Durable data in the write-ahead log is missing or corrupt.
 
-    ``offset`` is where in ``file`` the first unreadable write begins.
+    ``offset`` is the position in ``file`` of the first unreadable write.
     """
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
         self.found = f"{file} at byte {offset}: {reason}"
-        """What and where, without a remedy."""
+        """The location and reason, without the remedy."""
         super().__init__(f"write-ahead log damaged: {self.found}; {REMEDY}")
         self.file = file
         self.offset = offset
@@ -116,14 +116,14 @@ class WalDamage(StorageError):
 
 
 class DiskFailure(StorageError):
-    """A write or sync of the log failed. What is on disk is unknown: the process ends, no retry."""
+    """A log write or sync failed. The disk's contents are unknown, so the process must stop."""
 
     def __init__(self, action: str, reason: str) -> None:
         super().__init__(f"cannot {action} the write-ahead log: {reason}; the node stops")
 
 
 class EngineDamage(StorageError):
-    """A read found rotten bytes, or a write or flush failed: do not trust the table of rows."""
+    """The engine read corrupt data, or a write or flush failed. Its rows cannot be trusted."""
 
     def __init__(self, action: str, directory: str, reason: str) -> None:
         super().__init__(f"cannot {action} the state in {directory}: {reason}; the node stops")
@@ -132,18 +132,19 @@ class EngineDamage(StorageError):
 
     @property
     def is_rot(self) -> bool:
-        """Whether the rows are wrong or gone. Otherwise it is the disk that does not let us at
-        them, because it is full, for instance, and moving files would help nobody.
+        """Whether the rows are corrupt or missing, rather than inaccessible.
+
+        If they are only inaccessible, for example on a full disk, quarantine would not help.
 
         >>> EngineDamage("read", "state", "Corruption: block checksum mismatch").is_rot
         True
         """
-        reason = self.reason.replace(f"{self.directory}/", "")  # whose name may hold any word
+        reason = self.reason.replace(f"{self.directory}/", "")  # the path could match any pattern
         return any(sign in reason for sign in ROT)
 
 
 class StateDamaged(StorageError):
-    """The engine holds less than the write-ahead log says it must."""
+    """The engine's state is older than a durable checkpoint in the write-ahead log."""
 
     def __init__(self, group: int, found: int, expected: int) -> None:
         super().__init__(
@@ -153,7 +154,7 @@ class StateDamaged(StorageError):
 
 
 class StateBeyondRepair(StorageError):
-    """The state is damaged, the log does not go back to its beginning, and no peer has a copy."""
+    """The state is corrupt, the log is truncated, and no peer has a copy."""
 
     def __init__(self, damage: StorageError, group: int) -> None:
         super().__init__(

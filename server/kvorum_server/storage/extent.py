@@ -1,8 +1,9 @@
-"""How far the log is allocated, noted in a file beside its segments.
+"""Records the newest allocated log segment in a separate file.
 
-A log that has lost its newest files looks like one that ended earlier: nothing in the older ones
-speaks of them. The note does. It also has the boot of the program that wrote it, because one that
-knows nothing of the note may have run since, and then it says nothing about the present log.
+A log that has lost its newest segments looks like a shorter log, because older segments do not
+refer to newer ones. The extent file detects such a loss. It also stores the boot count of its
+writer: if an older release that does not maintain the file has run since, the file is stale and is
+ignored.
 """
 
 import struct
@@ -17,11 +18,11 @@ EXTENT_FILE = "extent"
 _NOTE = struct.Struct(">QQ")
 _USED_BYTES = _NOTE.size + 4
 EXTENT_BYTES = 4096
-"""`kvorum-server recover` of release 0.1.0 makes segments of the size of the smallest file."""
+"""Not smaller, because `recover` in release 0.1.0 sizes new segments like the smallest file."""
 
 
 class Extent:
-    """The note of a log that is in use."""
+    """The extent file of an open log."""
 
     __slots__ = ("_disk", "_file")
 
@@ -31,13 +32,13 @@ class Extent:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the file; 0 while there is none."""
+        """The size of the file, or 0 if it is not open."""
         return EXTENT_BYTES if self._file is not None else 0
 
     def write(self, boot: int, segment: int) -> bool:
-        """The newest segment has this number. False: the disk is full, and the older note stays.
+        """Record `segment` as the newest. Return False, keeping the old value, on a full disk.
 
-        Raises OSError.
+        Raise OSError for other failures.
         """
         note = _NOTE.pack(boot, segment)
         try:
@@ -49,7 +50,7 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """The same before newer segments are removed: a note that cannot be changed has to go."""
+        """Lower the extent before newer segments are removed. On a full disk, remove the file."""
         if not self.write(boot, segment) and EXTENT_FILE in self._disk.names():
             self.close()
             self._disk.remove(EXTENT_FILE)
@@ -63,15 +64,16 @@ class Extent:
         return self._file
 
     def close(self) -> None:
-        """Releases the file."""
+        """Close the file."""
         if self._file is not None:
             self._file.close()
             self._file = None
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """The first segment that must be there and is not; None when the log is whole, or when nothing
-    is known. ``boot`` is the last one that the log tells of.
+    """Return the first missing segment, or None if none is missing or the extent is unknown.
+
+    `boot` is the last boot count in the log.
     """
     if EXTENT_FILE not in disk.names():
         return None

@@ -1,8 +1,8 @@
-"""The real disk: one directory of a file system, locked for this process.
+"""The real ``Disk``: one file system directory, locked by this process.
 
-Files are read and written at explicit offsets; no buffer of our own lies between a record and the
-page cache, which is what a restart reads from. Three calls block for as long as the device takes
-and release the GIL meanwhile: ``sync`` (fdatasync), ``sync_directory`` and ``create``.
+Files are read and written at explicit offsets, with no user-space buffer between a record and the
+page cache, from which a restart reads. ``sync`` (fdatasync), ``sync_directory`` and ``create``
+block on the device and release the GIL.
 """
 
 import errno
@@ -21,7 +21,7 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class FileOfDisk:
-    """An open file, by descriptor."""
+    """An open file, accessed through its descriptor."""
 
     __slots__ = ("_descriptor",)
 
@@ -29,7 +29,7 @@ class FileOfDisk:
         self._descriptor = descriptor
 
     def write(self, offset: int, data: bytes) -> None:
-        """Writes all of ``data`` at ``offset``; not durable yet. DiskFull when there is no room."""
+        """Write all of `data` at `offset`, without syncing. Raise NoSpaceLeft on a full disk."""
         view = memoryview(data)
         try:
             while view:
@@ -40,7 +40,7 @@ class FileOfDisk:
             raise _translated(error) from error
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to ``size`` bytes from ``offset``; fewer only at the end of the file."""
+        """Return `size` bytes from `offset`, or fewer at the end of the file."""
         parts = []
         while size > 0:
             part = os.pread(self._descriptor, size, offset)
@@ -52,34 +52,33 @@ class FileOfDisk:
         return b"".join(parts)
 
     def sync(self) -> None:
-        """Makes all writes of this file durable. Releases the GIL."""
+        """Make all writes to this file durable. Releases the GIL."""
         if sys.platform == "darwin":
             fcntl.fcntl(
                 self._descriptor, fcntl.F_FULLFSYNC
-            )  # fsync stops at the drive's cache there
+            )  # on macOS, fsync does not flush the drive's cache
         else:
             os.fdatasync(self._descriptor)
 
     def size(self) -> int:
-        """Length of the file in bytes."""
+        """Return the length of the file in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
-        """Releases the descriptor. Idempotent; does not sync."""
+        """Close the descriptor without syncing. Idempotent."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
 
 class FileDisk:
-    """A directory, made when it does not exist. Close it to let another process in.
+    """A directory, created if necessary and locked until it is closed.
 
-    A lock file named ``LOCK`` holds an exclusive ``flock``: a second process on the directory would
-    write over the first one's records. The kernel gives the lock back when the process ends,
-    however.
+    An exclusive ``flock`` on the file ``LOCK`` keeps a second process from overwriting the log. The
+    kernel releases the lock when the process exits for any reason.
 
-    Raises DirectoryInUse when another FileDisk holds it, DirectoryUnusable when the operating
-    system does not let us make, read or write it.
+    Raises DirectoryInUse if another FileDisk holds the lock, or DirectoryUnusable if the directory
+    cannot be created, read or written.
     """
 
     __slots__ = ("_directory", "_lock", "path")
@@ -97,20 +96,21 @@ class FileDisk:
             os.close(self._directory)
             raise DirectoryUnusable(str(path), error.strerror or str(error)) from error
         try:
-            _take_lock(self._lock, path)
+            _acquire_lock(self._lock, path)
         except BaseException:
             self.close()
             raise
 
     def create(self, name: str, size: int) -> FileOfDisk:
-        """A new file of ``size`` zero bytes, blocks allocated; DiskFull leaves no file behind.
+        """Create a file of `size` zero bytes. On a full disk, raise NoSpaceLeft and leave no file.
 
-        fallocate reserves the blocks at once, so that a full disk is noticed before a record is
-        half written.
+        fallocate reserves the blocks up front, so that a full disk is detected before a record is
+        partly written.
         """
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         if self.free_bytes() < size:
-            # Asked first: fallocate would take the last free block of all others before it fails.
+            # Check first: a failing fallocate would briefly take the last free blocks from other
+            # writers.
             raise NoSpaceLeft(errno.ENOSPC, os.strerror(errno.ENOSPC), name)
         try:
             descriptor = os.open(self._path_of(name), flags, 0o600)
@@ -125,19 +125,19 @@ class FileDisk:
         return FileOfDisk(descriptor)
 
     def open(self, name: str) -> FileOfDisk:
-        """An existing file; FileNotFoundError when there is none."""
+        """Open an existing file. Raise FileNotFoundError if it is missing."""
         return FileOfDisk(os.open(self._path_of(name), os.O_RDWR | os.O_CLOEXEC))
 
     def rename(self, old: str, new: str) -> None:
-        """Replaces ``new`` if it exists; open files stay open."""
+        """Rename `old` to `new`, replacing `new` if it exists. Open files stay open."""
         os.replace(self._path_of(old), self._path_of(new))
 
     def remove(self, name: str) -> None:
-        """FileNotFoundError when there is none."""
+        """Remove a file. Raise FileNotFoundError if it is missing."""
         os.unlink(self._path_of(name))
 
     def names(self) -> list[str]:
-        """All regular files but the lock, sorted."""
+        """Return the names of all regular files except the lock file, sorted."""
         with os.scandir(self.path) as found:
             return sorted(
                 item.name
@@ -146,34 +146,34 @@ class FileDisk:
             )
 
     def sync_directory(self) -> None:
-        """Makes created, renamed and removed names durable."""
+        """Make created, renamed and removed names durable."""
         os.fsync(self._directory)
 
     def free_bytes(self) -> int:
-        """Space that an unprivileged process could still fill."""
-        figures = os.fstatvfs(self._directory)
-        return figures.f_bavail * figures.f_frsize
+        """Return the space available to an unprivileged process."""
+        stats = os.fstatvfs(self._directory)
+        return stats.f_bavail * stats.f_frsize
 
     def total_bytes(self) -> int:
         """Return the size of the volume."""
-        figures = os.fstatvfs(self._directory)
-        return figures.f_blocks * figures.f_frsize
+        stats = os.fstatvfs(self._directory)
+        return stats.f_blocks * stats.f_frsize
 
     def close(self) -> None:
-        """Gives the lock back."""
+        """Release the lock and close the directory."""
         os.close(self._lock)
         os.close(self._directory)
 
     def _path_of(self, name: str) -> Path:
-        assert "/" not in name, f"a disk is flat, {name!r} is not"
+        assert "/" not in name, f"file name {name!r} must not contain a slash: a disk is flat"
         return self.path / name
 
 
 class ReadOnlyDisk:
-    """A directory whose log is looked at while no node runs on it: nothing in it is changed, not
-    even the lock file, which is held only where one exists. Close it to let a node start.
+    """Read-only access to the log directory of a stopped node.
 
-    Raises DirectoryInUse and DirectoryUnusable.
+    Nothing is changed or created. If the lock file exists, it is locked until ``close``, so that no
+    node can start. Raises DirectoryInUse or DirectoryUnusable.
     """
 
     __slots__ = ("_descriptors", "_lock", "path")
@@ -187,24 +187,24 @@ class ReadOnlyDisk:
         try:
             self._lock = os.open(path / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
-            # A copy without its lock: nobody runs on it.
+            # A copy without a lock file cannot be in use.
             return
         except OSError as error:
             raise DirectoryUnusable(str(path), error.strerror or str(error)) from error
         try:
-            _take_lock(self._lock, path)
+            _acquire_lock(self._lock, path)
         except BaseException:
             self.close()
             raise
 
     def open(self, name: str) -> FileOfDisk:
-        """An existing file, for reading only; FileNotFoundError when there is none."""
+        """Open an existing file read-only. Raise FileNotFoundError if it is missing."""
         file = FileOfDisk(os.open(self.path / name, os.O_RDONLY | os.O_CLOEXEC))
         self._descriptors.append(file)
         return file
 
     def names(self) -> list[str]:
-        """All regular files but the lock, sorted."""
+        """Return the names of all regular files except the lock file, sorted."""
         return sorted(
             found.name
             for found in self.path.iterdir()
@@ -212,7 +212,7 @@ class ReadOnlyDisk:
         )
 
     def close(self) -> None:
-        """Closes every file and gives the lock back."""
+        """Close all files and release the lock."""
         for file in self._descriptors:
             file.close()
         if self._lock is not None:
@@ -221,8 +221,9 @@ class ReadOnlyDisk:
 
 
 def make_durably(path: Path) -> None:
-    """Makes a directory, with those above it that are missing, so that a power failure leaves it
-    there: what is synced in it later would be lost with its name. Raises OSError.
+    """Create a directory and its missing parents durably. Raise OSError on failure.
+
+    Otherwise a power failure could lose the directory together with the files synced in it.
     """
     if path.is_dir():
         return
@@ -237,8 +238,8 @@ def make_durably(path: Path) -> None:
         os.close(descriptor)
 
 
-def _take_lock(descriptor: int, directory: Path) -> None:
-    """Raises DirectoryInUse, or DirectoryUnusable where the file system has no locks."""
+def _acquire_lock(descriptor: int, directory: Path) -> None:
+    """Lock the file. Raise DirectoryInUse, or DirectoryUnusable if locks are not supported."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -250,7 +251,7 @@ def _take_lock(descriptor: int, directory: Path) -> None:
 
 
 def _allocate(descriptor: int, size: int) -> None:
-    """Zero bytes with blocks behind them; by hand where the platform has no fallocate."""
+    """Allocate `size` zero bytes, by writing them if the platform has no fallocate."""
     if sys.platform == "linux":
         if size:
             os.posix_fallocate(descriptor, 0, size)

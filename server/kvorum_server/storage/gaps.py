@@ -1,25 +1,23 @@
-"""Ranges in which no row is left though many were deleted: a scan leaps over them.
+"""Tracks key ranges that contain only tombstones, so that scans can skip them.
 
-A row that is deleted leaves a *tombstone* behind, and a scan walks over every tombstone in its way
-until a compaction has removed them, which may take hours. The keys of locks, elections and queues
-live for moments, beside each other, by the million. All of this is about speed: who forgets every
-gap reads the same rows, and finds the gaps again.
+A deleted row leaves a *tombstone*, and scans step over each one until a compaction removes it,
+which may take hours. Locks, elections and queues create millions of short-lived, adjacent keys.
+Gaps are only an optimization: without them, a scan returns the same rows and finds the gaps again.
 """
 
 from bisect import bisect_left, bisect_right
 from itertools import pairwise
 
 GAPS_MAX = 4096
-"""When there are more, all are forgotten."""
+"""All gaps are discarded when their number exceeds this."""
 
 
 class Gaps:
-    """The gaps of an engine, ranges [start, end) of row keys.
+    """The known empty ranges [start, end) of an engine's row keys.
 
-    A scan finds one when it has walked over too many tombstones. From then on the gap is exact: a
-    row that is put into it cuts it in two, and a row that is deleted between two gaps makes them
-    one again. A lock that is taken and given back does both, and its next holder finds one gap
-    instead of all who came before.
+    A scan records a gap after stepping over too many tombstones. The gap is then kept exact: a put
+    inside it splits it, and a delete between two gaps merges them. Acquiring and releasing a lock
+    does both, so the next holder skips one gap instead of the tombstones of all earlier holders.
 
     >>> gaps = Gaps()
     >>> gaps.found(b"a", b"z"); gaps.put(b"k"); gaps.forwards(b"c"), gaps.backwards(b"x")
@@ -35,26 +33,26 @@ class Gaps:
         self._ends: list[bytes] = []
 
     def forwards(self, key: bytes) -> bytes:
-        """Where the first row at or after ``key`` may be."""
+        """Return the lowest key at or after `key` that may have a row."""
         index = bisect_right(self._starts, key) - 1
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Before what the last row before ``key`` must be."""
+        """Return the exclusive upper bound for rows before `key`, skipping a gap."""
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Where the last gap before ``key`` ends; ``start`` when that is before it."""
+        """Return the end of the last gap before `key`, but at least `start`."""
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
 
     def found(self, start: bytes, end: bytes) -> None:
-        """There is no row in [start, end)."""
+        """Record that [start, end) has no rows."""
         if start >= end:
             return
         first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
-        if first < last:  # it meets others
+        if first < last:  # merge with the gaps that it touches
             start = min(start, self._starts[first])
             end = max(end, self._ends[last - 1])
         self._starts[first:last] = [start]
@@ -64,8 +62,8 @@ class Gaps:
             self._ends.clear()
 
     def put(self, key: bytes) -> None:
-        """A row is put."""
-        if not self._starts or key < self._starts[0]:  # nearly always
+        """Split the gap that contains `key`, if there is one."""
+        if not self._starts or key < self._starts[0]:  # the common case
             return
         index = bisect_right(self._starts, key) - 1
         start, end, after = self._starts[index], self._ends[index], key + b"\x00"
@@ -76,13 +74,13 @@ class Gaps:
         self._ends[index : index + 1] = [other for _, other in rest]
 
     def delete(self, key: bytes) -> None:
-        """A row is deleted, if it was there."""
+        """Extend or merge the gaps next to the deleted `key`."""
         if self._starts:
             after = key + b"\x00"
             if bisect_left(self._ends, key) < bisect_right(self._starts, after):
                 self.found(key, after)
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when gaps are empty, overlap or touch."""
+        """Raise AssertionError if gaps are empty, overlap or touch."""
         bounds = [bound for pair in zip(self._starts, self._ends, strict=True) for bound in pair]
         assert all(one < other for one, other in pairwise(bounds))

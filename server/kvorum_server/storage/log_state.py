@@ -1,9 +1,8 @@
-"""What the records of the write-ahead log add up to.
+"""The state that results from applying the records of the write-ahead log.
 
-The *live state* of a log is all that its records say, except the entries themselves: who the node
-is, and for each replica its hard state, where its log starts and ends, its space and its
-checkpoint. It is small, so every segment begins with a copy of it, and the segments before that can
-go.
+The *live state* is everything that the records define except the entries: the node's identity and,
+for each replica, its hard state, log bounds, space and checkpoint. It is small, so every segment
+starts with a copy, which allows earlier segments to be deleted.
 """
 
 import struct
@@ -40,10 +39,10 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 
 @dataclass(slots=True)
 class ReplicaState:
-    """One replica without its entries: those are ``start_index`` + 1 to ``last_index``.
+    """The state of one replica, whose entries are ``start_index`` + 1 to ``last_index``.
 
-    ``skipped`` has the checksum of each entry that apply is to take for an empty one, by index.
-    ``state_lost``: ``space`` holds nothing of use, whatever ``checkpoint_index`` says.
+    ``skipped`` maps the index of each entry to apply as a no-op to its checksum. If ``state_lost``
+    is set, the rows in ``space`` are unusable regardless of ``checkpoint_index``.
     """
 
     replica: ReplicaId
@@ -59,7 +58,7 @@ class ReplicaState:
     state_lost: bool = False
 
     def encode(self) -> bytes:
-        """The body of the internal record of a segment's first write."""
+        """Return the body of the REPLICA_STATE record in a segment's first write."""
         hard = self.hard_state
         start = self.start_index, self.start_term, self.start_stamp
         ends = self.checkpoint_index, self.last_index
@@ -68,7 +67,7 @@ class ReplicaState:
 
     @classmethod
     def decode(cls, replica: ReplicaId, body: bytes) -> "ReplicaState":
-        """The inverse of :meth:`encode`; raises CorruptRecord."""
+        """Decode the output of :meth:`encode`. Raise CorruptRecord if it is invalid."""
         try:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
@@ -82,13 +81,12 @@ class ReplicaState:
 
 @dataclass(slots=True)
 class LogState:
-    """All that a log says, entries aside. ``retired`` is the largest removed replica id of a group.
+    """The live state of a log. ``retired`` has the highest removed replica id of each group.
 
-    The running log applies each record it appends, and so knows what the next segment has to begin
-    with. Recovery applies the same records in the same order, and so cannot come to another result.
-    And because ``contradiction`` is asked first in both places, a record that does not follow from
-    those before it stops the program that would write it (a bug) and is recognised as damage by the
-    one that reads it.
+    An open log applies each record that it appends, so it knows how the next segment must start.
+    Recovery applies the same records in the same order and reaches the same state. Both call
+    ``contradiction`` first: an inconsistent record fails an assertion when it is written and is
+    reported as corruption when it is read.
 
     >>> state = LogState(identity=7, boot=1)
     >>> state.contradiction(NodeIdentity(7, 3))
@@ -102,7 +100,7 @@ class LogState:
     retired: dict[GroupId, ReplicaId] = field(default_factory=dict)
 
     def contradiction(self, record: Record) -> str | None:
-        """Why this record cannot be the next one; None when it can."""
+        """Return why `record` cannot be the next record, or None if it can."""
         match record:
             case (
                 EntriesAppended()
@@ -148,7 +146,7 @@ class LogState:
         return None
 
     def apply(self, record: Record) -> None:
-        """Takes in the next record. The caller has made sure that it contradicts nothing."""
+        """Apply the next record. The caller must have checked ``contradiction``."""
         match record:
             case EntriesAppended(group, _, entries):
                 self.replicas[group].last_index = entries[-1].index
@@ -191,10 +189,11 @@ class LogState:
                 assert_never(record)
 
     def again(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
-        """Records that write the whole log of a replica once more and change nothing.
+        """Return records that rewrite a replica's whole log without changing its state.
 
-        What a checkpoint holds is not written over. So where the log goes back further, its state
-        counts as lost for as long as the write lasts, and then as what it was.
+        Entries covered by a checkpoint may not be overwritten. If the log starts before the
+        checkpoint, the records mark the state as lost, rewrite the entries, and restore the
+        checkpoint, all in one write.
         """
         held = self.replicas[group]
         place = group, held.replica
@@ -210,7 +209,7 @@ class LogState:
         return [*records, StateLost(*place)] if held.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """The whole state as records, for the first write of a segment."""
+        """Return the whole state as frames, for the first write of a segment."""
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
             node.append(BootstrapRecord(self.bootstrap))
@@ -226,7 +225,7 @@ class LogState:
 
     @classmethod
     def from_frames(cls, frames: Sequence[Frame]) -> "LogState":
-        """The inverse of :meth:`frames`; raises CorruptRecord."""
+        """Decode the output of :meth:`frames`. Raise CorruptRecord if it is invalid."""
         result = cls(identity=0, boot=0)
         for kind, group, replica, body in frames:
             if kind == RecordKind.REPLICA_STATE:
@@ -243,9 +242,9 @@ class LogState:
         return result
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the state contradicts itself."""
+        """Raise AssertionError if the state is inconsistent."""
         assert self.identity, "no identity"
-        assert self.boot >= 1, "a node that never started"
+        assert self.boot >= 1, "the boot count must be at least 1"
         spaces = [state.space for state in self.replicas.values()]
         assert len(set(spaces)) == len(spaces), f"two replicas in one space: {spaces}"
         for group, state in self.replicas.items():
@@ -314,9 +313,9 @@ def _start_after(
 
 
 class LiveEntries:
-    """For each segment and group, the range of indexes whose newest copy lies in that segment.
+    """For each segment and group, the range of indexes whose newest copy is in that segment.
 
-    A segment is *needed* while one of its ranges reaches above the start of that group's log.
+    A segment is *needed* while one of its ranges extends past the start of that group's log.
 
     >>> live = LiveEntries()
     >>> live.begin(1)
@@ -334,16 +333,16 @@ class LiveEntries:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
 
     def begin(self, segment: int) -> None:
-        """Entries go to this segment from now on."""
+        """Start tracking `segment`, which receives all further entries."""
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
 
     def forget(self, segment: int) -> None:
-        """The segment is gone."""
+        """Stop tracking a deleted segment."""
         del self._segments[segment]
 
     def track(self, record: Record, state: LogState) -> None:
-        """Follows one record; ``state`` is the state before it."""
+        """Update the ranges for `record`. `state` is the state before that record."""
         match record:
             case EntriesAppended(group, _, entries):
                 first = entries[0].index
@@ -358,14 +357,14 @@ class LiveEntries:
                     self.supersede(group, 0)
 
     def extend(self, group: GroupId, first: int, last: int) -> None:
-        """Entries ``first`` to ``last`` of a group now lie in the newest segment."""
+        """Record that entries `first` to `last` of a group are in the newest segment."""
         newest = self._segments[next(reversed(self._segments))]
         lowest, highest = newest.get(group, (first, first - 1))
         assert first == highest + 1, f"entry {first} of group {group} follows {highest}"
         newest[group] = (lowest, last)
 
     def supersede(self, group: GroupId, first: int) -> None:
-        """Entries of a group from ``first`` on count no more, wherever they lie."""
+        """Discard a group's entries from index `first` on, in all segments."""
         for ranges in self._segments.values():
             lowest, highest = ranges.get(group, (0, 0))
             if lowest >= first:
@@ -374,15 +373,15 @@ class LiveEntries:
                 ranges[group] = (lowest, first - 1)
 
     def segments(self) -> list[int]:
-        """The segments that are followed, oldest first."""
+        """Return the tracked segments, oldest first."""
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
-        """Lowest and highest live index of each group in a segment."""
+        """Return the lowest and highest live index of each group in `segment`."""
         return dict(self._segments[segment])
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:
-        """The groups of which the segment holds an entry above the start of their log."""
+        """Return the groups that have an untruncated entry in `segment`."""
         return frozenset(
             group
             for group, (_, highest) in self._segments[segment].items()

@@ -1,12 +1,12 @@
-"""Starting without a state: what a node may do whose rows are lost while its log is intact.
+"""Startup of a node whose rows are lost but whose log is intact.
 
-A state is a function of its log, so a replica whose log was never cut makes it again by itself.
-Where the log was cut, the peers have what is missing: the replica starts *rebuilding*, keeps its
-identity, log and vote, and gets a snapshot (see ``replica/snapshot_transfers.py``). Where no other
-voter exists, only a backup helps, and that has to be said before anything is moved.
+The state is a function of the log, so a replica with an untruncated log rebuilds it locally. If the
+log was truncated, the replica starts as *rebuilding*: it keeps its identity, log and vote, and gets
+a snapshot from a peer (see ``replica/snapshot_transfers.py``). If there is no other voter, only a
+backup can help, and the node must report that before it moves any files.
 
-That a state is lost is durable from the first write on (``StateLost``), so a crash on the way comes
-back rebuilding and never serves what is half there.
+The first write records the loss durably (``StateLost``), so after a crash the replica is still
+rebuilding and never serves a partial state.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ from kvorum_server.types import Configuration, EntryKind, GroupId, HardState
 
 
 def without_states(recovered: Recovered) -> Recovered:
-    """What a node knows that has its log and no rows."""
+    """Return `recovered` with the state of every replica marked as lost."""
     replicas = {
         group: replace(replica, state_lost=True) for group, replica in recovered.replicas.items()
     }
@@ -26,25 +26,22 @@ def without_states(recovered: Recovered) -> Recovered:
 
 
 def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | None:
-    """A group of which the log alone is not enough and nobody else has the state; None: there is
-    none.
-    """
+    """Return a group that has a truncated log and no other voter, or None."""
     for group, replica in sorted(replicas.items()):
-        if not has_whole_log(replica) and not _others(replica):
+        if not has_whole_log(replica) and not _other_voters(replica):
             return group
     return None
 
 
 def has_whole_log(replica: RecoveredReplica) -> bool:
-    """Whether the log goes back to the beginning."""
+    """Return whether the log has never been truncated."""
     return replica.log_start[0] == 0
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """A replica whose state is lost, as it starts on the empty ``space``, and what the
-    write-ahead log has to say of that.
+    """Return a replica with lost state, restarted in the empty `space`, and the records to log.
 
-    The checkpoint is no promise of the rows any more; but what it covered was committed.
+    The checkpoint no longer guarantees any rows, but the entries that it covered are committed.
     """
     records: list[Record] = [StateLost(replica.group, replica.replica)]
     if has_whole_log(replica):
@@ -55,8 +52,8 @@ def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica,
     return replace(replica, space=space, hard_state=hard_state), records
 
 
-def _others(replica: RecoveredReplica) -> frozenset[int]:
-    """The other voters, as the newest configuration in the log has them."""
+def _other_voters(replica: RecoveredReplica) -> frozenset[int]:
+    """Return the other voters in the newest configuration in the log."""
     configuration = replica.configuration
     for entry in replica.entries:
         if entry.kind is EntryKind.CONFIGURATION:

@@ -1,7 +1,7 @@
-"""An engine in memory: the reference for the others, and what simulations run on.
+"""An in-memory engine, used as the reference implementation and in simulations.
 
-``flush`` does nothing, and what is gone with the process is gone; the engine of the simulator adds
-crashes on top.
+``flush`` does nothing, and all rows are lost when the process exits. The simulator's engine adds
+crash behaviour on top.
 """
 
 from bisect import bisect_left, insort
@@ -12,7 +12,7 @@ from kvorum_server.storage.engine import SPACE_BYTES, EngineStats, space_prefix
 
 
 class MemorySnapshot:
-    """The rows of a :class:`MemoryEngine` at one moment."""
+    """A point-in-time view of a :class:`MemoryEngine`."""
 
     __slots__ = ("__weakref__", "_keys", "_readers", "_rows")
 
@@ -25,32 +25,30 @@ class MemorySnapshot:
         readers.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
-        assert self in self._readers, "a closed snapshot is not read"
+        """Return the value of a row, or None if it is absent."""
+        assert self in self._readers, "read from a closed snapshot"
         return self._rows.get(key)
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order, or from the end backwards; lazily."""
-        assert self in self._readers, "a closed snapshot is not read"
+        """Iterate lazily over the rows in [start, end), in key order or in reverse."""
+        assert self in self._readers, "read from a closed snapshot"
         rows = _scan(self._rows, self._keys, start, end, reverse)
         self._readers.add(rows)
         return rows
 
     def close(self) -> None:
-        """Ends the reading. Idempotent; scans that were begun before go on."""
+        """Release the snapshot. Idempotent. Scans that have started continue."""
         self._readers.discard(self)
 
 
 class MemoryEngine:
-    """All rows in one dictionary.
+    """Stores all rows in one dictionary, with a sorted list of keys for scans.
 
-    Besides the rows there is a sorted list of their keys, so a point access costs one look-up and a
-    scan starts with a binary search. Readers that outlive a write - snapshots and half-consumed
-    scans - share both with the engine until the first write after them, which copies first. Who
-    still reads is known through weak references: a scan that was dropped half-way costs nobody a
-    copy.
+    A point read is one dictionary lookup, and a scan starts with a binary search. Snapshots and
+    unfinished scans share both structures with the engine, and the next write copies them first.
+    Readers are tracked through weak references, so an abandoned scan causes no copy.
 
     >>> engine = MemoryEngine()
     >>> engine.write({b"a": b"1", b"b": b"2", b"c": b"3"})
@@ -71,20 +69,20 @@ class MemoryEngine:
         self._bytes = 0
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
+        """Return the value of a row, or None if it is absent."""
         return self._rows.get(key)
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order, or backwards; of the state at the call."""
+        """Iterate over the rows in [start, end) as of this call, optionally in reverse."""
         rows = _scan(self._rows, self._keys, start, end, reverse)
         self._readers.add(rows)
         return rows
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Puts all rows at once; None deletes, and deleting an absent row is no error."""
-        self._leave_shared_table()
+        """Write `rows` atomically. A value of None deletes the row if it exists."""
+        self._copy_on_write()
         table, keys = self._rows, self._keys
         for key, value in rows.items():
             old = table.get(key)
@@ -98,50 +96,47 @@ class MemoryEngine:
             elif old is not None:
                 del keys[bisect_left(keys, key)]
                 del table[key]
-        assert len(table) == len(keys), "every row has its place in the key order"
+        assert len(table) == len(keys), "the key list does not match the rows"
 
     def snapshot(self) -> MemorySnapshot:
-        """A view that later writes do not change."""
+        """Return a view that later writes do not change."""
         return MemorySnapshot(self._rows, self._keys, self._readers)
 
     def flush(self) -> None:
-        """Nothing to do: memory is as durable as it will ever be."""
+        """Do nothing, because the rows are never durable."""
 
     def drop(self, space: int) -> None:
-        """Deletes all rows of a space."""
+        """Delete all rows of a space."""
         start, end = space_prefix(space), space_prefix(space + 1)
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
 
     def spaces(self) -> list[int]:
-        """Spaces that hold at least one row, ascending."""
+        """Return the spaces that have at least one row, in ascending order."""
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:
-        """Bytes of keys and values; there is no disk and never any pressure."""
+        """Return the size of all keys and values. Disk usage and pressure are always zero."""
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
 
     def take_room(self, free_bytes: int) -> int:
-        """All of it: nothing here is compacted."""
+        """Return all of `free_bytes`, because this engine needs no space for compaction."""
         return free_bytes
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Always: rows in memory take no disk."""
+        """Return True, because this engine uses no disk."""
         return True
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, because there are no resources to release."""
 
     def check_invariants(self) -> None:
-        """Asserts what the module promises; for tests and simulations.
-
-        The list holds exactly the dictionary's keys, ascending; a shared table never changes.
-        """
-        assert self._keys == sorted(self._rows), "keys are those of the rows, ascending"
+        """Assert that the key list and byte count match the rows. For tests and simulations."""
+        assert self._keys == sorted(self._rows), "the key list must equal the sorted row keys"
         size = sum(len(key) + len(value) for key, value in self._rows.items())
-        assert self._bytes == size, "the byte count is that of the rows"
+        assert self._bytes == size, "the byte count does not match the rows"
 
-    def _leave_shared_table(self) -> None:
-        """Copies the table when someone still reads it; they keep the old one."""
+    def _copy_on_write(self) -> None:
+        """Copy the table if a reader still uses it. Readers keep the old one."""
         if self._readers:
             self._rows = self._rows.copy()
             self._keys = self._keys.copy()
@@ -151,7 +146,7 @@ class MemoryEngine:
 def _scan(
     rows: dict[bytes, bytes], keys: list[bytes], start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The bounds are found now, the rows are read when asked for."""
+    """Compute the bounds now, and return a lazy iterator over the rows."""
     low = bisect_left(keys, start)
     high = bisect_left(keys, end)
     places = range(high - 1, low - 1, -1) if reverse else range(low, high)

@@ -1,8 +1,8 @@
-"""The rows that a turn has changed and not yet written, laid over the engine.
+"""A write buffer over the engine for the rows changed in the current turn.
 
-Commands of one turn see each other through it; ``flush`` hands everything to the engine as one
-write. Point access costs one dictionary look-up; the sorted key list that range access needs is
-built when the first scan of a turn asks for it and kept up to date from then on.
+Commands in the same turn see each other's changes through it, and ``flush`` passes all changes to
+the engine in one write. A point access is one dictionary lookup. The sorted key list for scans is
+built by the first scan of a turn and maintained after that.
 """
 
 from bisect import bisect_left, insort
@@ -12,7 +12,7 @@ from kvorum_server.storage.engine import Engine
 
 
 class Overlay:
-    """One per Host, shared by the state machines of all its groups.
+    """Each ReplicaManager has one overlay, shared by the state machines of all its groups.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> engine = MemoryEngine()
@@ -36,20 +36,20 @@ class Overlay:
         return len(self._rows)
 
     def get(self, key: bytes) -> bytes | None:
-        """The newest value of a row, None when absent."""
-        # Most rows are not in here, and for those an exception would cost three times as much.
+        """Return the newest value of a row, or None if it is absent."""
+        # Most lookups miss, and catching KeyError would cost three times as much.
         if key in self._rows:
             return self._rows[key]
         return self.engine.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Sets a row."""
+        """Set a row."""
         if self._keys is not None and key not in self._rows:
             insort(self._keys, key)
         self._rows[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Deletes a row; deleting an absent one is no error."""
+        """Delete a row if it exists."""
         if self._keys is not None and key not in self._rows:
             insort(self._keys, key)
         self._rows[key] = None
@@ -57,7 +57,7 @@ class Overlay:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order or backwards, of the state at the call."""
+        """Iterate over the rows in [start, end) as of this call, optionally in reverse."""
         if self._keys is None:
             self._keys = sorted(self._rows)
         changed = self._keys[bisect_left(self._keys, start) : bisect_left(self._keys, end)]
@@ -69,7 +69,7 @@ class Overlay:
         return _merge([(key, self._rows[key]) for key in changed], below, reverse)
 
     def flush(self) -> None:
-        """Writes all rows to the engine at once and starts empty."""
+        """Write all changes to the engine atomically and clear the overlay."""
         if self._rows:
             self.engine.write(self._rows)
             self._rows = {}
@@ -79,7 +79,7 @@ class Overlay:
 def _merge(
     above: list[tuple[bytes, bytes | None]], below: Iterator[tuple[bytes, bytes]], reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Both in scan order; a row above hides the one below of its key, None hides it for good."""
+    """Merge two ordered scans. A row in `above` overrides `below`, and None deletes it."""
     row = next(below, None)
     for key, value in above:
         while row is not None and (row[0] > key if reverse else row[0] < key):

@@ -1,13 +1,12 @@
-"""The facts that a node never forgets, as values and as bytes.
+"""The record types of the write-ahead log and their binary encoding.
 
-A *record* is one such fact about one replica or about the whole node. The write-ahead log holds
-them in the order in which they became true; recovery is nothing but applying them again in that
-order (``log_state.py``). How records lie in files is told in ``wal.py``; here are their bodies
-only.
+A *record* is one durable fact about a replica or the node. The log stores records in order, and
+recovery applies them in that order (``log_state.py``). This module defines only the record bodies;
+``wal.py`` describes the files.
 
-A record is stored as *kind*, *group*, *replica* and a *body*; group and replica are 0 where a
-record speaks of the node. Bodies are little-endian and fixed: integers of 8 bytes unless said
-otherwise, configurations and the bootstrap in protobuf form, written deterministically::
+A record is stored as *kind*, *group*, *replica* and *body*. Group and replica are 0 in records
+about the node. Integers are little-endian and have 8 bytes unless noted. Configurations and the
+bootstrap record are deterministically serialized protobuf messages::
 
     kind  record              body
     1     NodeIdentity        identity, boot
@@ -25,12 +24,11 @@ otherwise, configurations and the bootstrap in protobuf form, written determinis
     15    StateLost           empty
     16    StateRebuilt        space (4), index
 
-Kinds 10 to 12 belong to the log itself (``wal.py``) and never leave it. A kind or layout is never
-changed, only added, together with the format number of the segments; a golden test holds the bytes.
-Kinds 13 to 16 came with format 2; 13 and 14 are written by ``kvorum-server recover`` only.
+Kinds 10 to 12 are internal to the log (``wal.py``). Existing kinds and layouts never change, which
+a golden test checks. A new one requires a new segment format number. Format 2 added kinds 13 to 16;
+only ``kvorum-server recover`` writes 13 and 14.
 
-Decoding takes bytes that a broken disk may have made: whatever they are, the answer is a record or
-:class:`CorruptRecord`.
+Decoding treats its input as untrusted: it returns a record or raises :class:`CorruptRecord`.
 """
 
 import enum
@@ -55,7 +53,7 @@ from kvorum_server.types import (
 
 
 def checksum_warning(implementation: str = implementation) -> str:
-    """What to do where google-crc32c has come without its compiled part; empty where it has not.
+    """Return a warning if google-crc32c lacks its C extension, or an empty string.
 
     >>> checksum_warning("c")
     ''
@@ -63,14 +61,14 @@ def checksum_warning(implementation: str = implementation) -> str:
     if implementation != "python":
         return ""
     return (
-        "google-crc32c has no compiled part here, so checksums hold the node up at 2 MB/s; install "
-        "libcrc32c with its headers, then: pip install --no-binary google-crc32c --force-reinstall "
-        "google-crc32c"
+        "google-crc32c has no compiled part here, so checksums limit the node to 2 MB/s; install "
+        "libcrc32c with its headers, then: pip install --no-binary google-crc32c "
+        "--force-reinstall google-crc32c"
     )
 
 
 class RecordKind(enum.IntEnum):
-    """The number of a record's kind on disk: never renumber. 0 is the end of a log."""
+    """The on-disk number of each record kind. Never renumber. 0 marks the end of a log."""
 
     NODE_IDENTITY = 1
     BOOTSTRAP = 2
@@ -92,7 +90,7 @@ class RecordKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """Who this node is: 64 random bits made with its directory. ``boot`` counts starts from 1."""
+    """The node's 64-bit random identity, created with its directory. ``boot`` counts from 1."""
 
     identity: NodeId
     boot: int
@@ -100,8 +98,9 @@ class NodeIdentity:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapRecord:
-    """The bootstrap record of the cluster, a serialised ``peer_pb2.Bootstrap``. A node never
-    replaces it; an operator who has lost a majority may (see :class:`ClusterRecovered`).
+    """The cluster's bootstrap record, a serialized ``peer_pb2.Bootstrap``.
+
+    Only an operator's recovery replaces it (see :class:`ClusterRecovered`).
     """
 
     bootstrap: bytes
@@ -109,7 +108,7 @@ class BootstrapRecord:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCreated:
-    """An empty replica begins to exist; ``configuration`` is in force before its first entry."""
+    """An empty replica was created. ``configuration`` applies before its first entry."""
 
     group: GroupId
     replica: ReplicaId
@@ -119,7 +118,7 @@ class ReplicaCreated:
 
 @dataclass(frozen=True, slots=True)
 class EntriesAppended:
-    """Contiguous entries, at least one. What the log held from the first index on is dropped."""
+    """One or more contiguous entries. They replace any entries from their first index on."""
 
     group: GroupId
     replica: ReplicaId
@@ -128,7 +127,7 @@ class EntriesAppended:
 
 @dataclass(frozen=True, slots=True)
 class HardStateChanged:
-    """The replica's term, vote or commit index moved."""
+    """The replica's term, vote or commit index changed."""
 
     group: GroupId
     replica: ReplicaId
@@ -137,10 +136,10 @@ class HardStateChanged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstalled:
-    """From here on the state is what ``space`` holds and the log begins after the snapshot.
+    """The replica's state is now in ``space``, and its log starts after the snapshot.
 
-    This record *is* the switch: the rows of the new space are flushed before it is written, those
-    of the old one are deleted after it is durable. What a snapshot holds is committed.
+    This record is the atomic switch: the new space is flushed before it is written, and the old
+    space is deleted after it is durable. All entries in a snapshot are committed.
     """
 
     group: GroupId
@@ -151,14 +150,17 @@ class SnapshotInstalled:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointTaken:
-    """The engine has flushed: the state on disk holds each group's log up to at least this."""
+    """The engine was flushed: each group's state on disk has reached at least the given index."""
 
     applied: tuple[tuple[GroupId, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class LogCut:
-    """Entries up to ``index``, covered by a checkpoint, may go; ``configuration`` held there."""
+    """The log was truncated up to ``index``, which a checkpoint covers.
+
+    ``configuration`` is the one in effect at that index.
+    """
 
     group: GroupId
     replica: ReplicaId
@@ -170,7 +172,7 @@ class LogCut:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaRetired:
-    """This replica id and every smaller one of the group are removed from this node for good."""
+    """This replica id and all lower ones of the group are permanently removed from this node."""
 
     group: GroupId
     replica: ReplicaId
@@ -178,8 +180,9 @@ class ReplicaRetired:
 
 @dataclass(frozen=True, slots=True)
 class EntrySkipped:
-    """Apply takes the entry at ``index`` for an empty one, if it is the one with ``checksum``
-    (:func:`entry_checksum`). An operator decided it, the same on every node.
+    """The entry at ``index`` is applied as a no-op if its :func:`entry_checksum` is ``checksum``.
+
+    An operator writes the same record on every node.
     """
 
     group: GroupId
@@ -190,10 +193,10 @@ class EntrySkipped:
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecovered:
-    """This node has left its cluster, whose majority is lost, and is the first one of another.
+    """This node left a cluster that lost its majority, and is the first node of a new one.
 
-    ``bootstrap`` is the bootstrap record of the new cluster: another cluster id, so that what is
-    left of the old one can never be taken for a part of this one.
+    ``bootstrap`` is the new bootstrap record. It has a new cluster id, so that remaining nodes of
+    the old cluster are never mistaken for members.
     """
 
     bootstrap: bytes
@@ -201,9 +204,10 @@ class ClusterRecovered:
 
 @dataclass(frozen=True, slots=True)
 class StateLost:
-    """The rows of the replica are gone or wrong; its log and its vote are not. Whoever starts with
-    this record rebuilds the state and serves nobody before :class:`StateRebuilt` or
-    :class:`SnapshotInstalled`.
+    """The replica's rows are missing or corrupt, but its log and vote are intact.
+
+    The replica must rebuild its state, and serves no requests until a :class:`StateRebuilt` or
+    :class:`SnapshotInstalled` record follows.
     """
 
     group: GroupId
@@ -212,8 +216,9 @@ class StateLost:
 
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
-    """The lost state is back: ``space`` holds, durably, what the log makes up to ``index``, which
-    the log has not cut. The log stays as it is; what follows the index is applied again.
+    """The lost state is restored: ``space`` durably holds the state as of ``index``.
+
+    The log is unchanged and still contains all entries after ``index``, which are applied again.
     """
 
     group: GroupId
@@ -239,7 +244,7 @@ Record = (
 )
 
 Frame = tuple[int, GroupId, ReplicaId, bytes]
-"""A record as the log stores it: kind, group, replica, body."""
+"""A record in stored form: kind, group, replica, body."""
 
 _IDENTITY = struct.Struct("<QQ")
 _SPACE = struct.Struct("<I")
@@ -257,7 +262,7 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
-    """What stands in front of a record's body: kind, group and replica.
+    """Return the kind, group and replica that precede a record's body.
 
     >>> address(ReplicaRetired(group=7, replica=3))
     (<RecordKind.REPLICA_RETIRED: 9>, 7, 3)
@@ -294,12 +299,12 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    """The record as the log stores it."""
+    """Return `record` in stored form."""
     return (*address(record), encode(record))
 
 
 def encode(record: Record) -> bytes:
-    """The body of a record.
+    """Return the body of `record`.
 
     >>> encode(HardStateChanged(1, 1, HardState(term=2, vote=1, commit=0))).hex(" ", 8)
     '0200000000000000 0100000000000000 0000000000000000'
@@ -334,8 +339,8 @@ def encode(record: Record) -> bytes:
 
 
 def encode_entries(entries: tuple[Entry, ...]) -> bytes:
-    """The body of an EntriesAppended."""
-    assert entries, "a record of no entries"
+    """Return the body of an EntriesAppended record."""
+    assert entries, "a record needs at least one entry"
     index = entries[0].index
     parts = [_ENTRIES.pack(index, len(entries))]
     for entry in entries:
@@ -348,8 +353,9 @@ def encode_entries(entries: tuple[Entry, ...]) -> bytes:
 
 
 def entry_checksum(entry: Entry) -> int:
-    """What tells an entry from every other one that could stand at its place: a CRC-32C of all of
-    it. ``kvorum-server verify --entry`` shows it, ``recover --skip-entry`` asks for it.
+    """Return a CRC-32C of the whole entry, which distinguishes it from others at its index.
+
+    ``kvorum-server verify --entry`` shows it, and ``recover --skip-entry`` requires it.
 
     >>> f"{entry_checksum(Entry(7, 2, EntryKind.COMMANDS, 1000, 1, b'command')):08x}"
     'b8a17246'
@@ -360,9 +366,9 @@ def entry_checksum(entry: Entry) -> int:
 
 
 def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
-    """The record of a body; the inverse of :func:`address` and :func:`encode`.
+    """Decode a record; the inverse of :func:`address` and :func:`encode`.
 
-    Raises CorruptRecord when the body is not one that ``encode`` makes.
+    Raise CorruptRecord if the body is invalid.
     """
     try:
         return _decode(kind, group, replica, body)
@@ -409,7 +415,7 @@ def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Recor
 
 
 def decode_configuration(encoded: bytes) -> Configuration:
-    """A configuration inside a body; raises CorruptRecord when the bytes are none."""
+    """Decode a configuration from a record body. Raise CorruptRecord if it is invalid."""
     try:
         return Configuration.decode(encoded)
     except DecodeError as error:
@@ -424,11 +430,11 @@ def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
 
 
 def decode_entries(body: bytes) -> tuple[Entry, ...]:
-    """The entries of the body of an EntriesAppended; raises CorruptRecord or struct.error."""
+    """Decode the body of an EntriesAppended record. Raise CorruptRecord or struct.error."""
     index, count = _ENTRIES.unpack_from(body)
     offset = _ENTRIES.size
     entries = []
-    # Each entry takes bytes of the body, so a wrong count ends in an error and not in endless work.
+    # Each entry consumes bytes of the body, so a corrupt count fails quickly.
     for _ in range(count):
         term, stamp, level, number, size = _ENTRY.unpack_from(body, offset)
         offset += _ENTRY.size

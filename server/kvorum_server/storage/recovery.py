@@ -1,8 +1,8 @@
-"""Reading a write-ahead log back: what is whole, what may be cut, what is damage.
+"""Reads a write-ahead log, truncates a torn tail, and detects corruption.
 
-:class:`LogReading` is the pass over the segments; it changes nothing, so ``kvorum-server verify``
-makes it as well and is told of every record. :func:`read_log` is what a start does: the pass, then
-the repair. :func:`read_back` reads single logs out of one that is in use.
+:class:`LogReading` is the read-only pass over the segments, which ``kvorum-server verify`` also
+uses. :func:`read_log` runs that pass at startup and then repairs the tail. :func:`read_back` reads
+the entries of individual groups from an open log.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -46,12 +46,12 @@ _UNREADABLE = "a write that was durable cannot be read"
 
 @dataclass(frozen=True, slots=True)
 class RecoveredReplica:
-    """A replica as its records left it.
+    """A replica as recovered from the log.
 
-    ``log_start`` is (index, term) of the entry before the first one held, ``configuration`` was in
-    force there; ``entries`` follow it without a gap. The state in ``space`` holds the log at least
-    up to ``checkpoint_index``. ``skipped`` has, by index, the checksum of each entry that apply has
-    to take for an empty one.
+    ``log_start`` is the (index, term) of the entry before the first one in ``entries``, which are
+    contiguous. ``configuration`` was in effect at that entry. The state in ``space`` has reached at
+    least ``checkpoint_index``. ``skipped`` maps the index of each entry to apply as a no-op to its
+    checksum.
     """
 
     group: GroupId
@@ -69,11 +69,11 @@ class RecoveredReplica:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """All that a node knew when it stopped. ``fresh``: the directory was empty.
+    """The node's durable state at startup. ``fresh`` means that the directory was empty.
 
-    ``retired`` holds the largest removed replica id of each group. ``torn_bytes`` were cut from the
-    tail: writes that the last run began and never acknowledged. ``end`` is where the log ended when
-    it was opened: a restart writes more, so only this tells an old copy from the directory itself.
+    ``retired`` has the highest removed replica id of each group. ``torn_bytes`` is the size of the
+    unacknowledged writes truncated from the tail. ``end`` is the end of the log when it was opened.
+    Startup appends more, so only this position can identify an old copy of the directory.
     """
 
     identity: NodeId
@@ -88,7 +88,7 @@ class Recovered:
 
 @dataclass(slots=True)
 class FoundLog:
-    """A log that has been read and repaired. The last of ``segments`` is the current one."""
+    """A log that has been read and repaired. The last of ``segments`` is the active one."""
 
     state: LogState
     live: LiveEntries
@@ -100,12 +100,12 @@ class FoundLog:
     torn_bytes: int
 
     def close(self) -> None:
-        """Releases all files: for who cannot go on with the log."""
+        """Close all files, if the log cannot be used."""
         for held in (*self.segments, *self.spares):
             held.file.close()
 
     def recovered_replicas(self) -> dict[GroupId, RecoveredReplica]:
-        """The replicas with their entries; raises WalDamage when entries are missing."""
+        """Return the replicas with their entries. Raise WalDamage if entries are missing."""
         return {group: self._recovered_replica(group) for group in self.state.replicas}
 
     def _recovered_replica(self, group: GroupId) -> RecoveredReplica:
@@ -135,28 +135,25 @@ class FoundLog:
 
 @dataclass(slots=True)
 class LogReading:
-    """The state of the one pass over all segments.
+    """The state of a single pass over all segments.
 
-    ``on_record`` is told of every record before it is applied, with the file that it is in and the
-    offset at which its write begins. ``end`` is where the chain of intact writes ends; ``suspect``
-    (file, offset, reason) is what a person should look at when it turns out that the chain ought to
-    have gone on.
+    ``on_record`` is called before each record is applied, with its file and the offset of its
+    write. ``end`` is the end of the chain of intact writes. ``suspect`` is the (file, offset,
+    reason) to report if the chain turns out to have ended too early.
 
-    The writes are followed from the oldest segment until the chain breaks: zeros, a frame whose
-    checksum is wrong, a segment that does not begin or not where the one before it ended. From
-    there the reading goes on for one purpose only: to find claims. Let *claim* be the newest one
-    that can be read anywhere, beyond the break as well.
+    The pass follows the writes from the oldest segment until the chain breaks: at zeros, at a bad
+    checksum, or at a segment that has no start or does not continue its predecessor. After the
+    break it reads only claims. Let *claim* be the newest readable claim anywhere in the log.
 
-    *   claim <= break: all that lies at or after the break was never promised. This is a *torn
-        tail*, which is cut.
-    *   claim > break, or a number is missing, be it the newest (``extent.py``): something durable
-        is gone. This is *WAL damage*. Nothing is changed; the error names file and offset. A
-        replica that forgot a vote or an entry must not come back as its old self, so the node
-        returns with an empty directory under a new identity.
+    - claim <= break: nothing at or after the break was acknowledged. This is a *torn tail*, which
+      is truncated.
+    - claim > break, or a segment is missing (for the newest, see ``extent.py``): durable data is
+      lost. The pass changes nothing and raises WalDamage with the file and offset. A replica that
+      has lost a vote or an entry must not keep its identity, so the node rejoins as a new, empty
+      node.
 
-    Between two syncs the log may have gone on into the next segment, whose bytes may survive while
-    the end of the segment before it does not. That is why a segment says where its predecessor
-    ended.
+    The log may move to the next segment between two syncs, and a crash may keep the new segment but
+    lose the end of the previous one. Each segment therefore records where its predecessor ended.
     """
 
     state: LogState = field(default_factory=lambda: LogState(0, 0))
@@ -169,10 +166,10 @@ class LogReading:
     suspect: tuple[str, int, str] | None = None
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
-        """Reads all segments, oldest first; none when there is no log. Changes no file.
+        """Read all segments and return them open, oldest first. No file is changed.
 
-        ``advanced`` is told how many segments of how many are done. Raises WalDamage, NewerFormat,
-        and OSError when the disk does not let us; then no file stays open.
+        `advanced` receives the number of segments read and the total. On WalDamage, NewerFormat or
+        OSError, all files are closed.
         """
         numbers = [number for number in map(segment_number, disk.names()) if number is not None]
         files: list[SegmentFile] = []
@@ -188,12 +185,12 @@ class LogReading:
             missing = missing_after(disk, numbers, self.state.boot)
             if missing is not None:
                 raise WalDamage(segment_name(missing), 0, "the segment is missing")
-            self._check_promises()
+            self._check_claims()
             opened.pop_all()
         return files
 
     def _segment(self, number: int, data: bytes) -> None:
-        """Takes in the next file of the directory."""
+        """Process the next segment file."""
         name = segment_name(number)
         try:
             check_prefix(data, number)
@@ -212,7 +209,7 @@ class LogReading:
             self.claim = max(self.claim, claim)
 
     def _enter(self, number: int, first: WholeWrite | None) -> tuple[str, int, str] | None:
-        """Goes on into a segment, or says why the chain ends before it."""
+        """Continue the chain into a segment, or return why it ends before that segment."""
         name = segment_name(number)
         if self.end == _NOWHERE:
             if first is None:
@@ -225,11 +222,13 @@ class LogReading:
         if previous_end != self.end.offset:
             return segment_name(self.end.segment), self.end.offset, _UNREADABLE
         if state != self.state:
-            raise CorruptRecord("the segment begins with a state that its predecessors do not give")
+            raise CorruptRecord(
+                "the segment begins with a state that does not match its predecessors"
+            )
         return None
 
     def _follow(self, data: bytes, number: int, first: WholeWrite) -> int:
-        """Applies the writes of a segment one after the other; where they end."""
+        """Apply the writes of a segment in order, and return the offset at which they end."""
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
         offset = first.end
@@ -255,7 +254,8 @@ class LogReading:
         match record:
             case EntriesAppended(group, _, entries):
                 held = self.entries.setdefault(group, [])
-                # The oldest segment may begin in the middle of a log: what it lacks has been cut.
+                # The oldest segment may start in the middle of a log whose earlier entries were
+                # truncated.
                 keep = max(0, entries[0].index - held[0].index) if held else 0
                 del held[keep:]
                 held += entries
@@ -267,8 +267,8 @@ class LogReading:
         self.live.track(record, self.state)
         self.state.apply(record)
 
-    def _check_promises(self) -> None:
-        """Raises WalDamage when the chain ends before what the newest claim says was durable."""
+    def _check_claims(self) -> None:
+        """Raise WalDamage if the chain ends before the position of the newest claim."""
         if self.claim <= self.end:
             return
         if self.suspect is None or self.claim.segment == self.end.segment:
@@ -283,9 +283,9 @@ def read_back(
     live: LiveEntries,
     state: LogState,
 ) -> dict[GroupId, tuple[Entry, ...]]:
-    """The logs of some groups out of a log in use; these segments hold all of them, durably.
+    """Read the entries of `groups` from an open log. `segments` must hold all of them durably.
 
-    Raises WalDamage when an entry cannot be read, and OSError.
+    Raise WalDamage if an entry cannot be read, or OSError.
     """
     found: dict[GroupId, list[Entry]] = {group: [] for group in sorted(groups)}
     for held in segments:
@@ -309,10 +309,9 @@ def read_back(
 
 
 def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
-    """Reads, judges and repairs the log of a directory; None when there is none.
+    """Read, validate and repair the log in `disk`. Return None if there is no log.
 
-    Raises WalDamage, NewerFormat, and OSError when the disk does not let us; then no file stays
-    open.
+    On WalDamage, NewerFormat or OSError, all files are closed.
     """
     for name in disk.names():
         if name.endswith(TEMPORARY_SUFFIX):
@@ -332,9 +331,9 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
 def _repaired(
     disk: Disk, reading: LogReading, files: Sequence[SegmentFile], segment_bytes: int
 ) -> FoundLog:
-    """Makes the end that was read the end on the disk; old segments and what is cut are closed."""
+    """Truncate the log on disk to the end that was read, and close the old segments."""
     segments = [found for found in files if found.number <= reading.end.segment]
-    torn_bytes = sum(_settle(found, reading.claim, reading.end) for found in segments)
+    torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)
     spares = list(files[len(segments) :])
     usable = 0
     while usable < len(spares) and _is_blank(spares[usable], segment_bytes):
@@ -342,7 +341,7 @@ def _repaired(
     if len(spares) > usable:
         with closing(Extent(disk)) as extent:
             extent.lower(reading.state.boot, segments[-1].number + usable)
-    # From the newest down, one synced name at a time: a crash must not leave a hole.
+    # Remove the newest first and sync each removal, so that a crash cannot leave a gap.
     while len(spares) > usable:
         found = spares.pop()
         torn_bytes += len(_content(found).rstrip(b"\0"))
@@ -372,17 +371,16 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
     return found.size_bytes >= segment_bytes and content == bytes(len(content))
 
 
-def _settle(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Makes durable what is intact above the claim and erases what is not; the bytes erased.
+def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
+    """Sync the intact writes after the claim, erase the torn tail, and return its size.
 
-    The tail is overwritten with zeros and synced, and later segments are removed, before the log is
-    used. Otherwise an intact write of the past, at an offset that the new tail has not reached yet,
-    could one day follow a new one as if it belonged there.
+    The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
+    an old intact write further on could later appear to follow a new write.
 
-    Intact writes above the claim, which nobody was told about, count like all others, as if the
-    crash had come a little later. But they are perhaps only in the page cache: the process may have
-    died before its sync, or because its sync failed. So they are written again, byte for byte, and
-    synced: what this start believes the next start will find as well.
+    Intact writes after the claim were not known to be durable, but they are kept, as if the crash
+    had happened slightly later. They may exist only in the page cache, because the process died
+    before or during its sync. They are therefore rewritten and synced, so that the next start finds
+    the same log.
     """
     if found.number < claim.segment:
         return 0

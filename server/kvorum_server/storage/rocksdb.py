@@ -1,10 +1,9 @@
-"""The engine of a real node: one RocksDB instance with one column family for all of its replicas.
+"""The production engine: one RocksDB database with one column family for all replicas of a node.
 
-RocksDB's own write-ahead log is off, because ours holds every entry already. Rows live in a
+RocksDB's write-ahead log is disabled, because kvorum's log already has every entry. Rows stay in a
 memtable until a flush writes them to a sorted file and syncs it. Flushes of one column family reach
-the disk in the order of the writes, and memtables change only between two writes; so what a crash
-leaves is a prefix at a batch boundary. Data and applied indexes are in one batch and therefore in
-one prefix.
+the disk in write order, and memtables switch only between writes, so a crash leaves a prefix of the
+batches. Data and applied indexes are in the same batch and therefore stay consistent.
 """
 
 import contextlib
@@ -52,64 +51,64 @@ from kvorum_server.storage.gaps import Gaps
 from kvorum_server.storage.room import TableFile, largest_compaction
 
 FORMAT = 1
-"""Of the rows and files below the directory; a program refuses a higher one than its own."""
+"""The format of the rows and files. A program rejects a higher format than its own."""
 
 FORMAT_KEY = space_prefix(RESERVED_SPACE) + b"format"
 
 END = space_prefix(RESERVED_SPACE) + b"\xff"
-"""Behind every row."""
+"""A key greater than every row key."""
 
 IMMUTABLE_MEMTABLES_MAX = 6
-"""Memtables that wait for their flush before writes are refused."""
+"""Writes are rejected when this many memtables are waiting for a flush."""
 
 LEVEL_0_FILES_MAX = 36
-"""Files that wait for their compaction before writes are refused; every read looks into each."""
+"""Writes are rejected when this many level 0 files await compaction. Every read checks each."""
 
 NO_SPACE = os.strerror(errno.ENOSPC)
-"""How RocksDB tells of a full disk: in the words of the operating system."""
+"""The operating system's message, which RocksDB includes when the disk is full."""
 
 IN_USE = re.compile(rf"lock hold by current process|lock file: /LOCK: {os.strerror(errno.EAGAIN)}")
-"""How it tells of another process, or another instance of this one, in the same directory."""
+"""Matches RocksDB's error when the directory is already open in this or another process."""
 
 PLENTY_BYTES = 16 << 30
-"""With so much free space nobody looks what a compaction needs."""
+"""With this much free space, the space needed for compaction is not computed."""
 
 FLUSH_SLACK_BYTES = MIB
-"""What a flush writes beside its rows."""
+"""The space that a flush needs in addition to its rows."""
 
 CRAMPED_MEMTABLES = 16
-"""A memtable may get so many times as large while there is no room to flush it."""
+"""The factor by which a memtable may grow while there is no space to flush it."""
 
 NEVER = 1_000_000
-"""For triggers that count files: more than there will ever be."""
+"""A file count that disables a trigger."""
 
 
 class RocksEngine:
-    """Rows on disk. Opens or creates the directory; ``read_only`` leaves its rows as they are.
+    """Stores rows on disk. Opens or creates the directory; ``read_only`` leaves it unchanged.
 
-    All calls of the binding (rocksdict 0.3.29) but ``flush`` and ``close`` hold the GIL. RocksDB
-    answers a backlog by making writes wait, and the event loop would wait with them; so its stall
-    triggers are off and :meth:`stats` reports the backlog as ``pressure`` instead.
+    All calls of the binding (rocksdict 0.3.29) except ``flush`` and ``close`` hold the GIL. RocksDB
+    handles a backlog by stalling writes, which would block the event loop. Its stall triggers are
+    therefore disabled, and :meth:`stats` reports the backlog as ``pressure``.
 
-    Iterators keep an instance open after ``close``. Every one is therefore held by a cursor that
-    the engine can release, whoever still holds the scan or the snapshot.
+    Iterators keep a database open after ``close``. Each is therefore owned by a cursor that the
+    engine can release, even while a caller holds the scan or snapshot.
 
-    The reserved space holds the format number from the first flush on, and nothing else. Left out:
-    repair. Damaged bytes raise EngineDamage, the process stops, and peers have the data.
+    The reserved space holds only the format number. The engine attempts no repair: corruption
+    raises EngineDamage, the process stops, and the data comes from peers.
 
     Raises:
-        DirectoryInUse: another process has it open.
-        DirectoryUnusable: it cannot be made or written.
-        NoRoom: the disk is too full to open it; its rows are as they were.
-        NewerFormat: a newer kvorum wrote it.
-        EngineDamage: files are missing or rotten, or it is not a directory of kvorum.
+        DirectoryInUse: Another process has the directory open.
+        DirectoryUnusable: The directory cannot be created or written.
+        NoRoom: The disk is too full to open the database. Its rows are unchanged.
+        NewerFormat: A newer kvorum wrote the database.
+        EngineDamage: Files are missing or corrupt, or the database is not kvorum's.
     """
 
     def __init__(self, path: Path, config: Config, *, read_only: bool = False) -> None:
         self._directory = str(path)
         self._memtable_bytes = config.memtable_bytes
         self._reserve_bytes = config.disk_reserve_bytes
-        self._is_cramped = self._is_frugal = False
+        self._is_out_of_space = self._is_low_on_space = False
         self._database = _open(path, config, read_only)
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
@@ -120,14 +119,14 @@ class RocksEngine:
         try:
             self._check_format(read_only)
             if not read_only:
-                self._is_cramped = True  # opened so, for compactions begin at once
+                self._is_out_of_space = True  # it was opened with compactions disabled
                 self.take_room(shutil.disk_usage(path).free)
         except StorageError:
             self.close()
             raise
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
+        """Return the value of a row, or None if it is absent."""
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
@@ -137,7 +136,7 @@ class RocksEngine:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order or backwards; lazily, of the state at the call."""
+        """Iterate lazily over the rows in [start, end) as of this call, optionally in reverse."""
         start, end = self._gaps.forwards(start), self._gaps.backwards(end)
         if start >= end:
             return iter(())
@@ -147,7 +146,7 @@ class RocksEngine:
         return way(cursor, start, lambda: self._gaps if self._writes == writes else None)
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Puts all rows at once, all or nothing; None deletes. Durable after the next flush."""
+        """Write `rows` atomically; None deletes a row. Durable after the next flush."""
         self._pin_snapshots()
         batch = WriteBatch(raw_mode=True)
         put, gaps = batch.put, self._gaps
@@ -165,11 +164,11 @@ class RocksEngine:
             raise _failure("write", self._directory, error) from error
 
     def snapshot(self) -> "RocksSnapshot":
-        """A view that later writes do not change."""
+        """Return a view that later writes do not change."""
         return RocksSnapshot(self, self._unpinned)
 
     def flush(self) -> None:
-        """Makes every write before the call durable. Releases the GIL; writes go on meanwhile."""
+        """Make all previous writes durable. Releases the GIL, and writes may continue meanwhile."""
         with self._flushing:
             try:
                 self._database.flush(True)
@@ -177,8 +176,8 @@ class RocksEngine:
                 raise _failure("flush", self._directory, error) from error
 
     def drop(self, space: int) -> None:
-        """Deletes all rows of a space: one range tombstone, however many rows there are."""
-        assert space != RESERVED_SPACE, "the reserved space is not a replica's"
+        """Delete all rows of a space with a single range tombstone."""
+        assert space != RESERVED_SPACE, "the reserved space cannot be dropped"
         start, end = space_prefix(space), space_prefix(space + 1)
         if next(self.scan(start, end), None) is None:
             return
@@ -190,7 +189,7 @@ class RocksEngine:
             raise _failure("write", self._directory, error) from error
 
     def spaces(self) -> list[int]:
-        """Spaces that hold at least one row, ascending: one seek for each."""
+        """Return the spaces that have at least one row, ascending. Costs one seek per space."""
         spaces: list[int] = []
         cursor = self._cursor()
         cursor.iterator.seek(space_prefix(0))
@@ -204,12 +203,12 @@ class RocksEngine:
         return spaces
 
     def stats(self) -> EngineStats:
-        """Sizes and backlog; cheap."""
+        """Return sizes and backlog. This is cheap."""
         number = self._database.property_int_value
         immutable = number("rocksdb.num-immutable-mem-table") or 0
         level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
-        if self._is_cramped:
-            level_0 = 0  # they wait for space, and so must nobody who frees some
+        if self._is_out_of_space:
+            level_0 = 0  # compaction is waiting for space; do not block writes that free some
         return EngineStats(
             disk_bytes=number("rocksdb.total-sst-files-size") or 0,
             memory_bytes=(number("rocksdb.size-all-mem-tables") or 0)
@@ -221,34 +220,34 @@ class RocksEngine:
         )
 
     def take_room(self, free_bytes: int) -> int:
-        """The part of the free disk space that new rows may take. Compactions begin only while the
-        largest one has room beside them; near the reserve they turn every deletion into space.
+        """Return how much of `free_bytes` new rows may use, and adapt compaction to the space.
 
-        RocksDB gives up for good when a flush or a compaction finds no room. So no compaction
-        begins that may not fit, and memtables grow instead of being flushed.
+        RocksDB fails permanently if a flush or compaction runs out of space. Compactions therefore
+        run only while the largest possible one fits; otherwise memtables grow instead of being
+        flushed. Near the reserve, compactions run eagerly, so that deletions free space promptly.
         """
         left = free_bytes
         if free_bytes < PLENTY_BYTES:
             left -= max(0, self._compaction_bytes() - self._output_bytes())
-        is_cramped = left <= 0
-        is_frugal = left < 2 * self._reserve_bytes
-        if (is_cramped, is_frugal) != (self._is_cramped, self._is_frugal):
-            self._is_cramped, self._is_frugal = is_cramped, is_frugal
-            memtables = CRAMPED_MEMTABLES if is_cramped else 1
+        is_out_of_space = left <= 0
+        is_low_on_space = left < 2 * self._reserve_bytes
+        if (is_out_of_space, is_low_on_space) != (self._is_out_of_space, self._is_low_on_space):
+            self._is_out_of_space, self._is_low_on_space = is_out_of_space, is_low_on_space
+            memtables = CRAMPED_MEMTABLES if is_out_of_space else 1
             changes = {
                 "write_buffer_size": str(memtables * self._memtable_bytes),
-                "level0_file_num_compaction_trigger": "1" if is_frugal else "4",
-                "disable_auto_compactions": "true" if is_cramped else "false",
+                "level0_file_num_compaction_trigger": "1" if is_low_on_space else "4",
+                "disable_auto_compactions": "true" if is_out_of_space else "false",
             }
             try:
                 self._database.set_options(changes)
-            except Exception as error:  # on a full disk only the file that repeats them is missing
+            except Exception as error:  # on a full disk, only saving the options file fails
                 if NO_SPACE not in str(error):
                     raise _failure("change", self._directory, error) from error
         return max(0, left)
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Whether the rows in memory fit on the disk."""
+        """Return whether the unflushed rows fit in `free_bytes`."""
         return free_bytes >= self._memory_bytes() + FLUSH_SLACK_BYTES
 
     def _memory_bytes(self) -> int:
@@ -262,16 +261,16 @@ class RocksEngine:
         return largest_compaction(files, self._memory_bytes())
 
     def _output_bytes(self) -> int:
-        """What a compaction under way has written, and what it has left to be deleted."""
+        """Return the size of a running compaction's output and of files awaiting deletion."""
         present = 0
         for file in Path(self._directory).glob("*.sst"):
-            with contextlib.suppress(FileNotFoundError):  # deleted just now, by its compaction
+            with contextlib.suppress(FileNotFoundError):  # just deleted by its compaction
                 present += file.stat().st_size
         live = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
         return max(0, present - live)
 
     def close(self) -> None:
-        """Releases files and locks, after a flush under way. Open scans end. Idempotent."""
+        """Wait for a running flush, end open scans, and release files and locks. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -285,7 +284,7 @@ class RocksEngine:
                 raise _failure("close", self._directory, error) from error
 
     def _check_format(self, read_only: bool) -> None:
-        """Reads the format number, or writes it into an instance that is still empty."""
+        """Check the format number, or write it if the database is empty."""
         found = self.get(FORMAT_KEY)
         if found is None:
             cursor = self._cursor()
@@ -300,7 +299,7 @@ class RocksEngine:
             raise NewerFormat(self._directory, int.from_bytes(found, "big"), FORMAT)
 
     def _cursor(self, bound: bytes | None = None) -> Cursor:
-        """Of the present state."""
+        """Return a cursor on the current state."""
         bound = END if bound is None else bound
         cursor = Cursor(
             self._iterator(bound),
@@ -313,7 +312,8 @@ class RocksEngine:
 
     def _iterator(self, bound: bytes, tombstones_max: int = 0) -> RdictIter:
         options = ReadOptions()
-        # Files that this iterator is the last one to need are not deleted while the loop waits.
+        # Delete obsolete files in the background, so that releasing the iterator does not block the
+        # loop.
         options.set_background_purge_on_iterator_cleanup(True)
         options.set_iterate_upper_bound(bound)
         options.set_max_skippable_internal_keys(tombstones_max)
@@ -321,7 +321,7 @@ class RocksEngine:
         return iterator
 
     def _pin_snapshots(self) -> None:
-        """Before a write: every snapshot since the last one gets an iterator of this state."""
+        """Give each snapshot taken since the last write a cursor. Call before every write."""
         if self._unpinned:
             for snapshot in list(self._unpinned):
                 snapshot.pin(self._cursor())
@@ -329,12 +329,12 @@ class RocksEngine:
 
 
 class RocksSnapshot:
-    """The rows of a :class:`RocksEngine` at one moment.
+    """A point-in-time view of a :class:`RocksEngine`.
 
-    Snapshots of the binding answer point reads of their own time, but iterators made from them see
-    the newest rows. An iterator, on the other hand, keeps the state of the moment it was made. So a
-    snapshot here costs nothing until the next write; just before that write it gets one iterator
-    and from then on answers everything from it, seeking again when two scans take turns.
+    The binding's snapshots are correct for point reads, but their iterators see the newest rows. A
+    plain iterator does keep the state at its creation. This snapshot therefore reads from the
+    engine until the next write. Just before that write it gets one cursor, which serves all later
+    reads and seeks again when scans interleave.
     """
 
     __slots__ = ("__weakref__", "_closed", "_cursor", "_engine", "_unpinned")
@@ -347,8 +347,8 @@ class RocksSnapshot:
         unpinned.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
-        assert not self._closed, "a closed snapshot is not read"
+        """Return the value of a row, or None if it is absent."""
+        assert not self._closed, "read from a closed snapshot"
         cursor = self._cursor
         if cursor is None:
             return self._engine.get(key)
@@ -363,34 +363,34 @@ class RocksSnapshot:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order, or from the end backwards; lazily."""
-        assert not self._closed, "a closed snapshot is not read"
+        """Iterate lazily over the rows in [start, end), in key order or in reverse."""
+        assert not self._closed, "read from a closed snapshot"
         if self._cursor is None:
             return self._engine.scan(start, end, reverse=reverse)
         return walk_shared(self._cursor, start, end, reverse)
 
     def close(self) -> None:
-        """Lets the engine forget the old rows. Idempotent; scans begun before may go on."""
+        """Release the snapshot. Idempotent. Scans that have started may continue."""
         self._closed = True
         self._cursor = None
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor) -> None:
-        """The engine is about to change: from now on the cursor knows the old rows."""
-        assert self._cursor is None, "pinned once"
-        assert not self._closed, "nobody asks any more"
+        """Serve all further reads from `cursor`, because the engine is about to change."""
+        assert self._cursor is None, "the snapshot is already pinned"
+        assert not self._closed, "the snapshot is closed"
         self._cursor = cursor
 
 
 def _failure(action: str, directory: str, error: Exception) -> Exception:
-    """The binding raises bare Exception for what RocksDB reports; any subclass is a bug of ours."""
+    """Convert a bare Exception, which is a RocksDB error, to EngineDamage. A subclass is a bug."""
     if type(error) is not Exception:
         return error
     return EngineDamage(action, directory, str(error))
 
 
 def _open(path: Path, config: Config, read_only: bool) -> Rdict:
-    """The instance, with what can be wrong told apart."""
+    """Open the database, and convert each kind of failure to its StorageError."""
     try:
         str(path).encode()
     except UnicodeEncodeError:
@@ -406,12 +406,12 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
         raise DirectoryUnusable(str(path), "permission denied")
     options = _options(config)
     try:
-        # Without the second mention of the options, the binding would open an existing instance
-        # with the ones that are written in its directory, and give it a cache of its own.
+        # Pass the options for the column family too. Otherwise the binding would open an existing
+        # database with its saved options and a separate cache.
         access = AccessType.read_only() if read_only else AccessType.read_write()
         database = Rdict(str(path), options, {"default": options}, access)
     except Exception as error:
-        reason = str(error).replace(str(path), "")  # which may hold any of these words
+        reason = str(error).replace(str(path), "")  # the path could match the patterns below
         if IN_USE.search(reason):
             raise DirectoryInUse(str(path)) from error
         if NO_SPACE in reason:
@@ -433,35 +433,35 @@ def _options(config: Config) -> Options:
 
 
 def _table_options(config: Config) -> BlockBasedOptions:
-    """How files are laid out and read."""
+    """Return the options for the layout and reading of table files."""
     table = BlockBasedOptions()
     if config.block_cache_bytes:
         table.set_block_cache(Cache(config.block_cache_bytes))
     else:
         table.disable_cache()
-    # Twice the default: half the index for the same point reads, and quicker scans.
+    # Twice the default: it halves the index and speeds up scans without slowing point reads.
     table.set_block_size(8 * KIB)
-    # 1 % of the reads of absent rows look into a file in vain. A put reads its old row first, so a
-    # load of new keys lives from this.
+    # A 1 % false positive rate. A put reads the old row first, so inserting new keys depends on
+    # this filter.
     table.set_bloom_filter(10, False)
-    # Index and filters stay in memory beside the cache (2.5 MB for a million rows of 256 bytes).
-    # Inside it every read would cost more, and much more where they are not partitioned: a filter
-    # of a large file does not fit one of the cache's shards and is read again every time.
+    # Keep indexes and filters in memory outside the cache (2.5 MB per million rows of 256 bytes).
+    # In the cache every read would cost more, especially without partitioning: the filter of a
+    # large file does not fit in a cache shard and would be reread every time.
     table.set_cache_index_and_filter_blocks(False)
     table.set_format_version(5)
     return table
 
 
 def _set_memory(options: Options, config: Config) -> None:
-    """Memtables, and what bounds the rest."""
+    """Set the memtable options and other memory limits."""
     options.set_write_buffer_size(config.memtable_bytes)
-    # A bloom filter over the memtable: most rows looked for are not in it, and a search in
-    # a long skip list that ends in vain is slow.
+    # Add a Bloom filter to the memtable: most lookups miss it, and a miss in a long skip list is
+    # slow.
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(0.05)
-    # Open files keep index and filter in memory: at most 256 times 0.7 MB (files have 64 MB).
+    # Open files keep their index and filter in memory: at most 256 times 0.7 MB (64 MB files).
     options.set_max_open_files(256)
-    # RocksDB's own log, otherwise without limit.
+    # Limit RocksDB's info log, which is otherwise unbounded.
     options.set_max_log_file_size(MIB)
     options.set_keep_log_file_num(2)
     options.set_stats_dump_period_sec(0)
@@ -469,21 +469,21 @@ def _set_memory(options: Options, config: Config) -> None:
 
 
 def _set_background_work(options: Options) -> None:
-    """Flush and compaction: one thread each, never in the way of the event loop."""
+    """Configure flushes and compactions: one thread each, never blocking the event loop."""
     options.set_max_background_jobs(2)
-    # lz4 is cheaper than reading twice as many bytes; random values cost it next to nothing.
+    # lz4 is cheaper than reading twice as many bytes, and nearly free for incompressible values.
     options.set_compression_type(DBCompressionType.lz4())
-    # Nothing is compacted before it is known how much room there is.
+    # `take_room` enables compactions once the free space is known.
     options.set_disable_auto_compactions(True)
-    # No write ever waits, see ``RocksEngine``. The number of memtables is a stall trigger, too.
+    # Writes must never stall; see ``RocksEngine``. The memtable count is also a stall trigger.
     options.set_max_write_buffer_number(64)
     options.set_level_zero_slowdown_writes_trigger(NEVER)
     options.set_level_zero_stop_writes_trigger(NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
-    # Files are synced while they are written, a MiB at a time. One sync of 64 MB at the end would
-    # stand before the write-ahead log's own in the queue of the disk.
+    # Sync files incrementally. One 64 MB sync at the end would delay the write-ahead log's syncs in
+    # the disk queue.
     options.set_bytes_per_sync(MIB)
-    # Compaction of history and sessions leaves long runs of deleted rows, which a scan reads one by
-    # one: 57 ms for 300,000. A file that is mostly deletions over 1,024 rows is compacted at once.
+    # Compacting history and sessions leaves long runs of tombstones, which a scan reads one by one
+    # (57 ms for 300,000). Compact a file immediately if a window of 1,024 rows is mostly deletions.
     options.add_compact_on_deletion_collector_factory(1024, 768, 0.0)

@@ -1,10 +1,9 @@
-"""How much of a disk an engine needs for itself, so that what it does in the background never fills
-the disk.
+"""Computes the disk space that the engine must reserve, so that compaction never fills the disk.
 
-A compaction writes its output before it deletes its input. So much space is not for new rows: with
-it, deleted rows can always be turned into free space. The next compaction is taken for the largest
-one that the files allow, with what is still in memory: files of level 0 overlap each other and go
-together, one of another level goes with what it overlaps on the next level that has any.
+A compaction writes its output before it deletes its input. Reserving that space ensures that
+deleted rows can always be reclaimed. The estimate is the largest compaction that the current files
+and memtables allow. Level 0 files overlap and are compacted together. A file on another level is
+compacted with the files that it overlaps on the next non-empty level.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,7 +14,7 @@ from itertools import pairwise
 
 @dataclass(frozen=True, slots=True)
 class TableFile:
-    """A file of sorted rows, from ``first`` to ``last``."""
+    """An SST file with keys from ``first`` to ``last``."""
 
     level: int
     size_bytes: int
@@ -24,7 +23,7 @@ class TableFile:
 
 
 def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int:
-    """Bytes that the next compaction writes at most.
+    """Return the maximum number of bytes that the next compaction writes.
 
     >>> old, new = TableFile(6, 500, b"a", b"m"), TableFile(6, 300, b"n", b"z")
     >>> fresh = TableFile(0, 10, b"b", b"c")

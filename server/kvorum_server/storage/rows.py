@@ -1,8 +1,7 @@
-"""How the rows of every state machine begin: space, table, escaped key, and the meta row.
+"""The row key layout that all state machines share, and the meta row.
 
-A row key is ``space(4) table(1) rest``. Where the rest holds a user's key, the key is *escaped*:
-each zero byte becomes ``00 FF`` and ``00 01`` ends it. What the other tables hold is the business
-of the state machine that owns them.
+A row key is ``space(4) table(1) rest``. A user key in the rest is *escaped*: each zero byte becomes
+``00 FF``, and ``00 01`` terminates it. Each state machine defines the contents of its own tables.
 """
 
 import enum
@@ -14,14 +13,17 @@ from kvorum_server.storage.engine import SPACE_BYTES, space_prefix
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
 ROWS_FORMAT = 1
-"""Raised whenever a row's meaning changes; ``tests/scripts/mvcc/rows.txt`` guards it."""
+"""Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
 CLEARED = b"cleared"
-"""Rest of the meta key under which a replica keeps how far its clean-up has come. Only this row is
-a replica's own business: all others are what the log has made of them (see ``state_hash.py``)."""
+"""The suffix of the meta key that stores a replica's cleanup progress.
+
+This is the only row that is local to a replica. All others are determined by the log (see
+``state_hash.py``).
+"""
 
 PREFIX_BYTES = SPACE_BYTES + 1
-"""Length of space and table, before the rest of a row key."""
+"""The length of the space and table prefix of a row key."""
 
 KEY_END = b"\x00\x01"
 
@@ -29,7 +31,7 @@ _META = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
-    """The byte after the space. Values are on disk: never renumber."""
+    """The byte after the space in a row key. The values are stored on disk; never renumber."""
 
     META = 0
     CURRENT = 1
@@ -54,7 +56,7 @@ class Table(enum.IntEnum):
 
 
 class DamagedRows(StorageError):
-    """Rows contradict each other: the state is not what the log has made of it."""
+    """Rows are inconsistent, so the state does not match the log."""
 
     def __init__(self, space: int, reason: str) -> None:
         super().__init__(f"the state in space {space} is damaged: {reason}")
@@ -63,7 +65,7 @@ class DamagedRows(StorageError):
 
 
 def table_prefix(space: int, table: Table) -> bytes:
-    """What every row key of a table begins with.
+    """Return the prefix of all row keys in a table.
 
     >>> table_prefix(1, Table.HISTORY)
     b'\\x00\\x00\\x00\\x01\\x02'
@@ -72,15 +74,15 @@ def table_prefix(space: int, table: Table) -> bytes:
 
 
 def table_end(space: int, table: Table) -> bytes:
-    """The first key after a table: the end of a scan over all of it."""
+    """Return the exclusive upper bound of a table's row keys."""
     return space_prefix(space) + bytes((table + 1,))
 
 
 def escape(key: bytes) -> bytes:
-    """A form that sorts like the key and says where it ends.
+    """Return an order-preserving, self-terminating encoding of `key`.
 
-    Nothing that follows (a revision, say) can be mistaken for more key; plain ``key + revision``
-    would put the versions of ``b"a\\x00"`` in the midst of those of ``b"a"``.
+    A suffix such as a revision cannot be mistaken for part of the key. Plain ``key + revision``
+    would interleave the versions of ``b"a\\x00"`` with those of ``b"a"``.
 
     >>> escape(b"a"), escape(b"a\\x00b")
     (b'a\\x00\\x01', b'a\\x00\\xffb\\x00\\x01')
@@ -91,19 +93,19 @@ def escape(key: bytes) -> bytes:
 
 
 def unescape(escaped: bytes) -> bytes:
-    """The inverse of :func:`escape`.
+    """Reverse :func:`escape`.
 
     >>> unescape(escape(b"a\\x00b"))
     b'a\\x00b'
     """
-    assert escaped.endswith(KEY_END), "an escaped key ends with its mark"
+    assert escaped.endswith(KEY_END), "an escaped key must end with KEY_END"
     return escaped[:-2].replace(b"\x00\xff", b"\x00")
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Row keys [start, end) of a table for a range as commands name it; empty when start >= end.
+    """Return the row key range [start, end) for a command's range. It is empty if start >= end.
 
-    No range end is the single key, one zero byte is the end of the key space.
+    An empty `range_end` means the single key, and one zero byte means the end of the key space.
     """
     prefix = table_prefix(space, table)
     start = prefix + escape(key)
@@ -116,11 +118,11 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 
 @dataclass(frozen=True, slots=True)
 class MetaRow:
-    """Where a state machine stands: place in the log, log time (ms), revisions (0 = has none).
+    """A state machine's log position, log time (ms) and revisions (0 if it has none).
 
-    It is the first row of a space and begins with the format number, so whoever opens a space
-    learns first whether it can read the rest. It is written with every applied entry, in the same
-    write as the entry's rows: applied index and data cannot come apart.
+    This is the first row of a space and starts with the format number, so a reader can check the
+    format before reading other rows. It is written atomically with the rows of every applied entry,
+    so the applied index always matches the data.
     """
 
     index: int = 0
@@ -131,21 +133,20 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """The first row key of the space."""
+        """Return the key of the meta row, the first key in `space`."""
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
-        """The row, format number first."""
+        """Return the row, starting with the format number."""
         return _META.pack(
             ROWS_FORMAT, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )
 
     @classmethod
     def decode(cls, space: int, row: bytes) -> Self:
-        """The inverse of :meth:`encode`.
+        """Decode the output of :meth:`encode`.
 
-        Raises NewerFormat for rows that only a later program can read, DamagedRows for anything
-        else that is not a meta row.
+        Raise NewerFormat if the format is too new, or DamagedRows if the row is otherwise invalid.
         """
         found = int.from_bytes(row[:2], "big")
         if found > ROWS_FORMAT:

@@ -1,8 +1,7 @@
-"""The bytes of one segment file: writes made of frames, built and found again.
+"""Encodes and decodes the bytes of a log segment. ``wal.py`` explains the design.
 
-``wal.py`` tells what they are for; in short, a segment is a *prefix*, then one write after the
-other, then zeros. A *write* is all or nothing: a claim frame that knows the length of the whole,
-then one frame per record. Integers are little-endian::
+A segment is a *prefix*, a sequence of writes, and zeros. A *write* is atomic: it has a claim frame
+with the total length, then one frame per record. Integers are little-endian::
 
     prefix (32)   b"kvorumwl", format number (4), segment number (8), size of the file (8),
                   CRC-32C of those 28 bytes (4); magic, format and checksum stay in every format
@@ -10,10 +9,10 @@ then one frame per record. Integers are little-endian::
     claim body    segment (8) and offset (8) that were durable before this write, its length (8)
     start body    where the writes of the segment before this one end (8); 0 in the first segment
 
-The first write of a segment is a start frame and the live state of the log at that point.
+The first write of a segment holds a start frame and the live state of the log at that point.
 
-The checksum of a frame covers the segment number and the offset of the frame as well as all that
-follows it, so a frame that the disk put elsewhere, or that an older file left behind, is none.
+A frame's checksum covers the segment number, the frame's offset and the rest of the frame. A frame
+that was written to the wrong place or left over from an older file is therefore invalid.
 """
 
 import struct
@@ -30,7 +29,7 @@ from kvorum_server.storage.record import Frame, RecordKind
 from kvorum_server.types import GroupId, ReplicaId
 
 FORMAT = 2
-"""Raised with every change of what a segment may hold; a program refuses what is newer than it."""
+"""Incremented with every change to segment contents. A program rejects newer formats."""
 
 SUFFIX = ".wal"
 PREFIX_BYTES = 32
@@ -45,12 +44,12 @@ _KIND_OFFSET = 8
 _START = struct.Struct("<Q")
 _CLAIM = struct.Struct("<QQQ")
 _CLAIM_FRAME_BYTES = _HEAD.size + _CLAIM.size
-# What all claim frames have in common, from their fifth byte: how a search finds them.
+# The bytes after the checksum that all claim frames share, used to search for them.
 _CLAIM_PATTERN = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.size :]
 
 
 class Position(NamedTuple):
-    """A place in the log; positions compare in log order."""
+    """A position in the log. Positions compare in log order."""
 
     segment: int
     offset: int
@@ -58,7 +57,7 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class WholeWrite:
-    """A write whose every frame is intact. ``end`` is the offset after it."""
+    """A write in which every frame is intact. ``end`` is the offset after it."""
 
     claim: Position
     frames: list[Frame]
@@ -67,7 +66,7 @@ class WholeWrite:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """A segment as the log holds it."""
+    """An open segment file."""
 
     number: int
     file: DiskFile
@@ -75,12 +74,13 @@ class SegmentFile:
 
     @property
     def name(self) -> str:
-        """Its name in the directory of the log."""
+        """The file name in the log directory."""
         return segment_name(self.number)
 
 
 def segment_name(number: int) -> str:
-    """
+    """Return the file name of a segment.
+
     >>> segment_name(3)
     '0000000000000003.wal'
     """
@@ -88,7 +88,7 @@ def segment_name(number: int) -> str:
 
 
 def segment_number(name: str) -> int | None:
-    """The number in a segment's name; None for the name of anything else."""
+    """Return the number of the segment file `name`, or None if it is not a segment."""
     stem = name.removesuffix(SUFFIX)
     if stem == name or len(stem) != 16 or not (stem.isascii() and stem.isdigit()):
         return None
@@ -96,15 +96,15 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """The first bytes of a segment, written before its file gets its name."""
+    """Return the prefix of a segment, which is written before the file gets its final name."""
     start = _PREFIX.pack(_MAGIC, version, number, size_bytes)
     return start + _CRC.pack(extend(0, start))
 
 
 def check_prefix(data: bytes, number: int) -> None:
-    """Raises CorruptRecord for a file that is not this segment in its full size.
+    """Raise CorruptRecord unless `data` is segment `number` at its full size.
 
-    Raises NewerFormat when it is one of a later format.
+    Raise NewerFormat if the segment's format is too new.
     """
     start, checksum = data[: _PREFIX.size], data[_PREFIX.size : PREFIX_BYTES]
     if checksum != _CRC.pack(extend(0, start)) or not start.startswith(_MAGIC):
@@ -120,12 +120,12 @@ def check_prefix(data: bytes, number: int) -> None:
 
 
 def write_bytes(frames: Sequence[Frame]) -> int:
-    """Length of the write that these frames make."""
+    """Return the encoded length of a write with these frames."""
     return _CLAIM_FRAME_BYTES + sum(_HEAD.size + len(body) for _, _, _, body in frames)
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
-    """The bytes of a write that begins at ``at``."""
+    """Encode a write that starts at position `at`."""
     number, offset = at
     parts: list[bytes] = []
     claim_body = _CLAIM.pack(*claim, write_bytes(frames))
@@ -139,7 +139,7 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
 
 
 def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
-    """The frame at an offset when it is intact and ends at or before ``end``."""
+    """Return the frame at `offset` if it is intact and ends by `end`, or None."""
     if offset + _HEAD.size > end:
         return None
     checksum, size, kind, group, replica = _HEAD.unpack_from(data, offset)
@@ -148,14 +148,14 @@ def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
         return None
     body = data[start : start + size]
     sealed = _SEALED.pack(number, offset, size, kind, group, replica)
-    # The three zero bytes are in the checksum as zeros: other ones must not pass for them.
+    # The checksum assumes that the three padding bytes are zero, so verify them.
     if data[offset + _CRC.size : start] != sealed[_PLACE_BYTES:]:
         return None
     return (kind, group, replica, body) if checksum == extend(extend(0, sealed), body) else None
 
 
 def write_at(data: bytes, number: int, offset: int) -> WholeWrite | None:
-    """The write at an offset of segment ``number``; None when it is not there, whole and intact."""
+    """Return the write at `offset` of segment `number`, or None if it is missing or corrupt."""
     claim = _claim_at(data, number, offset)
     if claim is None:
         return None
@@ -185,8 +185,8 @@ def _claim_at(data: bytes, number: int, offset: int) -> tuple[Position, int] | N
 def bodies_of(
     data: bytes, number: int, kind: RecordKind, group: GroupId, replica: ReplicaId
 ) -> Iterator[bytes]:
-    """The body of every intact record of this kind and replica, in order, whatever lies between."""
-    # A head from the kind on, which follows checksum and length.
+    """Yield the body of each intact record of this kind and replica, skipping other data."""
+    # Search for the part of the header that follows the checksum and length.
     pattern = _HEAD.pack(0, 0, kind, group, replica)[_KIND_OFFSET:]
     found = data.find(pattern)
     while found >= 0:
@@ -197,7 +197,7 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Every claim that can still be read at or after ``offset``, whatever lies between."""
+    """Yield every readable claim at or after `offset`, skipping other data."""
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:
         claim = _claim_at(data, number, found - _CRC.size)
@@ -207,12 +207,12 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
 
 
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
-    """What the first write of a segment says."""
+    """Return the frames of a segment's first write."""
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
 
 
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
-    """The inverse of :func:`start_frames`; raises CorruptRecord."""
+    """Decode the output of :func:`start_frames`. Raise CorruptRecord if it is invalid."""
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
         raise CorruptRecord("the first write of the segment does not start one")
     (previous_end,) = _START.unpack(frames[0][3])

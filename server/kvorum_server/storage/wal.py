@@ -1,9 +1,10 @@
-"""The write-ahead log: the one place where a node's promises become durable.
+"""The write-ahead log, which makes a node's votes and entries durable.
 
-All replicas of a node share one log, so that one fdatasync makes a whole turn of all groups
-durable. It is written at run time and read only at start: who needs older entries gets a snapshot.
-This module writes; ``record.py`` says what is written, ``segment.py`` how it looks as bytes,
-``log_state.py`` what it adds up to, ``recovery.py`` reads it back and says what is damage.
+All replicas of a node share one log, so one fdatasync makes a turn durable for all groups. The log
+is replayed only at startup; a follower that needs older entries gets a snapshot.
+
+This module writes the log. ``record.py`` defines the records, ``segment.py`` the file format,
+``log_state.py`` the resulting state, and ``recovery.py`` reads the log and detects corruption.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,41 +38,38 @@ from kvorum_server.types import GroupId
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
 SPARE_SEGMENTS = 2
-"""The reserve: with these, what frees space can be logged on a disk that has no room left."""
+"""Preallocated segments, so that operations that free space can be logged on a full disk."""
 
 MOVED_PART = 4
-"""Entries are moved on when the segments that they lie in are this part of the log, or less."""
+"""Entries are rewritten if their segments make up at most 1 / MOVED_PART of the log."""
 
 
 class WriteAheadLog:
-    """An open log. Made by :meth:`open`.
+    """An open write-ahead log, created by :meth:`open`.
 
-    The log is a sequence of *segments*, files named by ascending number, ``0000000000000001.wal``
-    and so on. A segment is allocated whole, filled with zeros, and then holds::
+    The log is a sequence of *segments*, files numbered from ``0000000000000001.wal``. A segment is
+    preallocated with zeros and then contains::
 
         prefix | write | write | ... | write | zeros
 
-    The *prefix* names the format, the segment and its size; a program meets a newer format with an
-    error, not with a guess. It is durable before the file gets its name: a file that lacks it, or
-    is shorter than it says, was damaged, whether it held a write already or was a spare.
+    The *prefix* has the format, the segment number and the size. A newer format is rejected with an
+    error. The prefix is durable before the file gets its name, so a file without it, or shorter
+    than its stated size, is corrupt, even if it is a spare.
 
-    A *write* is what one ``append`` was given: a claim, then one checksummed frame per record. It
-    is all or nothing: recovery takes a write with all its records or none of them. It never spans
-    segments. What does not fit into the rest of a segment begins the next one; what does not fit
-    into a segment of the usual size gets a larger one.
+    A *write* is the result of one ``append``: a claim, then one checksummed frame per record.
+    Recovery accepts all of its records or none. A write never spans segments. If it does not fit,
+    it starts the next segment, which is made larger than usual if necessary.
 
-    The *claim* in front of each write is the position up to which the log was durable when the
-    write was made. It costs 48 bytes and buys the distinction on which recovery rests: whether an
-    unreadable place was ever promised to anybody.
+    The *claim* is the position up to which the log was durable when the write was made. It costs 48
+    bytes, and lets recovery determine whether unreadable data may have been acknowledged.
 
-    The first write of a segment repeats the whole *live state* (who the node is and, for each
-    replica, space, hard state, log start, checkpoint, end of log; the removed replicas) and says
-    where the writes of the segment before it end. So a segment needs nothing from its predecessors
-    but entries.
+    The first write of a segment repeats the whole *live state* (the node's identity, the removed
+    replicas, and each replica's space, hard state, log bounds and checkpoint) and records where the
+    previous segment ended. A segment therefore needs only entries from its predecessors.
 
-    Threads: ``append`` and ``claim`` belong to the thread that takes the turns, ``sync`` to a
-    worker, and they never overlap; the caller sees to it and an assertion watches. Properties may
-    be read meanwhile.
+    ``append`` and ``claim`` run in the thread that runs the turns, and ``sync`` runs in a worker.
+    The caller must ensure that they never overlap, which an assertion checks. Properties may be
+    read at any time.
     """
 
     __slots__ = (
@@ -95,7 +93,7 @@ class WriteAheadLog:
     )
 
     def __init__(self, disk: Disk, segment_bytes: int, found: FoundLog) -> None:
-        """Goes on with a log that has been read and repaired; callers use :meth:`open`."""
+        """Continue a log that has been read and repaired. Callers use :meth:`open` instead."""
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._state = found.state
@@ -118,10 +116,10 @@ class WriteAheadLog:
     def open(
         cls, disk: Disk, *, segment_bytes: int, new_identity: Callable[[], int]
     ) -> tuple["WriteAheadLog", Recovered]:
-        """Opens the log of a directory, or makes one; the boot it returns is durable.
+        """Open or create the log in `disk`, and durably record the new boot count.
 
-        Raises WalDamage, NewerFormat, DiskFailure, and DiskFull when there is no room to start;
-        then no file stays open.
+        Raise WalDamage, NewerFormat, DiskFailure, or NoSpaceLeft if the disk is too full to start.
+        All files are closed on failure.
         """
         try:
             found = read_log(disk, segment_bytes)
@@ -157,46 +155,43 @@ class WriteAheadLog:
 
     @property
     def durable_end(self) -> Position:
-        """Everything before this position survives a crash."""
+        """The position before which all data survives a crash."""
         return self._durable
 
     @property
     def has_unsynced(self) -> bool:
-        """Whether a sync would make anything durable."""
+        """Whether there are writes that have not been synced."""
         return self._durable != self._end
 
     @property
     def reserve_ok(self) -> bool:
-        """Whether the spare segments exist; False: the disk is too full for them.
-
-        The work that frees space needs room itself.
-        """
+        """Whether all spare segments exist. False means that the disk is too full for them."""
         return len(self._spares) >= SPARE_SEGMENTS
 
     @property
     def disk_bytes(self) -> int:
-        """Size of all files of the log, spares included."""
+        """The total size of the log's files, including spares."""
         return self._disk_bytes + self._extent.size_bytes
 
     @property
     def segment_names(self) -> tuple[str, ...]:
-        """The segments that hold something, oldest first."""
+        """The names of the segments that contain data, oldest first."""
         return tuple(held.name for held in self._segments)
 
     def append(self, records: Sequence[Record]) -> None:
-        """Writes the records, all or nothing, into the page cache; durable after the next ``sync``.
+        """Write `records` atomically to the page cache. They are durable after the next ``sync``.
 
-        Raises DiskFull when a new segment is needed and does not fit: then nothing has changed, and
-        the log stays usable.
+        Raise NoSpaceLeft if a new segment is needed and does not fit. The log is then unchanged and
+        still usable.
         """
-        assert records, "an append of nothing"
+        assert records, "an append needs at least one record"
         self._check_usable()
         self._append(records)
 
     def _append(self, records: Sequence[Record]) -> None:
         frames = [frame_of(record) for record in records]
         size = write_bytes(frames)
-        self._make_room(size)
+        self._ensure_space(size)
         for record in records:
             contradiction = self._state.contradiction(record)
             assert contradiction is None, f"{type(record).__name__}: {contradiction}"
@@ -206,14 +201,14 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Notes in the log how much of it is durable; for the silence after a burst of writes.
+        """Write a claim without records, so that the last write before an idle period is covered.
 
-        Does nothing when the newest claim covers the newest records already, when those are not
-        durable yet, or when the claim alone would need a segment that is not there.
+        Do nothing if the newest claim already covers all records, if they are not durable yet, or
+        if the claim would need a segment that does not exist.
 
-        So the last write of a burst is covered, too. A bit flip inside the very last write of a log
-        is told from a torn write by nothing: it is cut. Bare claims make that window short; it is
-        outside the fault model.
+        A bit flip in the very last write of a log is indistinguishable from a torn write, and that
+        write is truncated. This case is outside the fault model, and bare claims keep the window
+        short.
         """
         self._check_usable()
         if self._durable < self._records_end or self._claim >= self._records_end:
@@ -221,20 +216,20 @@ class WriteAheadLog:
         size = write_bytes([])
         if self._end.offset + size > self._segments[-1].size_bytes and not self._spares:
             return
-        self._make_room(size)
+        self._ensure_space(size)
         self._write(encode_write(self._end, self._durable, []))
 
     def sync(self) -> None:
-        """Makes everything appended so far durable, then frees and allocates segments.
+        """Make all appended records durable, then free and allocate segments.
 
-        Blocks, releases the GIL; called from a worker. Raises DiskFailure, after which the object
-        refuses all use. That no spare segment could be made is no error: see ``reserve_ok``.
+        This blocks and releases the GIL, so it runs in a worker. After DiskFailure the log is
+        unusable. Failing to allocate a spare segment is not an error; see ``reserve_ok``.
         """
         self._check_usable()
         self._syncing = True
         try:
             self._make_durable()
-            while self._move_on():
+            while self._rewrite_old_entries():
                 self._make_durable()
         except OSError as error:
             self._failed = True
@@ -254,7 +249,7 @@ class WriteAheadLog:
         self._allocate_spares()
 
     def close(self) -> None:
-        """Releases all files; does not sync. The object is of no use afterwards."""
+        """Close all files without syncing. The log is unusable afterwards."""
         assert not self._syncing, "closed during a sync"
         self._failed = True
         self._extent.close()
@@ -262,7 +257,7 @@ class WriteAheadLog:
             held.file.close()
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the log contradicts itself."""
+        """Raise AssertionError if the log's bookkeeping is inconsistent."""
         self._state.check_invariants()
         assert self._claim <= self._durable, f"claim {self._claim} of {self._durable}"
         assert self._durable <= self._end, f"durable {self._durable} beyond {self._end}"
@@ -273,24 +268,25 @@ class WriteAheadLog:
         assert numbers == list(range(numbers[0], numbers[0] + len(numbers))), f"gap in {numbers}"
         sizes = sum(held.size_bytes for held in (*self._segments, *self._spares))
         assert self._disk_bytes == sizes, f"{self._disk_bytes} bytes counted, {sizes} held"
-        assert self._live.segments() == numbers[: len(self._segments)], "other segments followed"
+        assert self._live.segments() == numbers[: len(self._segments)], (
+            "the tracked segments differ"
+        )
         assert self.has_unsynced == bool(self._unsynced), "unsynced writes in no segment"
         if not (self.has_unsynced or self._is_cramped):
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
-        """Refuses a log that has failed or is closed.
+        """Assert that the log is not syncing, failed or closed.
 
-        Any error of a sync, and any error of a write but DiskFull (no room to overwrite allocated
-        blocks included), ends all use of it: what is on disk is then unknown, a sync that fails
-        once may succeed the second time without having written anything, and the process has to
-        stop.
+        Any failed write or sync is fatal, even for lack of space in preallocated blocks. The
+        contents of the disk are then unknown, and a retried sync can succeed without writing
+        anything. Only NoSpaceLeft from allocating a segment is recoverable.
         """
         assert not self._syncing, "the log is used during a sync"
         assert not self._failed, "the log is used after a failure or close"
 
     def _write(self, data: bytes) -> None:
-        """Puts a write at the end of the current segment, where there is room for it."""
+        """Write `data` at the end of the current segment, which must have space for it."""
         current = self._segments[-1]
         number, offset = self._end
         assert offset + len(data) <= current.size_bytes, "a write across the end of a segment"
@@ -304,8 +300,8 @@ class WriteAheadLog:
         if not self._unsynced or self._unsynced[-1] is not current:
             self._unsynced.append(current)
 
-    def _make_room(self, size: int) -> None:
-        """Begins the next segment when ``size`` more bytes do not fit; DiskFull changes nothing."""
+    def _ensure_space(self, size: int) -> None:
+        """Start the next segment if `size` more bytes do not fit. NoSpaceLeft changes nothing."""
         if self._end.offset + size <= self._segments[-1].size_bytes:
             return
         frames = start_frames(self._end.offset, self._state)
@@ -314,20 +310,20 @@ class WriteAheadLog:
         if not self._spares or self._spares[0].size_bytes < needed:
             allocated = self._allocate_now(number, max(needed, self._segment_bytes))
             if self._spares:
-                # The larger file has taken the name of the spare, whose blocks are free again.
+                # The larger file has replaced the spare, which frees the spare's blocks.
                 self._disk_bytes -= self._spares[0].size_bytes
                 self._spares.pop(0).file.close()
             self._spares.insert(0, allocated)
         if self._segments[-1] not in self._unsynced:
             self._segments[-1].file.close()
-        # One assignment, not an append: another thread may be looking at the list.
+        # Assign a new list instead of appending, because another thread may be reading it.
         self._segments = [*self._segments, self._spares.pop(0)]
         self._live.begin(number)
         self._end = Position(number, PREFIX_BYTES)
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """A segment that an append cannot wait for; DiskFull changes nothing."""
+        """Allocate a segment during an append. NoSpaceLeft changes nothing."""
         try:
             return self._allocate(number, size_bytes)
         except NoSpaceLeft:
@@ -337,18 +333,18 @@ class WriteAheadLog:
             raise DiskFailure("allocate a segment of", str(error)) from error
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
-        """A new segment of zeros; name and blocks are durable before anything relies on them.
+        """Create a zero-filled segment whose name and blocks are durable before it is used.
 
-        Segments come in ascending order, so the numbers never have a gap, and a crash can do only
-        this to the bytes above the last completed sync: each piece of each write is there or is
-        still zero.
+        Segments are created in order, so their numbers have no gaps. After a crash, each byte past
+        the last completed sync is either as written or still zero.
         """
         try:
             made = _create_segment(
                 self._disk, number, encode_prefix(number, size_bytes), size_bytes
             )
         except NoSpaceLeft:
-            # With blocks reserved, the directory may still find no room: leave the name free.
+            # The directory can run out of space after the blocks are allocated. Remove the
+            # temporary file.
             temporary = segment_name(number) + TEMPORARY_SUFFIX
             if temporary in self._disk.names():
                 self._disk.remove(temporary)
@@ -362,9 +358,9 @@ class WriteAheadLog:
         return made
 
     def give_up_spare(self) -> bool:
-        """Removes the newest spare segment: a start on a full disk needs some room for the engine.
+        """Remove the newest spare segment, so that the engine can start on a full disk.
 
-        False when there is none. The next sync allocates it again, if it can.
+        Return False if there is no spare. The next sync reallocates it if possible.
         """
         self._check_usable()
         if not self._spares:
@@ -391,7 +387,7 @@ class WriteAheadLog:
             raise DiskFailure("write", str(error)) from error
 
     def _allocate_spares(self) -> None:
-        """Fills up the reserve, if the disk has room for it."""
+        """Allocate the missing spare segments, if the disk has space."""
         while len(self._spares) < SPARE_SEGMENTS:
             number = self._segments[-1].number + len(self._spares) + 1
             try:
@@ -400,15 +396,12 @@ class WriteAheadLog:
                 return
 
     def _remove_old_segments(self) -> None:
-        """Removes segments that no replica needs, from the oldest up.
+        """Remove the segments that no replica needs, oldest first.
 
-        One synced name at a time: a crash must not leave a hole between older and newer segments.
-
-        One is removed as soon as no replica needs an entry in it: all are below the start of their
-        group's log, or a newer copy superseded them; and only when everything that justifies it is
-        durable.
+        A segment is unneeded when all its entries are truncated or superseded, and the records that
+        did so are durable. Each removal is synced separately, so that a crash cannot leave a gap.
         """
-        assert not self.has_unsynced, "what makes a segment superfluous is not durable yet"
+        assert not self.has_unsynced, "segments may be removed only after a sync"
         while len(self._segments) > 1:
             oldest = self._segments[0]
             if self._live.needed_by(oldest.number, self._state):
@@ -419,14 +412,13 @@ class WriteAheadLog:
             self._live.forget(oldest.number)
             self._disk_bytes -= oldest.size_bytes
 
-    def _move_on(self) -> bool:
-        """Writes once more what keeps the oldest segment, if that is worth it and there is room.
+    def _rewrite_old_entries(self) -> bool:
+        """Rewrite the entries that pin the oldest segment, if worthwhile. Return whether it did.
 
-        A group that cannot cut its log, because it has no quorum, for instance, would keep every
-        segment since, and with them all that the others have written. When what is still needed of
-        such groups is a small part of the log, it is read from the old segments and written once
-        more at the end. So the log is never much larger than what it has to hold, and each entry is
-        moved only after several times as much has been written.
+        A group that cannot truncate its log, for example without a quorum, would otherwise pin all
+        later segments, including the other groups' data. If such groups need only a small part of
+        the log, their entries are copied to its end. This keeps the log close to its live size, and
+        an entry is copied only after several times its size has been written.
         """
         self._is_cramped = False
         groups, holding = self._stragglers()
@@ -441,8 +433,9 @@ class WriteAheadLog:
         return not self._is_cramped
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Groups that keep a log which is much larger than the segments with their entries; these
-        segments.
+        """Return the groups that pin the oldest segment, and the segments with their entries.
+
+        Both are empty unless those segments are a small part of the log.
         """
         if len(self._segments) == 1:
             return frozenset(), []
@@ -456,7 +449,7 @@ class WriteAheadLog:
 
 
 def _create_log(disk: Disk, segment_bytes: int, identity: int) -> FoundLog:
-    """The first segment of a new log."""
+    """Create the first segment of a new log."""
     assert identity > 0, "an identity is a positive number"
     state = LogState(identity, boot=1)
     start = encode_write(Position(1, PREFIX_BYTES), Position(1, 0), start_frames(0, state))
@@ -469,7 +462,7 @@ def _create_log(disk: Disk, segment_bytes: int, identity: int) -> FoundLog:
 
 
 def _create_segment(disk: Disk, number: int, start: bytes, size_bytes: int) -> SegmentFile:
-    """A file of zeros after ``start``. It gets its name only when it is durable and whole."""
+    """Create a file with `start` followed by zeros. It is renamed only when fully durable."""
     name = segment_name(number)
     temporary = name + TEMPORARY_SUFFIX
     with ExitStack() as opened:

@@ -1,8 +1,8 @@
-"""Who may call what on a node, where rights count: one table for frames, gRPC and HTTP.
+"""Authorization of calls when auth is enabled: one table for frames, gRPC and HTTP.
 
-What a call does to keys, members or users is judged later, request by request
-(``multigroup/access.py``). Here stands what the call itself takes. ``docs/operate/security.md`` has
-the same table for people, and a test compares them.
+This module checks only the permission that the method itself requires. ``multigroup/access.py``
+checks each request inside a call. A test compares the table with the one in
+``docs/operate/security.md``.
 """
 
 import enum
@@ -21,7 +21,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 
 class Anybody(enum.Enum):
-    """Who need not be a user."""
+    """Access levels that do not require a user."""
 
     AT_ALL = enum.auto()
     WITH_NODE_CERTIFICATE = enum.auto()
@@ -49,13 +49,16 @@ TAKES: Mapping[str, Capability | Anybody | None] = {
     "/api/keys": ANY_USER,
     "/": Anybody.AT_ALL,
 }
-"""By method, or by path; a star stands for all methods of a service, and ``/`` for the files of the
-dashboard, which hold nothing of the cluster, and its login. Reflection tells what is in the source,
-and grpcurl asks for it before a login."""
+"""The requirement of each method or HTTP path.
+
+``*`` matches all methods of a service. ``/`` matches the dashboard's login and static files, which
+contain no cluster data. Reflection is open because it exposes only the public schema, and grpcurl
+calls it before logging in.
+"""
 
 
 class Note(Protocol):
-    """Writes a line of the audit log, see ``AuditLog``."""
+    """Writes an audit log record; see ``AuditLog``."""
 
     def __call__(
         self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
@@ -63,14 +66,14 @@ class Note(Protocol):
 
 
 FOR_EVER_SECONDS = 10 * 365 * 86_400
-"""It never leaves the process but for other nodes, and a user's end is its end."""
+"""Lifetime of internal tokens. They are sent only to other nodes, and end with their user."""
 
 Refuse: TypeAlias = Callable[[str, RemoteCaller], Error | None]
-"""Why somebody may not call a method, or see a path; None: he may."""
+"""Returns the error for a caller that may not use a method or path, or None."""
 
 
 def status_of(error: Error) -> grpc.StatusCode:
-    """With which status of gRPC a call ends that is refused."""
+    """Return the gRPC status code for a rejected call."""
     known = {
         PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
         UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
@@ -79,7 +82,7 @@ def status_of(error: Error) -> grpc.StatusCode:
 
 
 def taken_by(method: str) -> Capability | Anybody | None:
-    """What a call of a method takes, or a look at a path."""
+    """Return the requirement of a method or HTTP path."""
     if method in TAKES:
         return TAKES[method]
     if method.startswith("/") and not method.startswith("/api/"):
@@ -89,27 +92,27 @@ def taken_by(method: str) -> Capability | Anybody | None:
 
 
 class CallGuard:
-    """Knows callers by what they have shown; ``note`` writes the audit log."""
+    """Authenticates and authorizes callers. ``note`` writes to the audit log."""
 
     def __init__(self, access: Access, note: Note) -> None:
         self._access = access
         self._note = note
 
     def identity(self, caller: RemoteCaller) -> Identity | None:
-        """The user who calls; None: nobody in particular."""
+        """Return the authenticated user, or None if there is none."""
         identity = self._access.identify(caller.names.user, caller.token)
         return None if isinstance(identity, Error) else identity
 
     def token(self, identity: Identity | None) -> str:
-        """What this node shows to itself and others when it asks in the name of a user."""
+        """Return the token with which this node sends requests on behalf of a user."""
         if identity is None or not self._access.can_issue:
             return ""
         return self._access.issue(identity, FOR_EVER_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str:
         """Return why a user lacks a capability, without an audit line; empty if it has it."""
-        rights = self._access.known_rights(identity)
-        return "" if rights is None else judge_capability(rights, capability)
+        permissions = self._access.known_rights(identity)
+        return "" if permissions is None else judge_capability(permissions, capability)
 
     def note_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
         """Write an audit line for a call that was rejected for its connection or certificate."""
@@ -123,11 +126,11 @@ class CallGuard:
         )
 
     def refuse(self, method: str, caller: RemoteCaller) -> Error | None:
-        """Why somebody may not call a method."""
-        taken = taken_by(method)
+        """Return the error for a caller that may not call `method`, or None."""
+        required = taken_by(method)
         # A node reads the status of others, also before it joins their cluster.
-        node = caller.names.node if taken == "status" else ""
-        if isinstance(taken, Anybody) or (node and not self._access.is_removed_node(node)):
+        node = caller.names.node if required == "status" else ""
+        if isinstance(required, Anybody) or (node and not self._access.is_removed_node(node)):
             return None
         error, identity = None, self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and node and not caller.token:
@@ -136,8 +139,8 @@ class CallGuard:
         elif isinstance(identity, Error):
             error, identity = identity, None
         else:
-            error = self._access.refuse(identity, taken)
-        if error is not None or taken in ("members", "backup"):
+            error = self._access.refuse(identity, required)
+        if error is not None or required in ("members", "backup"):
             self._note(
                 user=caller.names.user if identity is None else identity.name,
                 address=caller.address,

@@ -1,4 +1,4 @@
-"""A connection that this node has accepted, whoever serves it in the end."""
+"""The state of an accepted connection, independent of its protocol."""
 
 import asyncio
 import dataclasses
@@ -17,16 +17,17 @@ from kvorum_server.transport.unauthenticated import (
 )
 
 FIRST_WORDS_SECONDS = 5.0
-"""For a handshake of TLS, and for the first frame of a stream."""
+"""Timeout for the TLS handshake, and for the first frame of a stream."""
 FIRST_REQUEST_SECONDS = 20.0
-"""For the first request by HTTP or gRPC."""
+"""Timeout for the first HTTP or gRPC request."""
 
 
 class Connection:
-    """Who calls over it, and how long it may stay without a request.
+    """Tracks the caller of a connection and the deadline for its first request.
 
-    ``name`` is the address of the other end as sockets tell it, who may be gone a moment later.
-    ``drop`` ends it before it is :meth:`reached`. Whoever drives it says when it has :meth:`ended`.
+    ``name`` is the remote socket address, passed in because the peer may disconnect at any time.
+    ``drop`` closes the connection until :meth:`reached` is called. The owner must call
+    :meth:`ended` when the connection closes.
     """
 
     def __init__(
@@ -39,29 +40,29 @@ class Connection:
         on_end: Callable[["Connection"], object] = lambda _: None,
     ) -> None:
         self.caller = RemoteCaller(written(name))
-        """Whom its certificate names is known once it is :meth:`reached`."""
-        self._stranger = UnauthenticatedConnection(network_of(name[0]), drop)
-        self._strangers = strangers
+        """The certificate names are filled in by :meth:`reached`."""
+        self._entry = UnauthenticatedConnection(network_of(name[0]), drop)
+        self._unauthenticated = strangers
         self._admission = admission
         self._on_end = on_end
         self._is_settled = False
         self._timeout: asyncio.TimerHandle | None = None
         self.allow(FIRST_WORDS_SECONDS)
-        _drop(strangers.enter(self._stranger))
+        _drop(strangers.enter(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
-        """Both sides can speak; TLS is agreed, if it was wanted."""
+        """Record that the connection is established, including the TLS handshake if any."""
         self.caller = dataclasses.replace(
             self.caller,
             is_encrypted=transport.get_extra_info("cipher") is not None,
             names=names_in(transport.get_extra_info("peercert"), self._admission.user_sans),
         )
-        self._stranger.drop = transport.abort
+        self._entry.drop = transport.abort
 
     def close_if_revoked(self) -> None:
         """Abort the connection, with all its calls, if its certificate is revoked."""
         if self._admission.is_revoked(self.caller.names.serial):
-            self._stranger.drop()
+            self._entry.drop()
 
     def flaw(self, method: str) -> str:
         """Return why a call is rejected, and record the rejection; empty if it is accepted."""
@@ -71,82 +72,83 @@ class Connection:
         return flaw
 
     def calls(self, token: str) -> RemoteCaller:
-        """Who makes a call that has shown this token."""
+        """Return the caller of a call that presented `token`."""
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
     def allow(self, seconds: float) -> None:
-        """The first request may take so long from now on."""
+        """Close the connection unless its first request arrives within `seconds`."""
         self.heard()
         if not self._is_settled:
             loop = asyncio.get_running_loop()
-            self._timeout = loop.call_later(seconds, lambda: self._stranger.drop())
+            self._timeout = loop.call_later(seconds, lambda: self._entry.drop())
 
     def heard(self) -> None:
-        """Its first request is here, and may take as long as it takes."""
+        """Cancel the timeout, because the first request has arrived."""
         if self._timeout is not None:
             self._timeout.cancel()
 
     def buffered(self, size: int) -> None:
-        """So much of its first request is in memory."""
-        _drop(self._strangers.buffer(self._stranger, size))
+        """Record that `size` bytes of the first request are buffered."""
+        _drop(self._unauthenticated.buffer(self._entry, size))
 
     def hold(self, files: int) -> None:
-        """It takes so many files of this process."""
-        _drop(self._strangers.hold(self._stranger, files))
+        """Record that the connection uses `files` file descriptors."""
+        _drop(self._unauthenticated.hold(self._entry, files))
 
     def served(self, method: str) -> None:
-        """A handler has taken a request of it: it is no stranger any more, if not everybody may
-        call that method. Idempotent.
+        """Record that a handler accepted a call. Idempotent.
+
+        The connection stops counting as unauthenticated, unless `method` is open to all callers.
         """
         self.heard()
         self._admission.served(self.caller)
         taken = taken_by(method)
         if taken is Anybody.AT_ALL or self._is_settled:
             return
-        # When files run short, further clients are served but can be dropped for a newcomer.
-        if taken is Anybody.WITH_NODE_CERTIFICATE or self._strangers.may_settle(self._stranger):
+        # If file descriptors are scarce, further clients are served but remain evictable.
+        if taken is Anybody.WITH_NODE_CERTIFICATE or self._unauthenticated.may_settle(self._entry):
             self._settle()
 
     def _settle(self) -> None:
         if not self._is_settled:
             self._is_settled = True
-            self._strangers.settle(self._stranger)
+            self._unauthenticated.settle(self._entry)
             self.heard()
 
     def ended(self) -> None:
-        """It is gone. Idempotent."""
+        """Record that the connection is closed. Idempotent."""
         self._settle()
-        self._strangers.leave(self._stranger)
+        self._unauthenticated.leave(self._entry)
         self._on_end(self)
 
 
 class FollowedProtocol(asyncio.Protocol):
-    """Passes on to another protocol what happens, and says when the connection is gone."""
+    """Wraps another protocol and notifies the ``Connection`` when it closes."""
 
     connection: Connection
 
     def __init__(self, protocol: asyncio.Protocol) -> None:
         self._protocol = protocol
-        self._has_begun = False
+        self._has_started = False
         self.data_received = protocol.data_received  # type: ignore[method-assign]
         self.eof_received = protocol.eof_received  # type: ignore[method-assign]
         self.pause_writing = protocol.pause_writing  # type: ignore[method-assign]
         self.resume_writing = protocol.resume_writing  # type: ignore[method-assign]
 
     def begin(self, transport: asyncio.Transport, first: bytes = b"") -> None:
-        """It goes on with a connection on which somebody may have spoken."""
-        self._has_begun = True
+        """Start the wrapped protocol and pass it `first`, the bytes already received."""
+        self._has_started = True
         self._protocol.connection_made(transport)
         if first:
             self._protocol.data_received(first)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The connection is gone."""
+        """Notify the ``Connection`` and the wrapped protocol."""
         self.connection.ended()
-        if self._has_begun:
+        if self._has_started:
             self._protocol.connection_lost(error)
 
 
-def _drop(leaving: list[UnauthenticatedConnection]) -> None:
-    for stranger in leaving:
-        stranger.drop()
+def _drop(evicted: list[UnauthenticatedConnection]) -> None:
+    for entry in evicted:
+        entry.drop()

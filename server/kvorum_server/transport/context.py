@@ -1,8 +1,8 @@
-"""What our handlers need of a call on the server side; frames are bytes.
+"""The server-side interface of a call, as handlers see it. Frames are bytes.
 
-A handler serves programs of ours, which speak in frames, and everybody else, who speaks gRPC, and
-does not know whom. Both kinds of call read, write, and end with a status of gRPC; what they raise
-when the other side is gone differs, and is named here once.
+A handler serves both the frame protocol and gRPC without knowing which is in use. Both kinds of
+call read, write and end with a gRPC status. They raise different exceptions on disconnect, which
+``STREAM_ERRORS`` lists.
 """
 
 import asyncio
@@ -16,18 +16,18 @@ from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 STREAM_ERRORS = (StreamBroken, grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
-"""What is raised where a stream ends under somebody who reads or writes; all else is a bug."""
+"""Exceptions raised when a stream ends during a read or write. Any other is a bug."""
 
 
 class Transport(Protocol):
-    """What carries the frames of a stream, from either end."""
+    """Either end of a stream of frames."""
 
     def read(self) -> Awaitable[object]:
-        """The next frame as bytes; anything else means that the other side has ended its half."""
+        """Return the next frame as bytes. Any other value means that the peer has half-closed."""
         ...
 
     def write(self, frame: bytes, /) -> Awaitable[None]:
-        """Hands a frame to the other side."""
+        """Send a frame."""
         ...
 
 
@@ -36,23 +36,23 @@ class ServicerContext(Transport, Protocol):
 
     @property
     def caller(self) -> RemoteCaller:
-        """Who has made the call."""
+        """The caller's address and credentials."""
         ...
 
     async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
-        """Ends the call with a status and one line; never returns."""
+        """End the call with a status code and a one-line message. Never returns."""
         ...
 
 
 class GrpcContext(ServicerContext, Protocol):
-    """A ``GrpcCall``, for those who answer to gRPC only."""
+    """A ``GrpcCall``, for handlers that serve only gRPC."""
 
     def peer(self) -> str:
-        """The connection that the call came over; others may share it."""
+        """Return the name of the call's connection, which other calls may share."""
         ...
 
     def time_remaining(self) -> float | None:
-        """Seconds until the deadline of the caller; None: there is none."""
+        """Return the seconds until the caller's deadline, or None if there is no deadline."""
         ...
 
     async def abort(
@@ -62,5 +62,5 @@ class GrpcContext(ServicerContext, Protocol):
         trailing_metadata: Sequence[tuple[str, str]] = (),
         /,
     ) -> NoReturn:
-        """Ends the call with a status, one line, and something for programs; never returns."""
+        """End the call with a status code, a message and trailing metadata. Never returns."""
         ...

@@ -1,10 +1,10 @@
-"""One stream without I/O: frames that arrive go in, what has gathered for the other side comes out.
+"""A sans-I/O stream: it receives frames and queues outgoing items.
 
-Nobody waits for a write. Whoever has something to send puts it here and goes on; who drives the
-stream writes *everything* that has gathered as soon as the transport has taken what went before. So
-load makes frames bigger, not more. What may gather is bounded by the one who puts.
+Producers never wait for a write. When the transport has accepted the previous frames, the driver
+writes all queued items, so frames get larger under load instead of more numerous. Producers must
+bound the queue.
 
-Nodes drive it with tasks of asyncio (``stream_tasks.py``), the simulator in virtual time.
+Nodes drive streams with asyncio tasks (``stream_tasks.py``); the simulator uses virtual time.
 """
 
 from abc import ABC, abstractmethod
@@ -15,39 +15,39 @@ Item = TypeVar("Item")
 
 
 class QueuedStream(ABC, Generic[Item]):
-    """The stream, and the queue of what waits to be written to it."""
+    """A stream with a queue of outgoing items."""
 
     __slots__ = ("_is_nudged", "_items", "is_closed", "waiting_bytes", "wake")
 
     gathers: ClassVar[bool] = True
-    """Whether more may come within a turn that goes into the same frame."""
+    """Whether writes are deferred so that later items of the same turn share the frame."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
         self._is_nudged = False
         self.waiting_bytes = 0
         self.is_closed = False
-        """Whether it takes nothing more; what waits is still written."""
-        self.wake: Callable[[], None] = _nobody
+        """Whether new items are dropped. Queued items are still written."""
+        self.wake: Callable[[], None] = _no_driver
         """Called when there is something to write, or when the stream is closed."""
 
-    # --- What is to be written ---
+    # --- Outgoing queue ---
 
     def put(self, item: Item, size: int) -> None:
-        """Queues an item of about ``size`` bytes; dropped when the stream is closed."""
+        """Queue an item of about `size` bytes, or drop it if the stream is closed."""
         if not self.is_closed:
             self._items.append(item)
             self.waiting_bytes += size
             self.wake()
 
     def nudge(self) -> None:
-        """Has :meth:`frames` called though nothing waits: it has something to say by itself."""
+        """Make the driver call :meth:`frames` even if the queue is empty."""
         if not self.is_closed:
             self._is_nudged = True
             self.wake()
 
     def close(self) -> None:
-        """Ends the stream once what is queued has gone."""
+        """Close the stream after the queued items have been written."""
         self.is_closed = True
         self.wake()
 
@@ -57,29 +57,29 @@ class QueuedStream(ABC, Generic[Item]):
         return bool(self._items) or self._is_nudged
 
     def take(self) -> list[Item]:
-        """Everything that waits."""
+        """Return and clear the queued items."""
         items, self._items = self._items, []
         self.waiting_bytes = 0
         self._is_nudged = False
         return items
 
-    # --- What its driver calls ---
+    # --- Called by the driver ---
 
     @abstractmethod
     def receive(self, data: bytes) -> None:
-        """A frame has arrived. What it raises ends the stream."""
+        """Handle an incoming frame. An exception ends the stream."""
 
     def receive_end(self) -> None:
-        """The other side has ended its half: it sends nothing more."""
+        """Handle a half-close by the peer."""
         self.close()
 
     @abstractmethod
     def frames(self) -> Iterable[bytes]:
-        """Takes everything that waits; the frames to write for it, made one by one perhaps."""
+        """Empty the queue and return the frames to write, possibly as a lazy iterator."""
 
     def written(self) -> None:
-        """The transport has taken these frames."""
+        """Handle the completion of a write."""
 
 
-def _nobody() -> None:
-    """Nobody drives the stream yet."""
+def _no_driver() -> None:
+    """Do nothing; this is the wake callback until a driver is attached."""

@@ -1,4 +1,4 @@
-"""Calls of our own programs, who speak in frames: each has a connection of its own."""
+"""Serves calls that use kvorum's frame protocol. Each call has its own connection."""
 
 import asyncio
 import contextlib
@@ -24,15 +24,15 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PEER_SERVICE
 
 Handler: TypeAlias = Callable[[None, ServicerContext], Awaitable[None]]
-"""Of a stream; what comes first is gRPC's iterator of requests, which nobody uses."""
+"""A stream handler. The first argument is gRPC's request iterator, which is unused."""
 
 
 class Aborted(Exception):
-    """A handler has ended its stream with a status; the caller knows."""
+    """A handler has ended its stream and sent a status to the caller."""
 
 
 class FramedCall:
-    """A stream of frames as its handler sees it; the same as a gRPC call."""
+    """A frame stream with the same handler interface as a gRPC call."""
 
     def __init__(self, stream: Stream, caller: RemoteCaller, answered: Callable[[], None]) -> None:
         self.caller = caller
@@ -54,7 +54,7 @@ class FramedCall:
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Whoever gets an answer is known from the first one on."""
+        """Report the call as served when the first response is sent."""
         if self._answered is not None:
             answered, self._answered = self._answered, None
             answered()
@@ -65,13 +65,13 @@ class FramedCall:
         return self._stream.is_full
 
     async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
-        """Ends the stream with a status and one line; never returns."""
+        """End the stream with a status code and a one-line message. Never returns."""
         self._stream.end(code.name, details)
         raise Aborted(details)
 
 
 class FrameServer:
-    """Runs the handlers of streams, which are named by methods such as ``KV/Session``."""
+    """Runs stream handlers, selected by a method name such as ``KV/Session``."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class FrameServer:
     def serve(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> Stream:
-        """Takes over a connection with what has come since its first line."""
+        """Take over a connection. `rest` holds the bytes received after the opening line."""
         is_node = opening.method.startswith(PEER_SERVICE)
         is_whole = _is_whole(rest)
         if is_whole:
@@ -105,7 +105,7 @@ class FrameServer:
         return stream
 
     async def _serve(self, connection: Connection, stream: Stream, opening: Opening) -> None:
-        """One stream from its first frame until the other side has heard its end."""
+        """Serve a stream from its first frame until the caller has received its end."""
         call = FramedCall(
             stream, connection.calls(opening.token), partial(connection.served, opening.method)
         )
@@ -121,7 +121,7 @@ class FrameServer:
             await stream.close()
 
     async def _handle(self, stream: Stream, call: FramedCall, method: str) -> None:
-        """Runs the handler, for no longer than the connection stands."""
+        """Run the handler, and cancel it if the connection is lost."""
         handler = self.handlers.get(method)
         if handler is None:
             await call.abort(grpc.StatusCode.UNIMPLEMENTED, f"no method {method!r}")

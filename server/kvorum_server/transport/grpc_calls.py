@@ -1,4 +1,4 @@
-"""Calls by gRPC: who makes them, and that they have come through the port of this node."""
+"""Identifies and authorizes gRPC callers, and checks that they came through the node's port."""
 
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
@@ -14,17 +14,20 @@ from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 SERVICE = "kvorum.v1."
-"""How our own services begin; their handlers know who calls."""
+"""The name prefix of kvorum's services, whose handlers receive the caller."""
 BEARER = "Bearer "
 ERROR_KEY = "kvorum-error"
-"""Metadata for programs: where it is, nothing was done, or the code says what may have been."""
+"""Trailing metadata key for the error code.
+
+If it is present, the request had no effect, unless the code indicates an unknown outcome.
+"""
 
 AnyContext = Any
-"""``grpc.aio.ServicerContext``, of which each handler has another kind."""
+"""``grpc.aio.ServicerContext``, whose type parameters differ between handlers."""
 
 
 class GrpcCall:
-    """A call as our handlers see it; the same as a stream of frames, and a few things more."""
+    """A gRPC call with the handler interface of a frame stream, plus deadline and metadata."""
 
     def __init__(self, context: AnyContext, caller: RemoteCaller) -> None:
         self.caller = caller
@@ -41,53 +44,55 @@ class GrpcCall:
         trailing_metadata: Sequence[tuple[str, str]] = (),
         /,
     ) -> NoReturn:
-        """Ends the call with a status, one line, and something for programs; never returns."""
+        """End the call with a status code, a message and trailing metadata. Never returns."""
         await self._context.abort(code, details, trailing_metadata)
         raise AssertionError("unreachable")
 
 
 class CallerInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # has none at runtime
-    """Refuses whom ``connection`` does not know by ``peer()``, and whoever may not call at all.
+    """Rejects unauthorized calls, and calls whose ``peer()`` is unknown to ``connection``.
 
-    That goes for every service, health and reflection included.
+    It applies to every service, including health and reflection.
     """
 
     def __init__(self, connection: Callable[[str], Connection | None], refuse: Refuse) -> None:
         self._connection = connection
         self._refuse = refuse
         self._handlers: dict[str, Any] = {}
-        """With our questions before them, by method."""
+        """The wrapped handlers, by method."""
 
     async def intercept_service(
         self,
         continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Any]],
         details: grpc.HandlerCallDetails,
     ) -> Any:
-        """Puts our questions before the handler."""
+        """Return the handler wrapped with the admission check."""
         if details.method in self._handlers:
             return self._handlers[details.method]
         handler = await continuation(details)
         if handler is None:
             return handler
-        makes = {
+        factories = {
             "unary_unary": grpc.unary_unary_rpc_method_handler,
             "unary_stream": grpc.unary_stream_rpc_method_handler,
             "stream_unary": grpc.stream_unary_rpc_method_handler,
             "stream_stream": grpc.stream_stream_rpc_method_handler,
         }
-        kind = next(kind for kind in makes if getattr(handler, kind) is not None)
+        kind = next(kind for kind in factories if getattr(handler, kind) is not None)
         admitted = partial(
             self._admitted,
             method=details.method.removeprefix("/"),
             is_streaming=handler.request_streaming,
         )
-        behaviour = _asking(getattr(handler, kind), admitted)
-        asking = makes[kind](behaviour, handler.request_deserializer, handler.response_serializer)
-        self._handlers[details.method] = asking
-        return asking
+        behaviour = _with_admission(getattr(handler, kind), admitted)
+        wrapped = factories[kind](
+            behaviour, handler.request_deserializer, handler.response_serializer
+        )
+        self._handlers[details.method] = wrapped
+        return wrapped
 
     async def _admitted(self, context: AnyContext, *, method: str, is_streaming: bool) -> Any:
-        """The call as its handler is to see it, unless it is refused."""
+        """Return the context to pass to the handler, or abort the call if it is rejected."""
         name = method.removeprefix(SERVICE)
         connection = self._connection(context.peer())
         if connection is None:
@@ -100,17 +105,17 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  
         refusal = Error(code=UNAUTHENTICATED, message=flaw) if flaw else None
         if error := refusal or self._refuse(name, caller):
             if is_streaming:
-                await context.read()  # a status that comes while it writes is lost to a caller
+                await context.read()  # the caller loses a status that arrives while it writes
             code = (ERROR_KEY, ErrorCode.Name(error.code))
             await context.abort(status_of(error), error.message, (code,))
         connection.served(name)
         return GrpcCall(context, caller) if method.startswith(SERVICE) else context
 
 
-def _asking(
+def _with_admission(
     behaviour: Callable[..., Any], admitted: Callable[[AnyContext], Awaitable[Any]]
 ) -> Callable[..., Any]:
-    """A handler that first asks whether the call is admitted."""
+    """Wrap `behaviour` so that it runs only after `admitted` has accepted the call."""
     if inspect.isasyncgenfunction(behaviour):
 
         async def generate(request: Any, context: AnyContext) -> Any:
@@ -126,5 +131,5 @@ def _asking(
 
 
 def _token_in(context: AnyContext) -> str:
-    shown = dict(context.invocation_metadata() or ()).get("authorization", "")
-    return str(shown).removeprefix(BEARER) if str(shown).startswith(BEARER) else ""
+    header = dict(context.invocation_metadata() or ()).get("authorization", "")
+    return str(header).removeprefix(BEARER) if str(header).startswith(BEARER) else ""

@@ -1,8 +1,8 @@
-"""Connects who speaks gRPC with the gRPC server of this node, which nobody else can reach.
+"""Proxies gRPC connections to the node's private gRPC server.
 
-It listens on a socket of this process (``socket_directory.py``) and sees a connection of this
-process, not the one of the caller. Each is therefore bound to a name of its own, from which
-:meth:`GrpcProxy.connection` tells who it is.
+That server listens on a Unix socket (``socket_directory.py``), so it cannot see the caller's
+address. The proxy binds each inner connection to a unique name, and :meth:`GrpcProxy.connection`
+maps the name back to the caller.
 """
 
 import asyncio
@@ -15,30 +15,28 @@ from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.socket_directory import SocketDirectory
 
 GRPC_SOCKET = "grpc"
-"""Where the gRPC server listens, in the node's directory of sockets."""
+"""The name of the gRPC server's socket in the node's socket directory."""
 FILES = 3
-"""That a proxied connection takes: its own, and both ends of the inner one."""
+"""File descriptors per proxied connection: the outer socket and both ends of the inner one."""
 
 
 class GrpcProxy:
-    """All connections of callers by gRPC."""
+    """All proxied gRPC connections."""
 
     def __init__(self, sockets: SocketDirectory) -> None:
         self._sockets = sockets
         self._numbers = itertools.count(1)
         self._connections: dict[str, Connection] = {}
-        """By the names of the inner connections."""
+        """Keyed by the name of the inner connection."""
 
     def connection(self, peer: str) -> Connection | None:
-        """Over what a call has come, from what it says of its ``peer()``; None: not through this
-        proxy.
-        """
+        """Return the connection for a call's ``peer()``, or None if it bypassed the proxy."""
         return self._connections.get(peer)
 
     async def connect(
         self, connection: Connection, caller: "ProxyConnection", first: bytes
     ) -> "ProxyConnection | None":
-        """Ties a caller, who has said something already, to a connection of the gRPC server."""
+        """Connect `caller` to the gRPC server and forward `first`, the bytes already received."""
         name = self._sockets.socket(str(next(self._numbers)))
         loop = asyncio.get_running_loop()
         ours = socket.socket(socket.AF_UNIX)
@@ -46,9 +44,9 @@ class GrpcProxy:
         try:
             ours.bind(name)
             await loop.sock_connect(ours, self._sockets.socket(GRPC_SOCKET))
-            os.unlink(name)  # the connection keeps it
+            os.unlink(name)  # the connection keeps the name
             _, inner = await loop.create_unix_connection(lambda: ProxyConnection(caller), sock=ours)
-        except OSError:  # the gRPC server has ended before the listener
+        except OSError:  # the gRPC server stopped before the listener
             ours.close()
             await caller.close()
             return None
@@ -64,9 +62,9 @@ class GrpcProxy:
 
 
 class ProxyConnection(asyncio.Protocol):
-    """One end of a proxied connection: passes on what comes, no faster than the other end takes it.
+    """One end of a proxied connection. Forwards data to the other end, with backpressure.
 
-    The outer end stands first, and reads nothing before the inner one is tied to it.
+    The outer end is created first and does not read until it is tied to the inner end.
     """
 
     def __init__(self, other: "ProxyConnection | None" = None) -> None:
@@ -75,38 +73,38 @@ class ProxyConnection(asyncio.Protocol):
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """This end stands."""
+        """Store the transport."""
         self._transport = cast(asyncio.Transport, transport)
 
     def tie(self, inner: "ProxyConnection", first: bytes) -> None:
-        """Both ends stand: passes on what the caller has said so far, and lets it go on."""
+        """Link this end to `inner`, forward `first`, and resume reading."""
         self._other = inner
         inner._transport.write(first)
         self._transport.resume_reading()
 
     def data_received(self, data: bytes) -> None:
-        """Passes it on."""
-        assert self._other is not None, "an end that is not tied reads nothing"
+        """Forward `data` to the other end."""
+        assert self._other is not None, "data arrived before the ends were tied"
         self._other._transport.write(data)
 
     def pause_writing(self) -> None:
-        """This side is slow: the other one has to wait."""
+        """Pause reading from the other end, because this end is slow."""
         if self._other is not None:
             self._other._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """It has caught up."""
+        """Resume reading from the other end."""
         if self._other is not None:
             self._other._transport.resume_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """One side has hung up; the other one still gets what is on its way."""
+        """Close the other end after it has flushed its buffer."""
         if not self.lost.done():
             self.lost.set_result(None)
         if self._other is not None:
             self._other._transport.close()
 
     async def close(self) -> None:
-        """Drops this end, and so the other one."""
+        """Abort this end, which also closes the other end."""
         self._transport.abort()
         await asyncio.shield(self.lost)

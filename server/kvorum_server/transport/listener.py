@@ -1,12 +1,11 @@
-"""The listener of a node: one address, behind which three languages are spoken, over TLS or not.
+"""The node's listener, which serves three protocols on one address, with or without TLS.
 
-It accepts connections, agrees on TLS with who begins so, and has each led by its first words
-(``protocol_detector.py``) to who answers: streams of frames (``framed_calls.py``) and HTTP/1.1 are
-served in this process, gRPC by a server behind it (``grpc_proxy.py``). So every address that is
-right for one is right for all, and a handler does not know how it was called: a stream of frames
-has what it needs of a gRPC call, and when it aborts, the status reaches the caller in both.
+The listener accepts a connection, performs the TLS handshake if the client starts one, and routes
+the connection by its first bytes (``protocol_detector.py``). Frame streams (``framed_calls.py``)
+and HTTP/1.1 are served directly; gRPC is proxied to an internal server (``grpc_proxy.py``).
+Handlers work the same for frames and gRPC, including the status of an aborted call.
 
-How long somebody may stay without a request, and how many may, is told in ``strangers.py``.
+``connection.py`` and ``unauthenticated.py`` limit connections that have not yet sent a request.
 """
 
 import asyncio
@@ -34,13 +33,13 @@ from kvorum_server.transport.unauthenticated import (
 )
 
 BACKLOG = 1024
-"""Connections that wait in the kernel until they are accepted."""
+"""The length of the kernel's accept queue."""
 ACCEPTED_AT_ONCE = 16
-"""Before everybody else has a turn: who was accepted can speak before it has to make room."""
+"""Connections accepted per loop iteration, so that each can send a request before it is evicted."""
 ACCEPT_AGAIN_SECONDS = 0.1
-"""After a machine had no file or no memory for a connection."""
+"""The delay after ``accept`` failed for lack of file descriptors or memory."""
 NO_SUCH_FAMILY = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
-"""A host may have addresses of IPv6 where the machine has none."""
+"""Errors to ignore: a host name may resolve to IPv6 addresses on a machine without IPv6."""
 
 HTTP_REFUSAL = (
     "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -53,20 +52,20 @@ class PortInUse(StorageError):
 
 
 class End(Protocol):
-    """One end of a connection, whoever speaks on it."""
+    """One end of a connection, with any protocol."""
 
     lost: "asyncio.Future[None]"
 
     async def close(self) -> None:
-        """Drops the connection; returns when it is gone."""
+        """Abort the connection and wait until it is closed."""
         ...
 
 
 class Listener:
-    """Listens, and leads everybody to whom they want to speak with.
+    """Accepts connections and routes each to the server for its protocol.
 
-    ``handlers`` are those of the streams, by names such as ``KV/Session``; in ``sockets`` the gRPC
-    server listens, as GRPC_SOCKET; ``http`` makes the protocol of a connection of HTTP/1.1.
+    ``handlers`` maps methods such as ``KV/Session`` to stream handlers. The gRPC server listens on
+    GRPC_SOCKET in ``sockets``. ``http`` creates the protocol for an HTTP/1.1 connection.
     """
 
     def __init__(
@@ -93,41 +92,41 @@ class Listener:
         self._ends: set[End] = set()
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
-        self._strangers = UnauthenticatedConnections(
+        self._unauthenticated = UnauthenticatedConnections(
             files_max=files_for_connections(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         )
 
     async def start(self, address: str) -> None:
-        """Takes connections from now on; raises PortInUse when the address cannot be had."""
+        """Start accepting connections. Raise PortInUse if `address` cannot be bound."""
         host, port = split_address(address)
         try:
             self._sockets = await _listen(host, port)
         except OSError:
             raise PortInUse(
-                f"cannot listen on {address}: the port is in use or the host is not of this "
-                "machine; choose another --listen"
+                f"cannot listen on {address}: the port is in use or the host is not a local "
+                "address; choose another --listen"
             ) from None
         for listening in self._sockets:
             self._accept_from(listening)
 
     def stop_accepting(self) -> None:
-        """Takes no more connections; those that stand go on."""
+        """Stop accepting connections, but keep the established ones."""
         for listening in self._sockets:
             asyncio.get_running_loop().remove_reader(listening)
             listening.close()
         self._sockets.clear()
 
     async def close(self) -> None:
-        """Takes no more connections and ends those that stand."""
+        """Stop accepting connections and close the established ones."""
         self.stop_accepting()
-        while self._tasks or self._ends:  # who was just connecting may have come in meanwhile
+        while self._tasks or self._ends:  # a pending handshake may complete meanwhile
             for task in self._tasks:
                 task.cancel()
             if self._tasks:
                 await asyncio.wait(self._tasks)
             for end in list(self._ends):
                 await end.close()
-            await asyncio.sleep(0)  # who has gone is forgotten in the next pass of the loop
+            await asyncio.sleep(0)  # let the callbacks remove the closed connections
 
     def close_revoked(self) -> None:
         """Abort the connections whose certificates are revoked."""
@@ -135,14 +134,12 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Remembers who is connected until it is not."""
+        """Track `end` until its connection is lost."""
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 
     def connection(self, peer: str) -> Connection | None:
-        """Over what a gRPC call has come, from what it says of its ``peer()``; None: not through
-        this listener.
-        """
+        """Return the connection for a gRPC call's ``peer()``, or None if it is unknown."""
         return self._grpc.connection(peer)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
@@ -152,7 +149,7 @@ class Listener:
         return task
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
-        """What a handler does not expect is a bug, and a node with a bug does not go on."""
+        """Stop the node if a task failed, because an unhandled exception is a bug."""
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
@@ -179,12 +176,12 @@ class Listener:
             self._spawn(self._open(accepted, address))
 
     async def _open(self, accepted: socket.socket, name: tuple[Any, ...]) -> None:
-        """Agrees on TLS, if somebody begins so, and has its first words led on."""
+        """Perform the TLS handshake, if the client starts one, and start protocol detection."""
         task = asyncio.current_task()
         assert task is not None
         connection = Connection(
             name,
-            strangers=self._strangers,
+            strangers=self._unauthenticated,
             admission=self._admission,
             drop=task.cancel,
             on_end=self._connections.discard,
@@ -192,7 +189,7 @@ class Listener:
         self._connections.add(connection)
         try:
             detector = await self._connect(accepted, connection)
-        except OSError:  # it has left, or does not agree on TLS
+        except OSError:  # the client disconnected, or the TLS handshake failed
             connection.ended()
         except asyncio.CancelledError:
             connection.ended()
@@ -220,7 +217,7 @@ class Listener:
             )
         return detector
 
-    # --- Who answers ---
+    # --- Routing ---
 
     def has(self, method: str) -> bool:
         """See ``Routes``."""
@@ -235,7 +232,7 @@ class Listener:
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """See ``Routes``. Whoever made its protocol also ends the connection."""
+        """See ``Routes``. The HTTP server is responsible for closing the connection."""
         protocol = FollowedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)
@@ -271,7 +268,7 @@ class Listener:
 
 
 async def _listen(host: str, port: int) -> list[socket.socket]:
-    """Sockets for all addresses of a host. Raises OSError."""
+    """Return a listening socket for each address of `host`. Raise OSError on failure."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -286,11 +283,11 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
                     raise
             else:
                 listening.setblocking(False)
-                # Whom it accepts has that, too: small frames wait for nobody.
+                # Accepted sockets inherit this option, so small frames are not delayed.
                 listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 sockets.append(listening)
         if not sockets:
-            raise OSError(errno.EADDRNOTAVAIL, "no address of this host is of this machine")
+            raise OSError(errno.EADDRNOTAVAIL, "the host has no local address")
     except OSError:
         for listening in sockets:
             listening.close()
@@ -299,7 +296,7 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
 
 
 async def _first_byte(connection: socket.socket) -> bytes:
-    """What somebody begins with, who can still say it to somebody else. Raises OSError."""
+    """Return the first byte without consuming it. Raise OSError on failure."""
     with contextlib.suppress(BlockingIOError):
         return connection.recv(1, socket.MSG_PEEK)
     loop = asyncio.get_running_loop()

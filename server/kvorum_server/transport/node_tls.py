@@ -1,4 +1,4 @@
-"""TLS as a node has it: its own files, checked at the start, and how it dials other nodes."""
+"""TLS for a node: validating its certificate files at startup, and dialling other nodes."""
 
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
@@ -14,15 +14,14 @@ from kvorum_server.config import Config, ConfigError
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
 Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]
 DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": grpc_stream.dial}
-"""By the option ``peer_transport``."""
+"""Keyed by the value of the option ``peer_transport``."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeDialler:
-    """Opens streams to other nodes: over TLS if this node has it.
+    """Opens streams to other nodes, over TLS if this node has it configured.
 
-    ``may_be_plain`` is for a cluster that changes to TLS: nodes that do not speak it yet are
-    reached without.
+    ``may_be_plain`` allows a plaintext fallback while a cluster migrates to TLS.
     """
 
     tls: Tls | None = None
@@ -39,10 +38,10 @@ class NodeDialler:
         frame_bytes_max: int = MESSAGE_BYTES_MAX,
         token: str = "",
     ) -> AnyStream:
-        """A stream to whichever node is there. Raises StreamBroken.
+        """Open a stream to the node at `address`. Raise StreamBroken on failure.
 
-        Any node's certificate will do, since addresses change hands; whoever speaks is judged by
-        the name in it.
+        Any node certificate is accepted, because addresses can be reassigned. The peer is
+        identified later by the name in its certificate.
         """
         dial = DIALS[transport]
         if self.tls is not None:
@@ -68,9 +67,10 @@ class NodeDialler:
 
 
 def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
-    """What the options say; None without TLS. Raises ConfigError when no other node would take it.
+    """Load the configured TLS files, or return None if TLS is off.
 
-    ``warn`` hears of files that cannot be used later on.
+    Raise ConfigError if other nodes would reject the certificate. `warn` is called if a later
+    reload fails.
     """
     if not config.tls_certificate:
         return None
@@ -80,14 +80,14 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
             names = _names_as_seen(client, server)
         except ssl.SSLError as error:
             raise TlsError(
-                f"no node would take {config.tls_certificate}, judged by {config.tls_ca}: "
-                f"{reason_of(error)}"
+                f"other nodes would reject {config.tls_certificate} when verifying it against "
+                f"{config.tls_ca}: {reason_of(error)}"
             ) from None
         if names.node != config.name:
             raise TlsError(
                 f"{config.tls_certificate} is not the certificate of {config.name}: it needs the "
                 f"DNS name {node_host(config.name)}; KVORUM_TLS_CERTIFICATE, which clients use as "
-                "well, counts before the configuration file"
+                "well, overrides the configuration file"
             )
 
     try:
@@ -97,9 +97,9 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
 
 def _names_as_seen(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
-    """Whom the certificate names for other nodes, from a handshake of this node with itself.
+    """Return the certificate names that other nodes see, using an in-memory handshake.
 
-    Raises SSLError.
+    Raise SSLError if the handshake fails.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dialling.wrap_bio(to_client, to_server)

@@ -1,8 +1,8 @@
-"""Finds out by its first words what somebody speaks who has connected.
+"""Detects the protocol of a new connection from its first bytes.
 
-Our own programs begin with ``kvorum/1`` and the method that they want, and speak in frames
-(``kvorum_proto/wire/stream.py``). Browsers, probes and Prometheus begin with a method of HTTP/1.1.
-Who begins otherwise speaks HTTP/2, and so gRPC.
+The frame protocol (``kvorum_proto/wire/stream.py``) starts with ``kvorum/1`` and a method name.
+Browsers, probes and Prometheus start with an HTTP/1.1 method. Anything else is treated as HTTP/2,
+that is, gRPC.
 """
 
 import asyncio
@@ -18,24 +18,24 @@ from kvorum_server.transport.connection import (
 
 PREFIX = b"kvorum/"
 HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ")
-"""How a connection of HTTP/1.1 begins; one of HTTP/2 begins with ``PRI ``."""
+"""The prefixes of an HTTP/1.1 connection. HTTP/2 starts with ``PRI ``."""
 TLS_HANDSHAKE = b"\x16"
 OPENING_BYTES_MAX = 300
-"""A method, and a token of 200 letters."""
+"""Enough for a method name and a token of 200 characters."""
 BYTES_PER_SECOND_MIN = 256 << 10
-"""Of a large first frame."""
+"""The minimum rate at which a large first frame must arrive."""
 
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """What the first line of a stream says."""
+    """The parsed first line of a frame stream."""
 
     method: str
     token: str = ""
 
     @classmethod
     def parse(cls, line: bytes) -> "Opening":
-        """Of a line without its end.
+        """Parse `line`, which has no line terminator.
 
         >>> Opening.parse(b"kvorum/1 KV/Session abc")
         Opening(method='KV/Session', token='abc')
@@ -45,33 +45,33 @@ class Opening:
 
 
 class Routes(Protocol):
-    """Who goes on with a connection once it is clear what is spoken."""
+    """Takes over a connection after its protocol has been detected."""
 
     def has(self, method: str) -> bool:
-        """Whether there is a stream of this name."""
+        """Return whether `method` has a stream handler."""
         ...
 
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """The first frame is whole, or will be refused."""
+        """Serve a frame stream whose first frame is complete or will be rejected."""
         ...
 
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Somebody speaks HTTP/1.1."""
+        """Serve an HTTP/1.1 connection."""
         ...
 
     def serve_grpc(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Somebody speaks HTTP/2."""
+        """Serve an HTTP/2 connection."""
         ...
 
 
 class ProtocolDetector(asyncio.Protocol):
-    """Somebody who has not yet said what it wants."""
+    """The asyncio protocol of a connection until its real protocol is known."""
 
     def __init__(self, connection: Connection, routes: Routes) -> None:
         self._connection = connection
@@ -79,23 +79,23 @@ class ProtocolDetector(asyncio.Protocol):
         self._first = bytearray()
         self._opening: Opening | None = None
         self._frame_bytes: int | None = None
-        """Of the payload of the first frame."""
+        """The payload size of the first frame."""
         self._transport: asyncio.Transport
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when the connection is gone, or somebody else goes on with it."""
+        """Done when the connection is closed or handed over."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands."""
+        """Record the established connection."""
         self._transport = cast(asyncio.Transport, transport)
         self._connection.reached(self._transport)
 
     def data_received(self, data: bytes) -> None:
-        """Its first words."""
+        """Buffer `data`, and route the connection once its protocol is known."""
         first = self._first
         first += data
         if self._opening is None:
             if not first.startswith(PREFIX[: len(first)]):
-                self._lead_on()
+                self._route_http()
                 return
             end = first.find(b"\n")
             if end > OPENING_BYTES_MAX or (end < 0 and len(first) > OPENING_BYTES_MAX):
@@ -107,14 +107,14 @@ class ProtocolDetector(asyncio.Protocol):
             del first[: end + 1]
             self._transport.write(ANSWER)
         self._connection.buffered(len(first))
-        if self._is_due(self._opening):
-            self._go_on()
+        if self._can_dispatch(self._opening):
+            self._detach()
             self._routes.serve_frames(
                 self._connection, self._transport, self._opening, bytes(first)
             )
 
-    def _is_due(self, opening: Opening) -> bool:
-        """Whether a handler can begin, or has to refuse who calls."""
+    def _can_dispatch(self, opening: Opening) -> bool:
+        """Return whether the call can be started or rejected without more data."""
         first = self._first
         if not self._routes.has(opening.method) or self._connection.flaw(opening.method):
             return True
@@ -127,31 +127,31 @@ class ProtocolDetector(asyncio.Protocol):
         is_whole = len(first) >= HEAD.size + self._frame_bytes
         return is_whole or self._frame_bytes > MESSAGE_BYTES_MAX
 
-    def _lead_on(self) -> None:
-        """It speaks HTTP, of which version its first four letters say at the latest."""
+    def _route_http(self) -> None:
+        """Route a connection that does not use frames, once its HTTP version is clear."""
         first = bytes(self._first)
         if first.startswith(TLS_HANDSHAKE):
-            self._transport.write(ANSWER)  # which no client of TLS takes for an answer
+            self._transport.write(ANSWER)  # a TLS client rejects this as an invalid handshake
             self._transport.close()
         elif first.startswith(HTTP_METHODS):
-            self._go_on()
+            self._detach()
             self._connection.allow(FIRST_REQUEST_SECONDS)
             self._routes.serve_http(self._connection, self._transport, first)
         elif not any(method.startswith(first) for method in HTTP_METHODS):
-            self._go_on()
+            self._detach()
             self._connection.allow(FIRST_REQUEST_SECONDS)
             self._routes.serve_grpc(self._connection, self._transport, first)
 
-    def _go_on(self) -> None:
+    def _detach(self) -> None:
         if not self.lost.done():
             self.lost.set_result(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """It has left without a word."""
+        """Handle a disconnect before the protocol was detected."""
         self._connection.ended()
-        self._go_on()
+        self._detach()
 
     async def close(self) -> None:
-        """The node is closing."""
+        """Abort the connection and wait until it is closed."""
         self._transport.abort()
         await asyncio.shield(self.lost)

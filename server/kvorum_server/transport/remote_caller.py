@@ -1,4 +1,4 @@
-"""Who is at the other end of a connection, as far as the connection says."""
+"""The address and credentials of the remote end of a connection."""
 
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -11,24 +11,24 @@ NO_NAMES = Names()
 
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
-    """What a handler knows of who calls. ``token`` is what it has shown for this call."""
+    """The caller as a handler sees it. ``token`` is the token presented for this call."""
 
     address: str
     """host:port."""
     is_encrypted: bool = False
     names: Names = NO_NAMES
-    """Whom its certificate names."""
+    """The names in the caller's certificate."""
     token: str = ""
 
     @property
     def host(self) -> str:
-        """Its address without the port, and without a zone."""
+        """The IP address, without port and IPv6 zone."""
         host, _ = split_address(self.address)
         return host.partition("%")[0]
 
     @property
     def is_local(self) -> bool:
-        """Whether it runs on this machine, so that nobody between can listen.
+        """Whether the caller uses a loopback address, so that its traffic cannot be intercepted.
 
         >>> RemoteCaller("127.0.0.1:5000").is_local, RemoteCaller("10.0.0.7:5000").is_local
         (True, False)

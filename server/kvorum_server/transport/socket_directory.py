@@ -1,9 +1,8 @@
-"""A directory of this process alone, for the socket on which its own gRPC server listens.
+"""A private directory for the Unix socket of the node's gRPC server.
 
-Nobody but the process's user can enter it, so nobody gets to the gRPC server but through the
-listener of the node. It lies under the system's temporary directory, since the path of a socket has
-to be short. A lock on the directory says that its process lives: what a killed one has left behind
-is removed by the next node that starts.
+Only the process's user can enter the directory, so other users must go through the listener. It is
+in the system's temporary directory because socket paths must be short. A live process holds a lock
+on its directory; a starting node removes unlocked directories left by killed processes.
 """
 
 import contextlib
@@ -16,34 +15,34 @@ from pathlib import Path
 PREFIX = "kvorum-sockets-"
 
 PATH_BYTES_MAX = 107
-"""Of a socket; the system allows no more."""
+"""The system's limit for the length of a socket path."""
 
 NAME_BYTES_MAX = 24
-"""Of a socket in the directory."""
+"""The maximum length of a socket name in the directory."""
 
 
 class SocketDirectory:
-    """The directory from now until ``close``."""
+    """Creates the directory and keeps it locked until ``close``."""
 
     def __init__(self, parent: Path | None = None) -> None:
-        """``parent``: somewhere else than in the temporary directory; for tests."""
+        """Create the directory. Tests pass `parent` to replace the temporary directory."""
         parent = parent or Path(tempfile.gettempdir())
         if len(os.fsencode(parent)) + len(PREFIX) + 10 + NAME_BYTES_MAX > PATH_BYTES_MAX:
             parent = Path("/tmp")
-        _remove_left_behind(parent)
+        _remove_stale(parent)
         while True:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
             self._lock = _lock(self.path)
             if self._lock is not None:
-                break  # else another node that starts has just taken it for left behind
+                break  # otherwise another starting node is removing it as stale
 
     def socket(self, name: str) -> str:
-        """The path of a socket in it."""
+        """Return the path of the socket `name`."""
         assert len(name) <= NAME_BYTES_MAX
         return str(self.path / name)
 
     def close(self) -> None:
-        """Removes it with all that is in it; idempotent."""
+        """Remove the directory and its contents. Idempotent."""
         if self._lock is not None:
             shutil.rmtree(self.path, ignore_errors=True)
             os.close(self._lock)
@@ -51,9 +50,7 @@ class SocketDirectory:
 
 
 def _lock(directory: Path) -> int | None:
-    """A descriptor that holds the lock of a directory; None when somebody else has it, or when the
-    directory is gone.
-    """
+    """Lock `directory` and return the descriptor, or None if it is already locked or missing."""
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     except OSError:
@@ -68,7 +65,7 @@ def _lock(directory: Path) -> int | None:
     return None
 
 
-def _remove_left_behind(parent: Path) -> None:
+def _remove_stale(parent: Path) -> None:
     with contextlib.suppress(OSError):
         for directory in list(parent.glob(f"{PREFIX}*")):
             descriptor = _lock(directory)

@@ -1,10 +1,9 @@
-"""Drives a ``QueuedStream`` with asyncio until the stream is over.
+"""Drives a ``QueuedStream`` with asyncio until the stream ends.
 
-One task reads and one writes. Where frames travel over a connection of their own both only wait:
-what arrives is taken in at once, what has gathered is written at the end of the loop pass, and at
-once where nothing can gather. A task would cost a pass of the loop for each frame, and somebody who
-waits for one answer waits for many passes in a row. The tasks take over where the other side is
-slow, and at the end.
+One task reads and one writes. On a frame connection both tasks are normally idle: incoming frames
+are delivered by callback, and queued items are written at the end of the loop iteration, or
+immediately if the stream does not batch. Waking a task would add one loop iteration of latency per
+frame. The tasks take over when the peer is slow and when the stream ends.
 """
 
 import asyncio
@@ -17,13 +16,11 @@ from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import FramedCall
 
 Direct: TypeAlias = Stream | FramedCall
-"""Transports that take and give frames without a task."""
+"""Transports that can deliver and send frames without a task."""
 
 
 class Wakeup:
-    """Lets one task wait for what a stream has to write, and writes it in its place while the
-    transport takes it at once.
-    """
+    """Writes outgoing data directly while the transport has space, or wakes the writer task."""
 
     __slots__ = ("_is_scheduled", "_loop", "_rest", "_stream", "_transport", "_waiting")
 
@@ -34,7 +31,7 @@ class Wakeup:
         self._waiting: asyncio.Future[None] | None = None
         self._is_scheduled = False
         self._rest: Iterator[bytes] | None = None
-        """Of frames that the transport did not take at once."""
+        """The remaining frames after the transport became full."""
         stream.wake = self._wake
 
     def _wake(self) -> None:
@@ -49,7 +46,7 @@ class Wakeup:
             self._loop.call_soon(self._write, self._waiting, self._transport)
 
     def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Writes what has gathered; the task goes on where this has to stop."""
+        """Write the queued items, and wake the task if the transport is full or the stream ends."""
         self._is_scheduled = False
         if waiting.done():
             return
@@ -64,14 +61,14 @@ class Wakeup:
                         waiting.set_result(None)
                         return
                 stream.written()
-        except BaseException as error:  # noqa: BLE001 - for the task
+        except BaseException as error:  # noqa: BLE001 - re-raised in the task
             waiting.set_exception(error)
             return
         if stream.is_closed:
             waiting.set_result(None)
 
     async def is_due(self) -> bool:
-        """Waits until there is something to write; False: there will be nothing any more."""
+        """Wait until there is data to write. Return False if the stream is closed instead."""
         stream = self._stream
         while not stream.is_due and self._rest is None:
             if stream.is_closed:
@@ -82,7 +79,7 @@ class Wakeup:
         return True
 
     def frames(self) -> Iterable[bytes]:
-        """What to write now."""
+        """Return the frames to write next."""
         rest, self._rest = self._rest, None
         return self._stream.frames() if rest is None else rest
 
@@ -92,10 +89,10 @@ async def drive(
     transport: Transport,
     over: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
-    """Runs both halves of a stream until it is over; what they have raised.
+    """Run the reader and writer of a stream until it ends, and return their exceptions.
 
-    ``over`` is told at once, before anything is waited for: whoever has accepted a stream is
-    cancelled when it breaks. Nothing is received after that.
+    `over` is called before any cleanup is awaited, because the handler of an accepted stream is
+    cancelled when the stream breaks. No frame is received after that call.
     """
     direct = transport if isinstance(transport, Direct) else None
     reader = asyncio.ensure_future(_read(stream, transport, direct))

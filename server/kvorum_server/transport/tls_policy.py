@@ -1,4 +1,4 @@
-"""Whether a node takes calls from somebody at all, before anybody asks for users and rights."""
+"""TLS requirements for callers, which are checked before authentication and authorization."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,33 +7,33 @@ from kvorum_proto.net.certificate_names import SanPattern
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 PEER_SERVICE = "Peer/"
-"""How the methods begin that only nodes call."""
+"""The prefix of the methods that only nodes may call."""
 PROBES = ("grpc.health.v1.Health/", "/livez", "/readyz")
-"""What is answered to who has no certificate: load balancers have none."""
+"""Methods and paths that need no client certificate, because load balancers have none."""
 
 
-HOSTS_TOLD_MAX = 256
+HOSTS_REPORTED_MAX = 256
 
 
 class PlainHosts:
-    """Tells once of each machine that calls without TLS, while that is accepted."""
+    """Reports each host that calls without TLS once, while plaintext is still accepted."""
 
     def __init__(self, tell: Callable[[str], object]) -> None:
-        self._tell = tell
-        self._told: set[str] = set()
+        self._report = tell
+        self._reported: set[str] = set()
 
     def note(self, host: str) -> None:
-        """Somebody there has made a call."""
-        if host not in self._told:
-            if len(self._told) >= HOSTS_TOLD_MAX:
-                self._told.clear()
-            self._told.add(host)
-            self._tell(host)
+        """Report `host` unless it has already been reported."""
+        if host not in self._reported:
+            if len(self._reported) >= HOSTS_REPORTED_MAX:
+                self._reported.clear()
+            self._reported.add(host)
+            self._report(host)
 
 
 @dataclass(frozen=True, slots=True)
 class TlsPolicy:
-    """What the options for TLS ask of all who call."""
+    """The requirements that the TLS options place on every caller."""
 
     speaks_tls: bool = False
     takes_plain: bool = True
@@ -46,9 +46,9 @@ class TlsPolicy:
     """Records a rejected call in the audit log."""
 
     def flaw(self, caller: RemoteCaller, method: str) -> str:
-        """Why a call is refused, in one line; empty when it is not.
+        """Return a one-line reason if the call must be rejected, or an empty string.
 
-        ``method`` is one such as ``KV/Session``, or the path of a page.
+        `method` is a method name such as ``KV/Session``, or an HTTP path.
         """
         if not self.speaks_tls:
             return ""
@@ -65,6 +65,6 @@ class TlsPolicy:
         return ""
 
     def served(self, caller: RemoteCaller) -> None:
-        """A call was not refused."""
+        """Record an accepted call, so that plaintext callers are reported."""
         if self.speaks_tls and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.note(caller.host)

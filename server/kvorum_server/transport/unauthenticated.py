@@ -1,9 +1,10 @@
-"""Who may connect before anybody knows them, without I/O.
+"""Sans-I/O limits on unauthenticated connections.
 
-A connection is a *stranger* until a handler has taken its first whole request. Strangers have few
-places and little memory together. When there is no more, the oldest one goes that comes from where
-most of them come from: a flood drives out itself, and who speaks quickly gets in. Whoever is none
-any more goes on counting for the files that the process may open, which the log needs as well.
+A connection is unauthenticated until a handler accepts its first complete request. The number and
+total memory of such connections are limited. At the limit, the oldest connection from the network
+with the most connections is evicted, so a flood evicts its own connections and prompt clients still
+get through. Authenticated connections still count towards the file descriptor limit, because the
+log needs descriptors too.
 """
 
 import ipaddress
@@ -13,24 +14,27 @@ from dataclasses import dataclass
 STRANGERS_MAX = 256
 STRANGERS_BYTES_MAX = 64 << 20
 FILES_RESERVED = 400
-"""For the log, the state, and the streams that this node dials."""
+"""File descriptors reserved for the log, the state and outgoing streams."""
 
 
 @dataclass(slots=True, eq=False)
 class UnauthenticatedConnection:
-    """A connection, from the moment on at which it was accepted."""
+    """The resource usage of one accepted connection."""
 
     network: str
-    """Where it comes from, see :func:`network_of`."""
+    """The source network; see :func:`network_of`."""
     drop: Callable[[], object]
-    """Has its driver end it."""
+    """Closes the connection."""
     buffered_bytes: int = 0
-    """Of its first request."""
+    """The buffered size of the first request."""
     files: int = 1
 
 
 class UnauthenticatedConnections:
-    """The books of all connections from outside. Who has to go is returned, and forgotten here."""
+    """Accounts for all incoming connections. Methods return the connections to evict.
+
+    An evicted connection is no longer tracked, and the caller must close it.
+    """
 
     def __init__(
         self,
@@ -41,94 +45,94 @@ class UnauthenticatedConnections:
     ) -> None:
         self._files_max = files_max
         self._client_files_max = files_max - min(strangers_max, files_max // 4)
-        """The rest is reserved for newcomers, such as peers, probes and administrators."""
+        """The rest is reserved for new connections, such as peers, probes and administrators."""
         self._settled_files = 0
-        self._strangers_max = strangers_max
+        self._count_max = strangers_max
         self._bytes_max = bytes_max
         self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
-        """The oldest first."""
+        """The unauthenticated connections of each network, oldest first."""
         self.count = 0
         self.buffered_bytes = 0
         self.files = 0
-        """Of all connections, strangers or not."""
+        """File descriptors used by all connections, authenticated or not."""
 
-    def enter(self, stranger: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        """Somebody has connected; who makes room, perhaps the newcomer itself."""
-        self._networks.setdefault(stranger.network, {})[stranger] = None
+    def enter(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
+        """Add a new connection and return the connections to evict, which may include it."""
+        self._networks.setdefault(connection.network, {})[connection] = None
         self.count += 1
-        self.files += stranger.files
-        return self._make_room()
+        self.files += connection.files
+        return self._evict()
 
     def buffer(
-        self, stranger: UnauthenticatedConnection, size: int
+        self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
-        """So much of its first request is here; who makes room."""
-        if self._is_stranger(stranger):
-            self.buffered_bytes += size - stranger.buffered_bytes
-            stranger.buffered_bytes = size
-        return self._make_room()
+        """Set the buffered size of the first request and return the connections to evict."""
+        if self._is_unauthenticated(connection):
+            self.buffered_bytes += size - connection.buffered_bytes
+            connection.buffered_bytes = size
+        return self._evict()
 
     def hold(
-        self, stranger: UnauthenticatedConnection, files: int
+        self, connection: UnauthenticatedConnection, files: int
     ) -> list[UnauthenticatedConnection]:
-        """It takes so many files from now on; who makes room."""
-        if stranger.files:  # else it has gone
-            self.files += files - stranger.files
-            if not self._is_stranger(stranger):
-                self._settled_files += files - stranger.files
-            stranger.files = files
-        return self._make_room()
+        """Set the number of file descriptors used and return the connections to evict."""
+        if connection.files:  # 0 means that it is closed
+            self.files += files - connection.files
+            if not self._is_unauthenticated(connection):
+                self._settled_files += files - connection.files
+            connection.files = files
+        return self._evict()
 
-    def may_settle(self, stranger: UnauthenticatedConnection) -> bool:
-        """Return whether a client can settle without taking the files reserved for newcomers."""
-        return self._settled_files + stranger.files <= self._client_files_max
+    def may_settle(self, connection: UnauthenticatedConnection) -> bool:
+        """Return whether a client can settle without using the reserved file descriptors."""
+        return self._settled_files + connection.files <= self._client_files_max
 
-    def settle(self, stranger: UnauthenticatedConnection) -> None:
-        """A handler has taken a request of it: it is no stranger any more. Idempotent."""
-        group = self._networks.get(stranger.network, {})
-        if stranger in group:
-            self._settled_files += stranger.files
-            del group[stranger]
+    def settle(self, connection: UnauthenticatedConnection) -> None:
+        """Mark a connection as authenticated, which protects it from eviction. Idempotent."""
+        group = self._networks.get(connection.network, {})
+        if connection in group:
+            self._settled_files += connection.files
+            del group[connection]
             if not group:
-                del self._networks[stranger.network]
+                del self._networks[connection.network]
             self.count -= 1
-            self.buffered_bytes -= stranger.buffered_bytes
-            stranger.buffered_bytes = 0
+            self.buffered_bytes -= connection.buffered_bytes
+            connection.buffered_bytes = 0
 
-    def leave(self, stranger: UnauthenticatedConnection) -> None:
-        """The connection is gone. Idempotent."""
-        self.settle(stranger)
-        self.files -= stranger.files
-        self._settled_files -= stranger.files
-        stranger.files = 0
+    def leave(self, connection: UnauthenticatedConnection) -> None:
+        """Remove a closed connection. Idempotent."""
+        self.settle(connection)
+        self.files -= connection.files
+        self._settled_files -= connection.files
+        connection.files = 0
 
-    def _is_stranger(self, stranger: UnauthenticatedConnection) -> bool:
-        return stranger in self._networks.get(stranger.network, {})
+    def _is_unauthenticated(self, connection: UnauthenticatedConnection) -> bool:
+        return connection in self._networks.get(connection.network, {})
 
-    def _make_room(self) -> list[UnauthenticatedConnection]:
-        leaving = []
+    def _evict(self) -> list[UnauthenticatedConnection]:
+        evicted = []
         while self.count and (
-            self.count > self._strangers_max
+            self.count > self._count_max
             or self.buffered_bytes > self._bytes_max
             or self.files > self._files_max
         ):
             if self.buffered_bytes > self._bytes_max:
                 group = max(self._networks.values(), key=_buffered_bytes)
-                goes = max(group, key=lambda stranger: stranger.buffered_bytes)
+                victim = max(group, key=lambda connection: connection.buffered_bytes)
             else:
                 largest = max(self._networks, key=lambda network: len(self._networks[network]))
-                goes = next(iter(self._networks[largest]))
-            self.leave(goes)
-            leaving.append(goes)
-        return leaving
+                victim = next(iter(self._networks[largest]))
+            self.leave(victim)
+            evicted.append(victim)
+        return evicted
 
 
 def _buffered_bytes(group: dict[UnauthenticatedConnection, None]) -> int:
-    return sum(stranger.buffered_bytes for stranger in group)
+    return sum(connection.buffered_bytes for connection in group)
 
 
 def files_for_connections(open_files_max: int) -> int:
-    """How many files connections may take of those that the process may open.
+    """Return the share of the process's file descriptor limit that connections may use.
 
     >>> files_for_connections(1024), files_for_connections(100)
     (624, 50)
@@ -137,7 +141,7 @@ def files_for_connections(open_files_max: int) -> int:
 
 
 def network_of(host: str) -> str:
-    """What somebody has who has one address; with IPv6 that is a network.
+    """Return the key for per-source limits: the IPv4 address or the IPv6 /64.
 
     >>> network_of("10.0.0.7"), network_of("::ffff:10.0.0.7"), network_of("2001:db8::1:2:3")
     ('10.0.0.7', '10.0.0.7', '2001:db8::')

@@ -87,7 +87,7 @@ def cut_before_the_flush(patch: pytest.MonkeyPatch) -> None:
 
 def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:
     """The few entries of a group that does not cut its log keep all that others have written."""
-    patch.setattr(WriteAheadLog, "_move_on", lambda self: False)
+    patch.setattr(WriteAheadLog, "_rewrite_old_entries", lambda self: False)
 
 
 # --- Limits ---

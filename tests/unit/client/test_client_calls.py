@@ -61,8 +61,8 @@ async def test_a_session_greets_and_answers() -> None:
         (frame(put(b"a"), hello=False), "must carry a hello"),
         (frame(wire_version=9), "client wire version 9; this node speaks 1"),
         (frame(cluster_id=b"x"), "wants cluster 78, this node belongs to 6363"),
-        (frame(namespace="n"), "no namespaces"),
-        (frame(credential=b"c"), "no credentials"),
+        (frame(namespace="n"), "does not support namespaces"),
+        (frame(credential=b"c"), "or credentials"),
         (frame() + ClientFrame(proposals=[Proposal(group=1)]).SerializeToString(), "without ids"),
         (
             frame()

@@ -1,5 +1,5 @@
-// Asks this node about the cluster every two seconds, and draws what it says. What users wrote only ever
-// becomes text, never markup.
+// Polls this node for the cluster overview every two seconds and renders it. User data is always
+// inserted as text, never as markup.
 "use strict";
 
 const POLL_MS = 2000;
@@ -10,7 +10,7 @@ const SVG = "http://www.w3.org/2000/svg";
 
 const part = (id) => document.getElementById(id);
 
-/** An element with attributes and children; text stays text. */
+/** Create an element with attributes and children. Strings are inserted as text. */
 function element(name, attributes = {}, ...children) {
   const made = name.startsWith("svg:")
     ? document.createElementNS(SVG, name.slice(4))
@@ -20,7 +20,7 @@ function element(name, attributes = {}, ...children) {
   return made;
 }
 
-// --- Words and numbers ---
+// --- Formatting ---
 
 const whole = new Intl.NumberFormat("en");
 
@@ -39,7 +39,7 @@ function duration(seconds) {
 
 const milliseconds = (value) => `${value < 10 ? value.toFixed(1) : whole.format(Math.round(value))} ms`;
 
-/** A colour for each node, by its place in the list of names; red is for what is wrong. */
+/** Return a node's colour from its position in the list of names. Red is reserved for errors. */
 function colour(name, names) {
   const place = names.indexOf(name);
   return place < 0 ? "var(--critical)" : `hsl(${40 + ((172 + place * 111) % 290)} 60% 50%)`;
@@ -52,10 +52,10 @@ function showProblems(problems) {
     element("li", { class: problem.severity },
       element("b", {}, problem.severity), problem.text,
       ...(problem.remedy ? [element("p", {}, problem.remedy)] : [])));
-  replace("problems", lines.length ? lines : [element("li", {}, "Everything is well.")]);
+  replace("problems", lines.length ? lines : [element("li", {}, "No problems found.")]);
 }
 
-/** Readers of the screen are told only what has changed. */
+/** Update the element only if it changed, so that screen readers announce only changes. */
 function replace(id, children) {
   const now = element("div", {}, ...children);
   if (part(id).innerHTML !== now.innerHTML) part(id).replaceChildren(...now.childNodes);
@@ -66,11 +66,11 @@ function replace(id, children) {
 function showNodes(nodes) {
   replace("nodes", nodes.map((node) => {
     const title = element("h3", {}, node.name, element("span", {}, node.address),
-      element("span", { class: "state" }, node.answers ? "answers" : "does not answer"));
+      element("span", { class: "state" }, node.answers ? "up" : "not responding"));
     if (!node.answers) return element("article", { class: "node silent" }, title);
     const facts = {
       leads: `${node.leads} of ${node.holds}`,
-      behind: `${whole.format(node.lag_entries)} entries`,
+      lag: `${whole.format(node.lag_entries)} entries`,
       disk: size(node.disk_bytes),
       free: size(node.disk_free_bytes),
       clients: whole.format(node.clients),
@@ -89,18 +89,18 @@ function charts(node) {
   const latest = node.activity.at(-1);
   if (!latest) return [];
   const times = latest.slow_ms
-    ? `half within ${milliseconds(latest.median_ms)}, 99 % within ${milliseconds(latest.slow_ms)}`
-    : "nothing to answer";
+    ? `median ${milliseconds(latest.median_ms)}, p99 ${milliseconds(latest.slow_ms)}`
+    : "no requests";
   const rate = whole.format(Math.round(latest.per_second));
   const refused = latest.refused_per_second >= 0.5
-    ? `, ${whole.format(Math.round(latest.refused_per_second))} refused` : "";
+    ? `, ${whole.format(Math.round(latest.refused_per_second))} rejected` : "";
   return [
     chart(`${rate} requests/s${refused}`, node.activity, { "": "per_second" }),
     chart(times, node.activity, { "": "median_ms", slow: "slow_ms" }),
   ];
 }
 
-/** Lines over the last ten minutes, the newest at the right. */
+/** Draw line charts of the last ten minutes, with the newest values on the right. */
 function chart(caption, activity, lines) {
   const highest = Math.max(1e-9, ...Object.values(lines).flatMap((field) => activity.map((one) => one[field])));
   const paths = Object.entries(lines).map(([style, field]) => {
@@ -128,10 +128,10 @@ function showPartitions(partitions, names) {
     element("td", { class: "number" }, whole.format(one.revision))));
   replace("partitions", [ring(partitions, names),
     element("div", { class: "wide", tabindex: "0", role: "region", "aria-labelledby": "ring-title" },
-      table([">partition", "leader", "on", ">revision"], rows))]);
+      table([">partition", "leader", "replicas", ">revision"], rows))]);
 }
 
-/** The arcs of all partitions in the colours of their leaders. */
+/** Draw the token ring, with each partition in its leader's colour. */
 function ring(partitions, names) {
   const arcs = partitions.map((one) => {
     const gap = partitions.length > 1 ? Math.min(0.004, (one.to - one.from) / 5) : 0;
@@ -150,7 +150,7 @@ function arc(from, to) {
     const angle = 2 * Math.PI * turn - Math.PI / 2;
     return `${(84 * Math.cos(angle)).toFixed(2)} ${(84 * Math.sin(angle)).toFixed(2)}`;
   };
-  const middle = (from + to) / 2;  // two halves, because a whole circle has no arc
+  const middle = (from + to) / 2;  // two halves, because an SVG arc cannot be a full circle
   return `M${at(from)}A84 84 0 0 1 ${at(middle)}A84 84 0 0 1 ${at(to)}`;
 }
 
@@ -160,7 +160,7 @@ const swatch = (fill) => {
   return made;
 };
 
-/** A column whose name begins with ">" is one of numbers. */
+/** Create a table. A column whose name starts with ">" is numeric. */
 function table(columns, rows) {
   const heads = columns.map((name) => name.startsWith(">")
     ? element("th", { scope: "col", class: "number" }, name.slice(1))
@@ -173,7 +173,7 @@ function table(columns, rows) {
 
 function showTransactions(transactions, refusal) {
   if (transactions === null) {
-    replace("transactions", [refusal || "Nobody can say while a partition has no leader."]);
+    replace("transactions", [refusal || "Unavailable while a partition has no leader."]);
   } else if (!transactions.length) {
     replace("transactions", ["None."]);
   } else {
@@ -223,7 +223,7 @@ async function look() {
     answeredAt = Date.now();
     part("about").textContent = cluster.cluster
       ? `cluster ${cluster.cluster.slice(0, 8)} · ${cluster.protocol} · feature level ${cluster.level}`
-      : "belongs to no cluster yet";
+      : "not in a cluster yet";
     part("age").textContent = "";
     showProblems(cluster.problems);
     showNodes(cluster.nodes);
@@ -244,17 +244,17 @@ async function look() {
   }
 }
 
-/** The node of this page is gone: what stands below is old, and others may know more. */
+/** Mark the data as stale because this node is unreachable, and link to the other nodes. */
 function tellSilence() {
-  part("age").textContent = `as it was ${duration((Date.now() - answeredAt) / 1000)} ago`;
+  part("age").textContent = `last updated ${duration((Date.now() - answeredAt) / 1000)} ago`;
   const others = addresses.filter((address) => address !== location.host)
     .flatMap((address) => [" ", element("a", { href: `${location.protocol}//${address}/` }, address)]);
   replace("problems", [element("li", { class: "critical" }, element("b", {}, "critical"),
-    `${location.host}, the node of this page, does not answer.`,
-    ...(others.length ? [element("p", {}, "Ask another one:", ...others)] : []))]);
+    `${location.host}, which served this page, is not responding.`,
+    ...(others.length ? [element("p", {}, "Try another node:", ...others)] : []))]);
 }
 
-// --- Who is asking ---
+// --- Authentication ---
 
 function showLogin(isWanted) {
   if (part("login").hidden === !isWanted) return;
@@ -280,7 +280,7 @@ part("login").addEventListener("submit", async (event) => {
 
 part("leave").addEventListener("click", async () => {
   await ask("logout", {});
-  location.reload();  // nothing that was seen stays
+  location.reload();  // clear all displayed data
 });
 
 async function keepLooking() {
@@ -306,7 +306,7 @@ function keyRow(item) {
     element("td", { class: "number" }, whole.format(item.version)));
 }
 
-/** Shows the keys of the prefix as they are; what has changed since the last look lights up. */
+/** Show the keys with the current prefix, and highlight those changed since the last poll. */
 async function showKeys() {
   const wanted = prefix;
   if (wanted === null) return;
@@ -318,12 +318,12 @@ async function showKeys() {
     const isSame = revisions && latest.size === revisions.size
       && found.items.every((item) => revisions.get(item.id) === item.revision);
     if (!isSame) part("keys").replaceChildren(rows.length
-      ? table(["key", "value", ">revision", ">writes"], rows) : "No such key.");
+      ? table(["key", "value", ">revision", ">writes"], rows) : "No matching keys.");
     revisions = latest;
-    part("found").textContent = `${found.more ? `The first ${KEYS_MAX}; changes` : "Changes"} appear by themselves.`;
+    part("found").textContent = `${found.more ? `Showing the first ${KEYS_MAX}; changes` : "Changes"} appear automatically.`;
   } catch (error) {
     if (prefix !== wanted) return;
-    part("found").textContent = `Cannot say: ${error.message}`;
+    part("found").textContent = `Cannot load keys: ${error.message}`;
     keysRetryAt = retryTime(error);
     if (error.status === 403) {
       revisions = null;
@@ -334,7 +334,7 @@ async function showKeys() {
 
 function search(text) {
   [prefix, revisions, keysRetryAt] = [text, null, 0];
-  part("found").textContent = "Looking …";
+  part("found").textContent = "Loading …";
   showKeys();
 }
 
@@ -347,7 +347,7 @@ part("search").addEventListener("submit", (event) => {
 if (location.hash) {
   try {
     part("prefix").value = decodeURIComponent(location.hash.slice(1));
-  } catch {  // typed by hand
+  } catch {  // malformed percent-encoding in a hand-typed URL
     part("prefix").value = location.hash.slice(1);
   }
   search(part("prefix").value);

@@ -255,7 +255,7 @@ def test_each_command_is_decided(arm: str) -> None:
             return judge_catalog_command(whose, submission)
         return missing(whose, submission)
 
-    assert "nobody may give" not in judge(ALL), (
+    assert "is not allowed here" not in judge(ALL), (
         "decide in auth/permission_checks.py who may give it"
     )
     assert bool(judge(ALL)) == (arm in OF_NODES)

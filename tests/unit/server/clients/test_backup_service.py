@@ -120,7 +120,7 @@ async def test_a_node_that_stays_behind_says_so() -> None:
     node.fill(1)
     (refusal,) = await asked(node, revision_min=9)
     assert refusal.error.code == UNAVAILABLE
-    assert "is at revision 2 and does not get to 9" in refusal.error.message
+    assert "is at revision 2 and has not reached 9" in refusal.error.message
 
 
 async def test_a_group_that_is_not_here_and_a_cluster_that_is_not_yet() -> None:
@@ -154,7 +154,7 @@ async def test_a_client_that_takes_nothing_is_given_up_and_its_view_is_closed() 
     node.fill(3)
 
     context.takes_replies.clear()
-    with pytest.raises(Aborted, match="taken nothing") as aborted:
+    with pytest.raises(Aborted, match="read nothing") as aborted:
         await node.serve(context)
     assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
     assert_closed(node.views[-1])

@@ -393,7 +393,7 @@ async def test_an_expected_node_waits_calmly_until_it_is_let_in(identity: int) -
             "it has asked several times",
         )
         assert newcomer.log.lines == [
-            "waiting to be let in n1: the cluster of n1 has yet to let n2 in"
+            "waiting to be let in n1: the cluster of n1 has not admitted n2 yet"
         ]
         assert not newcomer.expelled
 

@@ -179,7 +179,7 @@ async def test_a_client_that_takes_no_replies_is_cut_off() -> None:
     for _ in range(100):
         await asyncio.sleep(0)
     context.takes_replies.set()
-    with pytest.raises(Aborted, match="does not take its replies") as aborted:
+    with pytest.raises(Aborted, match="is not reading its replies") as aborted:
         await task
     assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
 

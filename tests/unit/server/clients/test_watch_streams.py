@@ -76,7 +76,7 @@ async def test_a_frame_becomes_an_event_and_what_a_turn_has_becomes_a_frame() ->
     [
         (b"\xff\xff", "not a watch frame"),
         (asks(hello=False), "must carry a hello"),
-        (asks(WatchCreate(key=b"k")), "watch 0 after 0: ids rise, from 1"),
+        (asks(WatchCreate(key=b"k")), "watch 0 after 0: ids must increase, from 1"),
         (asks(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
     ],
 )

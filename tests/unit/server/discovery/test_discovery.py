@@ -49,7 +49,7 @@ def test_where_a_cluster_runs_a_node_joins_whatever_the_records_say_of_it() -> N
         ("n1", {"n1": "a:1"}, "names n1: no running cluster, and a new one begins with 3 nodes"),
         ("n1", RECORDS | {"n4": "a:1"}, "names n1, n2, n3, n4: no running cluster"),
         ("n7", RECORDS, "names n1, n2, n3, but not n7"),
-        ("n1", dict.fromkeys(RECORDS, "a:1"), "who cannot found a cluster: the address 'a:1'"),
+        ("n1", dict.fromkeys(RECORDS, "a:1"), "which cannot form a cluster: the address 'a:1'"),
     ],
 )
 def test_half_a_cluster_does_not_begin(name: str, records: dict[str, str], reason: str) -> None:

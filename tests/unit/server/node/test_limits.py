@@ -54,7 +54,7 @@ def test_what_was_changed_once_is_not_changed_again(told: dict[str, int]) -> Non
 def test_each_change_is_told_with_its_reason() -> None:
     _, notes = that_work(Config(log_bytes_max=MIB, append_bytes_max=64 * MIB))
     assert notes == [
-        "append_bytes_max is 64MiB, 15296KiB is used: a frame between nodes holds no more",
+        "append_bytes_max is 64MiB, 15296KiB is used: more does not fit in a peer frame",
         "log_bytes_max is 1MiB, 2112KiB is used: "
         "an entry may be as large as entry_bytes_max and request_bytes_max",
     ]

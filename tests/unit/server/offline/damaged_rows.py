@@ -200,7 +200,7 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (long_session, "results in"),
     (lost_lease, "there is no lease 5"),
     (lease_of_the_future, "until 1099511627776, at most"),
-    (key_without_its_lease, "its lease 5 does not know it"),
+    (key_without_its_lease, "it is missing from its lease 5"),
     (lease_of_another_key, "the key is not under lease 5"),
     (prepared_in_the_future, "at log time 1099511627776"),
     (prepared_without_a_transaction, "it does not parse as Prepare"),

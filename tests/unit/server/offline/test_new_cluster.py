@@ -146,7 +146,7 @@ def test_the_new_cluster_has_another_id_and_remembers_the_old_one(tmp_path: Path
 def test_the_warning_says_what_may_be_lost_and_what_must_not_be_done(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, commit=3)
     warning = recovered(tmp_path)
-    assert "founds a NEW cluster on n2" in warning
+    assert "creates a NEW cluster on n2" in warning
     assert "ACKNOWLEDGED WRITES MAY BE LOST" in warning
     assert "group 1: every entry after 5 (term 3, log time 500 ms)" in warning
     assert "group 1: entries 4 to 5 were not known to be committed here" in warning
@@ -170,7 +170,7 @@ def test_members_that_came_since_the_last_checkpoint_are_known(tmp_path: Path) -
 
 def test_what_has_no_replica_here_begins_anew(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, partitions=2)
-    assert "group 2: EVERYTHING; it has no replica here, and begins anew, empty" in recovered(
+    assert "group 2: EVERYTHING; it has no replica here and is recreated empty" in recovered(
         tmp_path
     )
     assert verify(tmp_path, lambda what, done, count: None).is_clean

@@ -173,7 +173,7 @@ def test_without_an_operator_nothing_is_recovered(
     assert fingerprint(tmp_path) == before
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{OLD_ID}\n"))
     assert run("recover", ["--data", str(tmp_path), "--force-new-cluster"]) == 0
-    assert "Type the cluster id to go on" in capsys.readouterr().out
+    assert "Type the cluster id to continue" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ def test_without_an_operator_nothing_is_recovered(
         (["recover", "--data", "x", "--skip-entry", "1:2"], "must be GROUP:INDEX:CHECKSUM"),
         (["verify", "--data", "x", "--entry", "1"], "must be GROUP:INDEX, 1:17 for instance"),
         (["verify"], "the following arguments are required: --data"),
-        (["verify", "--data", "/nowhere"], "is no data directory of a node"),
+        (["verify", "--data", "/nowhere"], "is not the data directory of a node"),
     ],
 )
 def test_a_wrong_option_is_one_line(

@@ -14,12 +14,12 @@ def test_nobody_is_locked_out_where_rights_do_not_count(tmp_path: Path) -> None:
     node.found()
     node.stop()
     before = fingerprint(tmp_path)
-    with pytest.raises(ToolRefused, match="rights do not count in this cluster"):
+    with pytest.raises(ToolRefused, match="auth is not enabled in this cluster"):
         main(["--data", str(tmp_path)])
     assert fingerprint(tmp_path) == before
 
 
 def test_a_node_that_never_was_in_a_cluster_has_no_catalog(tmp_path: Path) -> None:
     DiskNode(tmp_path).stop()
-    with pytest.raises(ToolRefused, match="this node has no catalog: ask another one"):
+    with pytest.raises(ToolRefused, match="this node has no catalog: use another node"):
         main(["--data", str(tmp_path)])

@@ -292,8 +292,8 @@ def test_until_it_is_whole_it_stands_under_a_name_that_no_node_is_started_with(
     ("options", "reason"),
     [
         ({"groups": ()}, "it lacks group 1"),
-        ({"groups": (BackupGroup(group=2, revision=11),)}, "a group 2, which its header"),
-        ({"groups": (BackupGroup(group=0, revision=11),)}, "a group 0, which its header"),
+        ({"groups": (BackupGroup(group=2, revision=11),)}, "a group 2, which is not in its header"),
+        ({"groups": (BackupGroup(group=0, revision=11),)}, "a group 0, which is not in its header"),
         ({"groups": (BackupGroup(group=1, revision=5),)}, "its group is at 5"),
         ({"groups": (BackupGroup(group=1, revision=-5),)}, "cannot be at revision -5"),
         ({"groups": (BackupGroup(group=1, revision=9, index=1 << 63),)}, "cannot be at"),
@@ -337,7 +337,7 @@ def test_a_place_that_is_not_empty_is_refused(tmp_path: Path) -> None:
     with pytest.raises(RestoreRefused, match="is not empty"):
         restore(wanted(tmp_path, data=tmp_path / "a.kvb"), quiet)
     (tmp_path / f"n2{STAGING_SUFFIX}").mkdir()
-    with pytest.raises(RestoreRefused, match="another restore is under way, or one has crashed"):
+    with pytest.raises(RestoreRefused, match="another restore is running or has crashed"):
         restore(wanted(tmp_path, "n2"), quiet)
     with pytest.raises(RestoreRefused, match="mount point"):
         restore(wanted(tmp_path, data=Path("/")), quiet)

@@ -143,7 +143,7 @@ def test_a_torn_tail_is_a_note(data: Path) -> None:
     assert report.is_clean
     (note,) = report.notes
     assert f"log/{path.name} at byte" in note
-    assert "the next start cuts it" in note
+    assert "the next start truncates it" in note
 
 
 def test_rows_of_no_replica_are_a_note(data: Path) -> None:
@@ -173,7 +173,7 @@ def test_a_copy_without_its_lock_file_can_be_checked(data: Path) -> None:
 
 
 def test_what_is_no_data_directory_is_said_so(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="is no data directory of a node: it has no log/"):
+    with pytest.raises(ConfigError, match="is not the data directory of a node: it has no log/"):
         verify(tmp_path, lambda what, done, count: None)
     (tmp_path / "log").mkdir()
     with pytest.raises(ConfigError, match="no node was ever started on it"):

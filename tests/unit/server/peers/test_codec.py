@@ -184,7 +184,7 @@ def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:
             peer_pb2.Envelope(
                 append_request=peer_pb2.AppendRequest(entries=[entry(1, 2, b"\xff")])
             ),
-            "no configuration",
+            "not a valid configuration",
         ),
         (
             peer_pb2.Envelope(

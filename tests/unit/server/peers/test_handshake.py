@@ -60,7 +60,7 @@ def test_an_initial_node_that_was_emptied_may_speak_with_members_that_have_joine
         (
             RECOVERED,
             hello(),
-            "cluster that the one of n1 was recovered from, and must not come back",
+            "cluster from which the cluster of n1 was recovered, and must not come back",
         ),
         (MEMBER, hello(FRESH, identity=99), "was it emptied or lost.*`kvorum member replace n2`"),
         (MEMBER, hello(name="n3"), "n3 uses the data directory of n2"),

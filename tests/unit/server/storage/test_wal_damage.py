@@ -165,7 +165,7 @@ def test_a_segment_that_begins_with_a_state_of_its_own_is_damage() -> None:
     state.replicas[1].hard_state = HardState(9, 9, 0)
     forged = encode_write(Position(2, PREFIX_BYTES), first.claim, start_frames(previous_end, state))
     disk.open(name).write(PREFIX_BYTES, forged)
-    with pytest.raises(WalDamage, match="a state that its predecessors do not give"):
+    with pytest.raises(WalDamage, match="a state that does not match its predecessors"):
         opened(disk)
 
 
@@ -232,7 +232,7 @@ def test_the_message_of_damage_is_one_line_with_file_place_and_remedy() -> None:
     assert message == (
         "write-ahead log damaged: 0000000000000002.wal at byte 640: the segment is missing; "
         "nothing was changed; start the node with --join and addresses of other members, or "
-        "restore a backup; `kvorum-server verify` tells more"
+        "restore a backup; run `kvorum-server verify` for details"
     )
 
 

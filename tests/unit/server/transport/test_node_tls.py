@@ -29,7 +29,7 @@ def test_a_node_checks_its_own_files(tmp_path: Path) -> None:
     assert "is not the certificate of n1: it needs the DNS name n1.node" in told(ours.node("n2"))
     assert "the certificate has expired" in told(ours.node("n1", file="old", days=-1))
     mixed = TlsFiles(other.ca, good.certificate, good.key)
-    assert "judged by" in told(mixed)
+    assert "when verifying it against" in told(mixed)
     assert "the certificate is of an unknown CA" in told(mixed)
     assert "cannot read" in told(TlsFiles(ours.ca, good.certificate, str(tmp_path / "none.key")))
     assert "they do not belong together" in told(
