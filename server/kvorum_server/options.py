@@ -65,6 +65,7 @@ GROUPS: Mapping[str, str] = {
     "key_bytes_max": "Requests",
     "session_idle_ms": "Sessions",
     "lease_ttl_ms_min": "Leases",
+    "transaction_keys_max": "Transactions",
     "log_bytes_max": "Log, checkpoints, snapshots",
     "append_bytes_max": "Replication",
     "history_revisions_max": "State",
