@@ -1,7 +1,7 @@
-"""Consensus on a log: the core of a replica (``ConsensusCore``) and the two protocols.
+"""Log consensus: the core of a replica (``ConsensusCore``) and the two protocols.
 
-A protocol is chosen by its name in ``PROTOCOLS`` and nowhere else; the bootstrap record of the
-cluster has that name.
+``PROTOCOLS`` is the only place that maps a name to a protocol. The name is stored in the cluster's
+bootstrap record.
 """
 
 from collections.abc import Mapping

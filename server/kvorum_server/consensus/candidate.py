@@ -1,8 +1,7 @@
-"""A candidate: counts answers, first to the pre-vote and then, in the next term, to the vote.
+"""The candidate role.
 
-Nobody leaves its term for the question whether others would help, so a replica that cannot win
-disturbs nobody. What a candidate does that has won is a matter of the protocol
-(``Elections.elected``).
+A pre-vote does not increase any term, so a replica that cannot win does not disrupt the group. The
+protocol decides what happens after a won election (``Elections.elected``).
 """
 
 from typing import TYPE_CHECKING
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """Counts answers, first to the pre-vote and then, in the next term, to the vote (5.2)."""
+    """Counts the responses to the pre-vote and then, in the next term, to the vote (5.2)."""
 
     __slots__ = ("connection_lost", "core", "is_pre_vote", "next_term", "tally", "votes")
 
@@ -33,15 +32,14 @@ class Candidate:
         self.tally = Tally()
         self.votes: dict[ReplicaId, VoteResponse] = {}
         self.next_term = core.elections.next_term(core.term, core.replica)
-        """What a pre-vote asks for."""
+        """The term that the pre-vote proposes."""
 
     def tick(self) -> bool:
-        """Starts again with a pre-vote when no election result came within the timeout.
-
-        That counts from when the own vote is durable and the requests leave. A candidate whose disk
-        hangs would otherwise go from term to term, and drag all who ask it for a pre-vote along.
-        """
+        """Start a new pre-vote if the election has timed out."""
         core = self.core
+        # The timeout starts once the candidate's own vote is durable and the requests are sent.
+        # Otherwise a candidate with a hung disk would keep increasing its term, and with it the
+        # term of every replica that requests a pre-vote from it.
         if not self.is_pre_vote and core.replica not in self.votes:
             core.elapsed = 0
         if core.elapsed < core.timeout:
@@ -53,11 +51,11 @@ class Candidate:
         return True
 
     def may_rest(self, ticks: int) -> bool:
-        """A candidate has something to do at every tick, or may have."""
+        """Return False: a candidate may have work at any tick."""
         return False
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Messages of the present term, and pre-votes granted for the next one."""
+        """Handle a message of the current term, or a pre-vote granted for the next term."""
         core = self.core
         match message:
             case PreVoteResponse() if self.is_pre_vote:
@@ -74,9 +72,9 @@ class Candidate:
                 return
 
     def count(self, replica: ReplicaId, granted: bool) -> None:
-        """Takes in an answer and acts on the result when there is one."""
+        """Record a response, and act on the outcome once the election is decided."""
         core = self.core
-        assert core.state is self, "only the present candidacy counts"
+        assert core.state is self, "a stale candidate must not count votes"
         self.tally.record(replica, granted)
         match self.tally.outcome(core.log.configuration):
             case ElectionOutcome.OPEN:

@@ -1,9 +1,10 @@
-"""One replica's part in agreeing on a log, as a deterministic object that is fed and drained.
+"""The consensus state machine of one replica. It is deterministic and does no I/O.
 
-Raft and Multi-Paxos differ in how a leader comes to a complete log (Howard and Mortier, "Paxos vs
-Raft", 2020): that is ``Elections``, which ``raft.py`` and ``paxos.py`` fill in. All else is here
-and in the roles, once. Section numbers refer to the Raft paper ("In Search of an Understandable
-Consensus Algorithm", extended version), "thesis" to Ongaro's.
+Raft and Multi-Paxos differ only in how a leader obtains a complete log (Howard and Mortier, "Paxos
+vs Raft", 2020). That difference is the ``Elections`` interface, implemented in ``raft.py`` and
+``paxos.py``. The rest is shared, here and in the role classes. Section numbers refer to the Raft
+paper ("In Search of an Understandable Consensus Algorithm", extended version); "thesis" refers to
+Ongaro's thesis.
 """
 
 from collections.abc import Sequence
@@ -44,40 +45,42 @@ from kvorum_server.types import (
 )
 
 LOG_OVERRUN = 2
-"""What is committed of an uncut log may grow to so many times the size at which a checkpoint
-becomes due."""
+"""The committed part of the in-memory log may grow to this multiple of ``log_bytes_max``."""
 
 
 class ConsensusCore:
-    """One replica of a group: term, vote, log and commit index, which outlive its roles.
+    """One replica of a group: the term, vote, log and commit index, which outlive any role.
 
                      timeout: pre-vote          quorum of votes, all durable
         Follower ------------------> Candidate -----------------------------> Leader
            ^   ^                        |   | ^                                 |
-           |   +--- lost, or a leader --+   +-+ pre-vote won: next term         |
-           +------------ a later term, a quorum not heard of, removed ----------+
+           |   +-- lost, leader found --+   +-+ pre-vote won: next term         |
+           +--------------- higher term, quorum lost, or removed ---------------+
 
-    ``state`` is one of the three and holds what dies with the role. A *learner* is a follower that
-    is no voter. ``Voter`` judges who gets a vote.
+    ``state`` is one of these three roles and holds the role-specific data. A *learner* is a
+    follower without a vote. ``Voter`` decides which candidate gets this replica's vote.
     """
 
     disk_full: bool
-    """Set by the caller: this node's disk is full. Travels with heartbeats and their answers."""
+    """Set by the caller if this node's disk is full. Sent in heartbeats and their responses."""
 
     watched: bool
-    """Set by the caller: clients wait here for what is applied. Travels with the answers to
-    heartbeats; the leader then says at once what is committed."""
+    """Set by the caller if clients have watches on this replica. Sent in heartbeat responses, so
+    that the leader announces each commit immediately.
+    """
 
     rebuilding: bool
-    """Whether the state that the log drives is lost here. That costs neither log nor vote: entries
-    are acknowledged and votes given, as by anybody. But nothing is delivered until a snapshot says
-    where apply goes on, and others should lead, who can serve. This log may still be the only one
-    that nobody is ahead of. So this replica campaigns when a voter asks for its vote in vain, or
-    when nobody has led for several timeouts, and leads for as long as it takes to give that log to
-    a voter with a state."""
+    """Whether this replica has lost its state machine and is waiting for a snapshot.
+
+    The log and the vote are intact, so the replica still acknowledges entries and votes. It
+    delivers no entries until a snapshot arrives, and it should not lead because it cannot serve.
+    However, it may have the only up-to-date log. It therefore campaigns when it must reject a voter
+    with an older log, or after several timeouts without a leader. It then leads only until it has
+    replicated its log to a voter that has a state.
+    """
 
     elapsed: int
-    """Ticks since this replica has heard a leader, or helped a candidate."""
+    """Ticks since this replica last received a leader's message or granted a vote."""
 
     def __init__(
         self,
@@ -96,12 +99,12 @@ class ConsensusCore:
         rebuilding: bool = False,
         ticks: int = 0,
     ) -> None:
-        """Starts as a follower from what is durable.
+        """Start as a follower from the durable state.
 
-        ``log_start`` is (index, term) of the last entry that was cut, (0, 0) at the beginning, and
-        ``configuration`` the one in force there. ``applied`` may be ahead of the commit index that
-        was saved: only committed entries are ever applied. ``ticks`` are those of the node so far:
-        its leaders send their heartbeats at the same ones.
+        `log_start` is the (index, term) of the last compacted entry, initially (0, 0), and
+        `configuration` is the configuration at that index. `applied` may exceed the saved commit
+        index; this is safe because only committed entries are applied. `ticks` is the node's tick
+        count, so that all leaders on a node send heartbeats in the same tick.
         """
         self.elections = elections
         self.voter = Voter(self, elections)
@@ -114,8 +117,8 @@ class ConsensusCore:
             configuration=configuration,
             entries=entries,
         )
-        # Should entries of a term have survived without its hard state, then nothing was promised
-        # in that term yet.
+        # If a term's entries survived a crash but its hard state did not, the replica has not yet
+        # sent any vote or acknowledgement in that term.
         self.term = max(hard_state.term, self.log.last_term)
         self.vote = hard_state.vote if self.term == hard_state.term else 0
         self.commit = max(hard_state.commit, applied, self.log.start_index)
@@ -126,7 +129,7 @@ class ConsensusCore:
         self.rebuilding = rebuilding
         self.now_ms = 0
         self._heard_log_time = (0, 0)
-        """Term and log time of the newest heartbeat."""
+        """Term and log time of the latest heartbeat."""
         self.ticks = ticks
         self.disconnected: set[ReplicaId] = set()
         self.output = Ready()
@@ -134,56 +137,54 @@ class ConsensusCore:
         self._installed = False
         self._applied = max(applied, self.log.start_index)
         self._delivered = self._applied
-        assert self.commit <= self.log.last_index, "what is committed here was durable here"
+        assert self.commit <= self.log.last_index, "the commit index exceeds the durable log"
         self._restart_timeout()
         if halves(self.log.configuration) == ((replica,),):
-            self.timeout = 1  # nobody else can lead
+            self.timeout = 1  # this is the only voter
         self.state: Follower | Candidate | Leader = Follower(self)
 
     # --- Input ---
 
     def at(self, now: int) -> None:
-        """The caller's monotonic time in milliseconds: for log time and bounded staleness."""
-        assert now >= self.now_ms, "the caller's clock is monotonic"
+        """Set the monotonic time in milliseconds, used for log time and bounded staleness."""
+        assert now >= self.now_ms, "the caller's clock went backwards"
         if isinstance(self.state, Leader):
-            # Leases get longer when a leader stood still, never shorter.
+            # Cap the step, so that a paused leader extends leases instead of expiring them.
             self.state.log_time += min(now - self.now_ms, self.config.election_timeout_ms)
         self.now_ms = now
 
     def tick(self) -> bool:
-        """One unit of time has passed (``tick_ms`` of Config); False if that calls for nothing.
+        """Advance by one tick (``Config.tick_ms``). Return False if the tick caused no work.
 
-        The caller limits its ticks after a stall, or this replica would campaign at once.
+        The caller must limit the ticks after a stall, or this replica would campaign immediately.
         """
         self.ticks += 1
         self.elapsed += 1
         return self.state.tick()
 
     def may_rest(self, ticks: int) -> bool:
-        """Whether nothing comes due here by itself in so many ticks, the heartbeats of a leader
-        aside.
-        """
+        """Return whether no timer, except for heartbeats, fires in the next `ticks` ticks."""
         return self.state.may_rest(ticks)
 
     @property
     def beat_ticks(self) -> int:
-        """How often this replica sends heartbeats, in ticks; 0 = it does not lead."""
+        """The heartbeat interval in ticks, or 0 if this replica is not the leader."""
         return self.state.beat_ticks if isinstance(self.state, Leader) else 0
 
     @property
     def times_out_at(self) -> int:
-        """The tick at which the election timeout is over, unless a leader is heard."""
+        """The tick at which the election timeout expires, unless a leader's message resets it."""
         return self.ticks + self.timeout - self.elapsed
 
     def rest_until(self, ticks: int) -> None:
-        """The caller has counted so many ticks in all; nothing was due in the last ones."""
+        """Skip to the total tick count `ticks`. No timer may fire in the skipped ticks."""
         self.elapsed += ticks - self.ticks
         self.ticks = ticks
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Takes in a message of another replica; stale ones are dropped.
+        """Handle a message from another replica, and drop it if it is stale.
 
-        Terms and votes are judged here, the rest by the role.
+        Terms and votes are handled here; everything else is passed to the current role.
         """
         if isinstance(message, PreVoteRequest):
             self.voter.judge_pre_vote(source, message)
@@ -204,12 +205,14 @@ class ConsensusCore:
 
     @property
     def log_time(self) -> int:
-        """The time of the group in milliseconds. On the leader, the stamp of an entry made now;
-        elsewhere, where this replica would go on. It passes also where nobody writes.
+        """The group's log time in milliseconds. It advances even without writes.
 
-        What a leader said last counts only if the log ends with an entry of its own. Then that
-        leader knew every entry that is here, and none of them is made older by more time than has
-        passed. A later leader may have begun with less, and have stamped entries with it.
+        On the leader, this is the stamp for a new entry. On other replicas, it is the time from
+        which they would continue as leader.
+
+        The time from a heartbeat is used only if the log ends with an entry of that leader's term.
+        That leader then knew every entry in this log, so no entry ages by more than the elapsed
+        time. A later leader may have started from a lower time and stamped entries with it.
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)
@@ -217,14 +220,17 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def hear_log_time(self, log_time: int) -> None:
-        """The leader of the present term has said its log time; one of an old release says none."""
+        """Record the log time from the current leader's heartbeat. Release 0.1 sends 0."""
         self._heard_log_time = (self.term, log_time)
 
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
     ) -> Entry | ProposeRefusal:
-        """Appends an entry on the leader (not durable yet, not committed), or says why not."""
-        assert kind is not EntryKind.CONFIGURATION, "configurations go through reconfigure"
+        """Append an entry on the leader and return it, or return the reason for rejecting it.
+
+        The entry is not yet durable or committed.
+        """
+        assert kind is not EntryKind.CONFIGURATION, "use reconfigure for configuration entries"
         if not isinstance(self.state, Leader):
             return ProposeRefusal.NOT_LEADER
         return self.state.propose(kind, stamp, level, payload)
@@ -232,20 +238,21 @@ class ConsensusCore:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRefusal:
-        """Appends a configuration entry, in force at once.
+        """Append a configuration entry, which takes effect immediately.
 
-        Refused until the one before and an entry of the leader's own term are committed: without
-        the latter two leaders could change the same configuration differently (raft-dev, July
-        2015). Who becomes a voter when is the caller's matter: quorums are right for any
-        configuration.
+        The change is rejected until the previous configuration and an entry of the leader's term
+        are committed. Without the second condition, two leaders could change the same configuration
+        in different ways (raft-dev, July 2015). The caller decides when to promote a replica;
+        quorums are correct for any configuration.
         """
         if not isinstance(self.state, Leader):
             return ProposeRefusal.NOT_LEADER
         return self.state.reconfigure(configuration, stamp, level)
 
     def read(self, token: int) -> bool:
-        """Queues a linearizable read for the next read-index round; it is answered in
-        ``Ready.reads``. False on who does not lead, or has no state to serve from.
+        """Queue a linearizable read for the next read-index round; see ``Ready.reads``.
+
+        Return False if this replica is not the leader or has lost its state.
         """
         if not isinstance(self.state, Leader) or self.rebuilding:
             return False
@@ -253,76 +260,76 @@ class ConsensusCore:
         return True
 
     def appended(self, index: int, term: int) -> None:
-        """The write that ended with (index, term) is durable.
+        """Record that the write ending with (`index`, `term`) is durable.
 
-        Called in the order of the writes. What the log has replaced since then is not confirmed.
+        Must be called in write order. Entries replaced since the write are not marked durable.
         """
         if self.log.confirm(index, term) and isinstance(self.state, Leader):
             self.state.advance_commit()
 
     def applied(self, index: int) -> None:
-        """All entries up to ``index`` have been applied."""
-        assert index <= self._delivered, "only what was delivered is applied"
+        """Record that all entries up to `index` have been applied."""
+        assert index <= self._delivered, "applied an entry that was not delivered"
         self._applied = max(self._applied, index)
         if index == self.log.last_index and isinstance(self.state, Leader):
             self.state.all_applied()
 
     @property
     def applied_index(self) -> int:
-        """Everything up to here has been applied."""
+        """The index of the last applied entry."""
         return self._applied
 
     def transfer(self, target: ReplicaId) -> bool:
-        """Starts to hand leadership to a voter that is up and not waiting for a snapshot.
+        """Start a leader transfer to `target`, a live voter that does not need a snapshot.
 
-        Proposals are refused from now on, for one shortest election timeout at most.
+        Proposals are rejected during the transfer, for at most the minimum election timeout.
         """
         return isinstance(self.state, Leader) and self.state.transfer(target)
 
     @property
     def transferee(self) -> ReplicaId | None:
-        """Who is taking over from this leader."""
+        """The target of the leader transfer in progress, if any."""
         return self.state.transferee if isinstance(self.state, Leader) else None
 
     def step_down(self, reason: str = "stepped down") -> None:
-        """Steps down if this is the leader, and tells the followers: they need not wait for a
-        timeout.
-        """
+        """Step down if leader, and notify the followers so that they campaign without delay."""
         if isinstance(self.state, Leader):
             for replica in self.state.followers:
                 self.send(replica, LeaderStepDown(self.term))
             self.become_follower(self.term, None, reason)
 
     def connection_lost(self, replica: ReplicaId) -> None:
-        """Local hint: this node's own connection to the node of ``replica`` is broken.
+        """Record that this node's connection to the node of `replica` is lost.
 
-        A follower of ``replica`` starts a pre-vote at once, so the caller first waits its random
-        moment and tries to reconnect.
+        A follower of `replica` starts a pre-vote immediately, so the caller should first try to
+        reconnect and wait for a random delay.
         """
         self.disconnected.add(replica)
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
             self.campaign(connection_lost=True)
 
     def connection_restored(self, replica: ReplicaId) -> None:
-        """Local hint: the connection stands again."""
+        """Record that the connection to the node of `replica` is restored."""
         self.disconnected.discard(replica)
 
     def compact(self, index: int) -> SnapshotMeta:
-        """Entries up to ``index`` (applied, in a durable checkpoint) leave memory; returns where
-        the log starts now.
+        """Drop the entries up to `index` from memory and return the new start of the log.
+
+        The entries must be applied and covered by a durable checkpoint.
         """
-        assert index <= self._applied, "what is not applied is needed"
+        assert index <= self._applied, "cannot compact unapplied entries"
         self.log.cut(index)
         return self.log.start()
 
     def install(self, meta: SnapshotMeta) -> bool:
-        """Replaces the log up to ``meta.index`` by a snapshot (section 7).
+        """Replace the log up to ``meta.index`` with a snapshot (section 7).
 
-        Entries after it stay if the log holds the snapshot's last entry; otherwise nothing stays.
-        The caller writes the SnapshotInstalled record in the same write as the next Ready, whose
-        ``messages_after_append`` acknowledge the snapshot to the leader. False when it is not later
-        than our commit, or we lead: a leader holds everything that is committed, though it may not
-        know yet that it is.
+        Later entries are kept only if the log contains the snapshot's last entry. The caller must
+        write the SnapshotInstalled record in the same write as the next Ready, whose
+        ``messages_after_append`` acknowledge the snapshot to the leader.
+
+        Return False if the snapshot is not newer than the commit index, or if this replica is the
+        leader. A leader has every committed entry, even if its commit index lags.
         """
         if meta.index <= self.commit or isinstance(self.state, Leader):
             return False
@@ -335,26 +342,23 @@ class ConsensusCore:
         return True
 
     def lose_state(self) -> None:
-        """The state is lost or wrong: ``rebuilding`` from now on, until ``rebuild`` or
-        ``install``.
-        """
+        """Mark the state as lost or corrupt. Sets ``rebuilding`` until ``rebuild`` or ``install``."""
         self.rebuilding = True
         self.step_down()
         if isinstance(self.state, Candidate):
             self.become_follower(self.term, None, "the state is lost")
 
     def rebuild(self, meta: SnapshotMeta) -> bool:
-        """The lost state is back as of ``meta.index``; what the log holds after it is delivered
-        again.
+        """Resume from a state restored at ``meta.index``; later entries are delivered again.
 
-        False, and nothing has changed, when the log does not reach from there to here: ``meta`` is
-        older than the log's start, or newer than what is committed and durable (then ``install``
-        may be right). The caller writes the StateRebuilt record.
+        The caller writes the StateRebuilt record. Return False and change nothing if `meta` is
+        older than the start of the log, or newer than the committed and durable entries. In the
+        second case, ``install`` may apply instead.
         """
-        assert self.rebuilding, "a state that was not lost is not rebuilt"
+        assert self.rebuilding, "rebuild requires a lost state"
         if not self.log.start_index <= meta.index <= min(self.commit, self.log.durable):
             return False
-        assert self.log.term_of(meta.index) == meta.term, "what is committed is the same everywhere"
+        assert self.log.term_of(meta.index) == meta.term, "the snapshot conflicts with the log"
         self._applied = self._delivered = meta.index
         self.rebuilding = False
         if isinstance(self.state, Leader):
@@ -362,18 +366,18 @@ class ConsensusCore:
         return True
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """A snapshot transfer to ``target`` ended without success: probes the replica again."""
+        """Record that a snapshot transfer to `target` failed, and probe that replica again."""
         if isinstance(self.state, Leader):
             self.state.snapshot_failed(target)
 
     # --- Output ---
 
     def has_ready(self) -> bool:
-        """Whether ``ready()`` would return anything."""
+        """Return whether ``ready()`` has any output."""
         return bool(self.output.messages) or self.has_more_than_messages()
 
     def has_more_than_messages(self) -> bool:
-        """Whether ``ready()`` would return anything beside messages that may leave at once."""
+        """Return whether ``ready()`` has output other than ``Ready.messages``."""
         output = self.output
         return bool(
             output.messages_after_append
@@ -389,16 +393,16 @@ class ConsensusCore:
         )
 
     def take_messages(self) -> list[tuple[ReplicaId, ConsensusMessage]]:
-        """What ``ready()`` would return if there is nothing but messages."""
+        """Drain only the messages. Replaces ``ready()`` when there is no other output."""
         messages, self.output.messages = self.output.messages, []
         return messages
 
     def ready(self) -> Ready:
-        """Drains what has to be done; empty when nothing is.
+        """Drain and return the pending output, which may be empty.
 
-        The commit index alone is not worth a write: it travels with the entries and term changes
-        that need one. What is saved of it never runs ahead of the durable log, which a crash could
-        shorten.
+        A change of the commit index alone causes no write; it is saved with the next entries or
+        term change. The saved commit index never exceeds the durable log, because a crash could
+        lose the later entries.
         """
         if isinstance(self.state, Leader):
             self.state.flush()
@@ -412,14 +416,14 @@ class ConsensusCore:
         changed = self.term != saved.term or self.vote != saved.vote
         if changed or (output.entries and committed > saved.commit) or self._installed:
             self._installed = False
-            assert self.term >= saved.term, "terms never go back on disk"
+            assert self.term >= saved.term, "the saved term must not decrease"
             self._saved = HardState(self.term, self.vote, max(committed, saved.commit))
             output.hard_state = self._saved
         return output
 
     @property
     def role(self) -> Role:
-        """What this replica is at present."""
+        """The current role of this replica."""
         match self.state:
             case Leader():
                 return Role.LEADER
@@ -432,25 +436,24 @@ class ConsensusCore:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the newest in the log, committed or not."""
+        """The active configuration: the newest one in the log, whether committed or not."""
         return self.log.configuration
 
     @property
     def last(self) -> tuple[int, int]:
-        """Index and term of the last entry; of the log's start when it is empty."""
+        """Index and term of the last entry, or of the log's start if the log is empty."""
         return self.log.last_index, self.log.last_term
 
     @property
     def log_bytes(self) -> int:
-        """Size of the uncut log in memory."""
+        """The size of the in-memory log in bytes."""
         return self.log.bytes
 
     @property
     def log_is_overlong(self) -> bool:
-        """Whether no more should be added to the uncut log before some of it is applied, made
-        durable as state, and cut.
+        """Whether the log must be applied, checkpointed and compacted before it grows further.
 
-        What is not committed does not count: nothing but the entries that follow commits it.
+        Uncommitted entries do not count, because committing them may require further entries.
         """
         limit = LOG_OVERRUN * self.config.log_bytes_max
         return self.log.bytes > limit and (
@@ -458,14 +461,17 @@ class ConsensusCore:
         )
 
     def quorum_has_room(self) -> bool:
-        """Whether the replicas with room on their disks, of those that were heard of lately, are a
-        quorum. True as long as nobody's is full, and on others than the leader.
+        """Return whether the recently active replicas with free disk space form a quorum.
+
+        Always True if no disk is full, or if this replica is not the leader.
         """
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_room()
 
     def with_state(self) -> set[ReplicaId]:
-        """The replicas that have a state to serve from: on the leader those that have said so in
-        its term, on others all, for they do not know.
+        """Return the replicas that have a state to serve from.
+
+        A leader returns those that reported a state in its term. Other roles lack this information
+        and return all replicas.
         """
         if isinstance(self.state, Leader):
             return self.state.health.with_state()
@@ -473,15 +479,16 @@ class ConsensusCore:
 
     @property
     def hears_leader(self) -> bool:
-        """Whether this replica leads, or has heard a leader within the longest election timeout.
-        One without a vote never campaigns, and still names a leader that is long gone.
+        """Whether this replica leads, or had leader contact within the maximum election timeout.
+
+        Checking ``leader`` is not enough: a learner never campaigns, so it keeps a stale leader.
         """
         if isinstance(self.state, Leader):
             return True
         return self.leader is not None and self.elapsed <= self.config.election_ticks_max
 
     def status(self) -> Status:
-        """A consistent view of this object."""
+        """Return a consistent view of this replica's state."""
         leader = self.state if isinstance(self.state, Leader) else None
         return Status(
             replica=self.replica,
@@ -506,11 +513,11 @@ class ConsensusCore:
         )
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration in force at ``index`` (not cut), which a snapshot of it carries."""
+        """Return the configuration for a snapshot at `index`, which must not be compacted."""
         return self.log.configuration_at(index)
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the object contradicts itself."""
+        """Raise AssertionError if the internal state is inconsistent."""
         self.log.check_invariants()
         assert self.log.start_index <= self._applied <= self._delivered <= self.commit
         assert self._delivered <= self.log.durable, "only durable entries are delivered"
@@ -521,47 +528,46 @@ class ConsensusCore:
         if isinstance(self.state, Leader):
             self.state.check_invariants()
         else:
-            assert self.reads.round.counter == 0, "rounds die with the leadership"
+            assert self.reads.round.counter == 0, "only a leader runs read rounds"
             assert not self.output.snapshot_targets, "only a leader sends snapshots"
 
-    # --- What the roles share ---
+    # --- Shared by the roles ---
 
     def send(self, target: ReplicaId, message: ConsensusMessage) -> None:
-        """Sends what promises nothing: it may leave at once."""
+        """Queue a message that does not depend on a write and can be sent immediately."""
         self.output.messages.append((target, message))
 
     def promise(
         self, target: ReplicaId, message: VoteResponse | AppendResponse | VoteRequest
     ) -> None:
-        """Sends what is true only once everything written so far is durable: votes and acceptances
-        are promises, and a crash must not undo them.
+        """Queue a message to be sent once all writes so far are durable.
+
+        Votes and acknowledgements use this, because a crash must not undo them.
         """
         self.output.messages_after_append.append((target, message))
 
     def commit_to(self, index: int) -> None:
-        """Raises the commit index."""
-        assert index <= self.log.last_index, "what is committed is in the log"
-        assert index >= self.commit, "the commit index never falls"
+        """Advance the commit index to `index`."""
+        assert index <= self.log.last_index, "the commit index exceeds the log"
+        assert index >= self.commit, "the commit index must not decrease"
         self.commit = index
 
     def may_campaign(self) -> bool:
-        """Whether this replica may campaign by itself: it has a vote, and a state to serve from."""
+        """Return whether this replica has both a vote and a state, and so may start an election."""
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:
-        """Only voters campaign, those of the outgoing half included.
+        """Return whether this replica is an incoming or outgoing voter.
 
-        So does one whose removal is not known to be committed: if no other log has that entry yet,
-        nobody else can win (thesis 4.2.2). It wins by the votes of the others alone.
+        A removed voter counts until it knows that its removal is committed. If only its log has
+        that entry, no other replica can win (thesis 4.2.2). Its own vote is not counted then.
         """
         return self.is_voter() or self._was_voter()
 
     def campaign(self, *, connection_lost: bool, reason: str = "timeout") -> None:
-        """Asks for pre-votes (thesis 9.6). The term stays as it is: who cannot win disturbs
-        nobody.
-        """
-        assert self.has_vote(), "who has no vote never campaigns"
-        assert not isinstance(self.state, Leader), "a leader has nothing to campaign for"
+        """Start a pre-vote (thesis 9.6). The term is unchanged, so losing disrupts nothing."""
+        assert self.has_vote(), "only voters may campaign"
+        assert not isinstance(self.state, Leader), "a leader must not campaign"
         self.leader = None
         self._restart_timeout()
         candidate = Candidate(self, is_pre_vote=True, connection_lost=connection_lost)
@@ -579,12 +585,12 @@ class ConsensusCore:
         candidate.count(self.replica, True)
 
     def stand_for_election(self, *, transfer: bool, connection_lost: bool) -> None:
-        """Starts the next term as a candidate (5.2).
+        """Start the next term as a candidate (5.2).
 
-        The own vote is a promise like any other, and the requests wait for it: no election is won,
-        not even by a group of one, with a vote that a crash could undo.
+        The requests are sent only after the candidate's own vote is durable. No election, even in a
+        group of one, is won with a vote that a crash could undo.
         """
-        assert self.has_vote(), "who has no vote never campaigns"
+        assert self.has_vote(), "only voters may campaign"
         self._enter_term(self.elections.next_term(self.term, self.replica))
         self.vote = self.replica
         self.leader = None
@@ -604,11 +610,11 @@ class ConsensusCore:
             self.promise(replica, request)
 
     def become_follower(self, term: int, leader: ReplicaId | None, reason: str) -> None:
-        """Follows ``leader``, or nobody yet, in ``term``."""
-        assert term >= self.term, "terms never fall"
-        assert leader != self.replica, "nobody follows itself"
+        """Become a follower of `leader` (None if unknown) in `term`."""
+        assert term >= self.term, "the term must not decrease"
+        assert leader != self.replica, "a replica cannot follow itself"
         if isinstance(self.state, Leader):
-            self.hear_log_time(self.state.log_time)  # it may lead again
+            self.hear_log_time(self.state.log_time)  # in case it is elected again
             self.output.snapshot_targets.clear()
         if term > self.term:
             self._enter_term(term)
@@ -619,26 +625,27 @@ class ConsensusCore:
         self.tell(reason)
 
     def _enter_term(self, term: int) -> None:
-        """What was promised in the term before and has not left yet never will: what it spoke of
-        may be replaced before it is durable.
+        """Switch to `term` and drop the unsent votes and acknowledgements of the old term.
+
+        The entries that they refer to may be replaced before they become durable.
         """
         self.term = term
         self.vote = 0
         self.output.messages_after_append.clear()
 
     def become_leader(self) -> None:
-        """Leads the term it was elected for, beginning with a no-op of that term (5.4.2, 8)."""
-        assert self.vote == self.replica, "a leader has voted for itself"
-        assert isinstance(self.state, Candidate), "leaders are elected"
-        assert not self.state.is_pre_vote, "a pre-vote elects nobody"
-        assert self.log.last_term < self.term, "one leader per term: it makes the first entry"
+        """Become the leader and append a no-op entry of the new term (5.4.2, 8)."""
+        assert self.vote == self.replica, "a leader must have voted for itself"
+        assert isinstance(self.state, Candidate), "only a candidate can become leader"
+        assert not self.state.is_pre_vote, "a pre-vote cannot elect a leader"
+        assert self.log.last_term < self.term, "the log already has an entry of this term"
         self.leader = self.replica
         self._restart_timeout()
         self.state = Leader(self)
         self.tell("elected")
 
     def follow(self, leader: ReplicaId) -> None:
-        """Has heard the leader of the present term."""
+        """Record a message from `leader`, the leader of the current term."""
         assert self.leader in (None, leader), "two leaders in one term"
         assert not isinstance(self.state, Leader), "two leaders in one term"
         self.elapsed = 0
@@ -646,11 +653,11 @@ class ConsensusCore:
             self.become_follower(self.term, leader, "heard the leader")
 
     def is_voter(self) -> bool:
-        """Whether this replica votes in the configuration in force, in either half."""
+        """Return whether this replica votes in either half of the active configuration."""
         return self.replica in self.log.configuration.all_voters()
 
     def _was_voter(self) -> bool:
-        """Whether this replica votes in the newest configuration that it knows to be committed."""
+        """Return whether this replica votes in the latest committed configuration."""
         committed = self.log.configuration_at(self.commit)
         return self.replica in committed.all_voters()
 
@@ -667,10 +674,10 @@ class ConsensusCore:
         )
 
     def tell(self, reason: str) -> None:
-        """Something about this replica's role is worth a log line."""
+        """Record a role change for the operator log."""
         self.output.transitions.append(RoleChange(self.role, self.term, self.leader, reason))
 
 
 def _is_granted_pre_vote(message: ConsensusMessage) -> bool:
-    """Granted pre-votes carry the term that was asked for, which nobody is in yet."""
+    """Return whether `message` is a granted pre-vote, whose term has not started yet."""
     return isinstance(message, PreVoteResponse) and message.granted

@@ -1,7 +1,7 @@
-"""Elections: what Raft and Multi-Paxos do differently, and what every voter asks before it helps.
+"""Elections: the interface in which Raft and Multi-Paxos differ, and the shared voting rules.
 
-Whom a voter may help to lead is a matter of the protocol. When it does so is not: one vote in a
-term, none while a living leader is heard, none from a replica that may have forgotten something.
+The protocol decides which candidates are eligible. The other rules are shared: a replica votes once
+per term, not while it has a live leader, and not if it may have lost its durable state.
 """
 
 from collections.abc import Mapping
@@ -30,31 +30,31 @@ if TYPE_CHECKING:
 
 
 class Elections(Protocol):
-    """What the protocols do differently. Without state: everything is in the arguments."""
+    """The protocol-specific parts of an election. Implementations are stateless."""
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """The term that ``replica`` starts when it has heard of ``term``."""
+        """Return the term in which `replica` campaigns if its current term is `term`."""
         ...
 
     def told_commit(self, commit: int) -> int:
-        """What a candidate says of its commit index; 0 where no voter wants to know."""
+        """Return the commit index to put in vote requests, or 0 if voters do not need it."""
         ...
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Whether a voter with ``log`` helps the candidate."""
+        """Return whether a voter with `log` may vote for the candidate."""
         ...
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """The vote for a candidate in ``term``, with what it has to know of the voter's log."""
+        """Return a granted vote for `term`, with any log information that the candidate needs."""
         ...
 
     def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """A quorum has voted for this candidate: it leads, or does first what is left to do."""
+        """Handle a won election: become the leader, after recovering the log if necessary."""
         ...
 
 
 class Voter:
-    """What a replica answers to those who want to lead, whatever its own role is."""
+    """Responds to vote and pre-vote requests, regardless of the replica's role."""
 
     __slots__ = ("core", "elections")
 
@@ -63,7 +63,7 @@ class Voter:
         self.elections = elections
 
     def judge_pre_vote(self, source: ReplicaId, request: PreVoteRequest) -> None:
-        """Would we vote for ``source`` in a later term? Saying so changes neither term nor vote."""
+        """Respond to a pre-vote request. This changes neither the term nor the vote."""
         core = self.core
         granted = (
             request.term > core.term
@@ -82,20 +82,20 @@ class Voter:
             )
 
     def judge_vote(self, source: ReplicaId, request: VoteRequest) -> None:
-        """One vote per term (5.2), for whom the protocol lets lead."""
+        """Respond to a vote request. Grant at most one vote per term (5.2)."""
         core = self.core
-        assert request.term == core.term, "older ones are answered, later ones adopted before"
+        assert request.term == core.term, "the caller handles other terms"
         may_vote = core.vote in (0, source) and core.leader is None
         if not (may_vote and self._may_help(request)):
             core.send(source, VoteResponse(core.term, False))
             return
-        assert not isinstance(core.state, Leader), "a leader has given its vote to itself"
+        assert not isinstance(core.state, Leader), "a leader has already voted for itself"
         core.vote = source
         core.elapsed = 0
         core.promise(source, self.elections.vote(core.log, core.term))
 
     def disregards(self, request: VoteRequest) -> bool:
-        """A voter with a living leader ignores a later term, unless the leader wants it."""
+        """Return whether to ignore `request` because a live leader did not request the election."""
         return (
             request.term > self.core.term
             and not request.transfer
@@ -103,10 +103,10 @@ class Voter:
         )
 
     def answer_stale(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Tells an old leader or candidate the present term, so that it steps down."""
+        """Send the current term to a stale leader or candidate, so that it steps down."""
         core = self.core
         term = core.term
-        assert message.term < term, "this is for messages of older terms"
+        assert message.term < term, "expected a message of an older term"
         match message:
             case AppendRequest():
                 refused = message.previous_index
@@ -119,22 +119,21 @@ class Voter:
                 return
 
     def _may_help(self, request: PreVoteRequest | VoteRequest) -> bool:
-        """Whether the protocol lets this candidate lead with our vote.
-
-        A replica that was never told anything may have lost its disk and what it had promised, so
-        no vote. Initial members know the first configuration from the bootstrap record and are not
-        empty.
-        """
+        """Return whether this replica may vote for the candidate."""
         core = self.core
         log = core.log
+        # A replica that has never received anything may have lost its disk, and with it its votes
+        # and acknowledgements. Initial members are exempt: they have the first configuration from
+        # the bootstrap record.
         if log.last_index == 0 and not core.is_voter():
             return False
         return self.elections.may_lead(log, request)
 
     def _yields_to(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Of two that ask for pre-votes at the same time one stands back: no split votes.
+        """Return whether to abandon this replica's pre-vote in favor of `source`.
 
-        A broken connection makes all followers of a dead leader campaign at nearly the same moment.
+        This avoids split votes, because all followers of a crashed leader lose their connections
+        and campaign at almost the same time.
         """
         core = self.core
         if not isinstance(core.state, Candidate) or not core.state.is_pre_vote:
@@ -144,10 +143,11 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Whether one who lost the leader later than we did, and cannot win itself, may help us.
+        """Return whether to restart this replica's pre-vote because the sender may now grant it.
 
-        It had a live leader when we asked: if we did not begin anew both would wait for an election
-        timeout. It does not ask back, since we can win.
+        The sender lost the leader later than this replica did, and cannot win itself. It rejected
+        the first pre-vote because it still had a live leader, so without a restart both would wait
+        for an election timeout. The sender does not restart in turn, since this replica can win.
         """
         state = self.core.state
         return (
@@ -159,8 +159,10 @@ class Voter:
         )
 
     def _can_help(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Whether a voter asks in vain because its log is behind that of one without a state, and
-        this log goes back far enough to complete it.
+        """Return whether this rebuilding replica should campaign to pass its log on to `source`.
+
+        That is the case if `source` is a voter that cannot win because its log is behind, and this
+        log still has the entries that it lacks.
         """
         core = self.core
         return (
@@ -174,12 +176,11 @@ class Voter:
         )
 
     def _has_live_leader(self, connection_lost: bool) -> bool:
-        """Stickiness (thesis 4.2.3): has a living leader been heard of within the shortest election
-        timeout?
+        """Return whether a leader was active within the minimum election timeout (thesis 4.2.3).
 
-        Then this voter helps nobody else, except by the leader's own order (transfer), after it
-        stepped down, or when both the candidate and the voter have lost their own connection to it.
-        ``connection_lost`` is the candidate's word for that.
+        If so, this voter supports no other candidate (leader stickiness). The exceptions are a
+        leader transfer, a leader that stepped down, and both the candidate and the voter having
+        lost their connections to the leader. `connection_lost` is the candidate's report of that.
         """
         core = self.core
         if isinstance(core.state, Leader):

@@ -1,9 +1,8 @@
-"""A follower of a group, of either protocol: takes in what the leader sends; campaigns when it
-hears none.
+"""The follower role, shared by both protocols.
 
-Its log is the leader's up to the first difference, and everything it has acknowledged is durable.
-
-Section numbers are those of the Raft paper, "thesis" is Ongaro's.
+A follower's log matches the leader's up to the first conflict, and every entry that it has
+acknowledged is durable. Section numbers refer to the Raft paper; "thesis" refers to Ongaro's
+thesis.
 """
 
 from typing import TYPE_CHECKING
@@ -26,16 +25,15 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 STEP_DOWN_TICKS_MAX = 3
-"""When a leader steps down, its followers campaign within so many ticks, spread to avoid
-collisions."""
+"""Maximum random delay before a follower campaigns after the leader has stepped down."""
 
 
 STAND_BACK_TIMEOUTS = 3
-"""A replica without a state campaigns after so many election timeouts without a leader."""
+"""Election timeouts without a leader after which a rebuilding replica campaigns."""
 
 
 class Follower:
-    """Takes in what the leader sends; campaigns when it hears none."""
+    """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
 
     __slots__ = ("_answered_at", "_fresh_at", "_vouched", "core")
 
@@ -43,7 +41,8 @@ class Follower:
         self.core = core
         self._fresh_at = 0
         self._vouched: tuple[int, int] | None = None
-        """(commit index, time): when that much is applied, the state is as fresh as that."""
+        """(commit index, time): once that index is applied, the state is current as of that time.
+        """
         self._answered_at: int | None = None
 
     def fresh_at(self, applied: int) -> int:
@@ -54,9 +53,7 @@ class Follower:
         return self._fresh_at
 
     def tick(self) -> bool:
-        """Campaigns when the election timeout has passed without a leader; others come first if
-        this replica has no state.
-        """
+        """Campaign if the election timeout has expired. A rebuilding replica waits longer."""
         core = self.core
         timeout = core.timeout * (STAND_BACK_TIMEOUTS if core.rebuilding else 1)
         if core.elapsed < timeout or not core.has_vote():
@@ -65,11 +62,11 @@ class Follower:
         return True
 
     def may_rest(self, ticks: int) -> bool:
-        """Whether the election timeout comes later than in so many ticks."""
+        """Return whether the election timeout is more than `ticks` ticks away."""
         return self.core.elapsed + ticks < self.core.timeout
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Messages of the present term."""
+        """Handle a message of the current term."""
         core = self.core
         match message:
             case AppendRequest():
@@ -77,30 +74,31 @@ class Follower:
                 self._append(source, message)
             case HeartbeatRequest():
                 core.follow(source)
-                assert isinstance(core.state, Follower), "who follows is a follower"
+                assert isinstance(core.state, Follower), "follow() must make this a follower"
                 core.state.answer_heartbeat(source, message)
             case Committed():
                 core.follow(source)
-                assert message.commit <= core.log.last_index, "what we acknowledged is in our log"
+                assert message.commit <= core.log.last_index, "the commit index exceeds the log"
                 core.commit_to(max(core.commit, message.commit))
             case TimeoutNow() if source == core.leader and core.may_campaign():
-                # The leader itself asks: nobody needs to be asked whether it is gone (thesis 3.10).
+                # The leader requested this election, so no pre-vote is needed (thesis 3.10).
                 core.stand_for_election(transfer=True, connection_lost=False)
             case LeaderStepDown() if source == core.leader:
                 core.become_follower(core.term, None, "the leader stepped down")
                 core.timeout = core.randomness.randrange(1, STEP_DOWN_TICKS_MAX + 1)
             case LogRequest():
-                self._show_log(source, message)
+                self._send_log(source, message)
             case _:
-                # Answers to a role that we no longer have, or orders of somebody who does not lead.
+                # Ignore responses meant for an earlier role, and commands from a non-leader.
                 return
 
     def _append(self, source: ReplicaId, request: AppendRequest) -> None:
-        """The receiver's part of AppendEntries (figure 2)."""
+        """Handle AppendEntries as the receiver (figure 2)."""
         core = self.core
         log = core.log
         if request.previous_index < core.commit:
-            # An old request, or a probe that went back too far: up to our commit all logs agree.
+            # A stale request, or a probe that went back too far. All logs match up to the commit
+            # index.
             core.promise(source, AppendResponse(core.term, True, matched_index=core.commit))
             return
         if log.term_of(request.previous_index) != request.previous_term:
@@ -116,17 +114,18 @@ class Follower:
             return
         knows_commit = request.commit >= core.commit
         if request.entries and core.log_is_overlong and knows_commit:
-            # Like a lost message: the leader repeats it, later. A new leader may need us to find
-            # out what is committed, and we its state to get rid of our log.
+            # Drop the request; the leader resends it later. A new leader that does not know the
+            # commit index yet is exempt: it may need this follower to commit, and this follower may
+            # need its state before it can compact the log.
             return
         log.merge(request.entries, core.commit)
         matched = request.previous_index + len(request.entries)
-        assert log.term_of(matched) is not None, "what is acknowledged is in the log"
+        assert log.term_of(matched) is not None, "cannot acknowledge a missing entry"
         core.commit_to(max(core.commit, min(request.commit, matched)))
         core.promise(source, AppendResponse(core.term, True, matched_index=matched))
 
-    def _show_log(self, source: ReplicaId, request: LogRequest) -> None:
-        """For a candidate of Multi-Paxos that we have voted for: what its log lacks of ours."""
+    def _send_log(self, source: ReplicaId, request: LogRequest) -> None:
+        """Multi-Paxos: send the elected candidate the entries that its log lacks."""
         core = self.core
         log = core.log
         index, term = log.agreement(request.last_index, request.last_term)
@@ -135,14 +134,13 @@ class Follower:
         core.send(source, answer)
 
     def answer_heartbeat(self, source: ReplicaId, request: HeartbeatRequest) -> None:
-        """Confirms the leader. The commit index in a heartbeat is capped at what we have
-        acknowledged.
+        """Respond to a heartbeat. Its commit index never exceeds the acknowledged entries.
 
-        An echo counts as news only between our first answer to this leader and now: one from
-        before a restart belongs to another clock.
+        The echoed time is used only if it is between the first response to this leader and now. A
+        time from before a restart comes from a different clock.
         """
         core = self.core
-        assert request.commit <= core.log.last_index, "what we acknowledged is in our log"
+        assert request.commit <= core.log.last_index, "the commit index exceeds the log"
         core.commit_to(max(core.commit, request.commit))
         core.hear_log_time(request.log_time)
         if self._answered_at is None:

@@ -1,7 +1,6 @@
-"""The health of a group as its leader knows it: who answers, has room on its disk, has a state.
+"""A leader's view of group health: which replicas respond, have disk space and have a state.
 
-It is heard with the answers to heartbeats, and belongs to one term like all that a leader keeps of
-its followers.
+The information comes from heartbeat responses and is valid for one term only.
 """
 
 from collections.abc import Mapping
@@ -15,11 +14,13 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 LOST_PROBES_MAX = 3
-"""Who has left so many requests in a row unanswered takes none in: its log may be overlong."""
+"""Consecutive unanswered probes after which a follower counts as not accepting entries, for example
+because its log is too long.
+"""
 
 
 class ReplicaHealth:
-    """Which replicas a leader can count on; ``followers`` is the leader's own table."""
+    """Reports which replicas a leader can rely on. ``followers`` is shared with the leader."""
 
     __slots__ = ("_core", "_followers")
 
@@ -28,24 +29,24 @@ class ReplicaHealth:
         self._followers = followers
 
     def hears_quorum(self) -> bool:
-        """Check-quorum: whether a quorum was heard of within the longest election timeout."""
-        return has_quorum(self._core.log.configuration, self._heard())
+        """Check-quorum: return whether a quorum responded within the maximum election timeout."""
+        return has_quorum(self._core.log.configuration, self._active())
 
     def heard_replicas(self) -> frozenset[ReplicaId]:
-        """Who has answered this leader within the longest election timeout, itself included."""
+        """Return the leader and the replicas that responded within the maximum election timeout."""
         return frozenset(
             replica
-            for replica in self._heard()
+            for replica in self._active()
             if replica == self._core.replica or self._followers[replica].has_answered
         )
 
     def full_replicas(self) -> frozenset[ReplicaId]:
-        """Who reported a full disk."""
+        """Return the replicas that reported a full disk."""
         full = {replica for replica, progress in self._followers.items() if progress.disk_full}
         return frozenset(full | {self._core.replica} if self._core.disk_full else full)
 
     def roomy_replicas(self) -> frozenset[ReplicaId]:
-        """Who has reported to this leader that its disk is not full."""
+        """Return the followers that reported to this leader that their disk is not full."""
         return frozenset(
             replica
             for replica, progress in self._followers.items()
@@ -53,28 +54,29 @@ class ReplicaHealth:
         )
 
     def with_state(self) -> set[ReplicaId]:
-        """Who has a state to serve from: this replica, and those that have told this leader so."""
-        told = {
+        """Return the replicas, including this one, that are known to have a state."""
+        reported = {
             replica for replica, progress in self._followers.items() if progress.rebuilding is False
         }
-        return told if self._core.rebuilding else {self._core.replica, *told}
+        return reported if self._core.rebuilding else {self._core.replica, *reported}
 
     def quorum_has_room(self) -> bool:
-        """Whether those who have room on their disks are a quorum that commits without the others.
-        While nobody's disk is full it does not matter who was heard.
+        """Return whether the active replicas with free disk space can commit on their own.
+
+        If no disk is full, return True regardless of which replicas are active.
         """
         full_replicas = self.full_replicas()
         if not full_replicas:
             return True
         with_room = {
             replica
-            for replica in self._heard() - full_replicas
+            for replica in self._active() - full_replicas
             if replica == self._core.replica or self._keeps_up(self._followers[replica])
         }
         return has_quorum(self._core.log.configuration, with_room)
 
     def _keeps_up(self, progress: Progress) -> bool:
-        """Whether a follower soon acknowledges what is appended now; a new leader assumes it."""
+        """Return whether a follower acknowledges entries promptly. A new leader assumes so."""
         if progress.state is ProgressState.PROBE:
             return progress.lost_probes < LOST_PROBES_MAX
         lag = self._core.commit - progress.matched
@@ -83,8 +85,8 @@ class ReplicaHealth:
             and lag <= self._core.config.learner_lag_entries_max
         )
 
-    def _heard(self) -> set[ReplicaId]:
-        """Who was heard of within the longest election timeout, this replica included."""
+    def _active(self) -> set[ReplicaId]:
+        """Return this replica and the followers active within the maximum election timeout."""
         oldest = self._core.ticks - self._core.config.election_ticks_max
         heard = {
             replica for replica, progress in self._followers.items() if progress.heard_at > oldest

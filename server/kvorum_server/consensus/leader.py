@@ -1,7 +1,7 @@
-"""The leader of a group: replicates, counts, confirms reads, hands over. Lives for one term.
+"""The leader role: replication, commit, read confirmation and leader transfer.
 
-What is kept of a follower is bound to this term and thrown away with the object; an answer of an
-older term never gets here. Section numbers are those of the Raft paper.
+A Leader object lives for one term, as does its per-follower state. Responses of older terms never
+reach it. Section numbers refer to the Raft paper.
 """
 
 from collections.abc import Iterator
@@ -31,20 +31,21 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 STUCK_TIMEOUTS = 3
-"""Longest election timeouts without any write of our own becoming durable, or without a state,
-before we give up."""
+"""A leader steps down after this many maximum election timeouts without a durable write of its
+pending entries, or without a state.
+"""
 
 QUIET_TIMEOUTS = 2
-"""Longest election timeouts without anything new after which a leader sends half the heartbeats."""
+"""Maximum election timeouts of inactivity after which a leader halves its heartbeat rate."""
 QUIET_BEATS_MIN = 5
-"""How many usual heartbeats an election timeout must have room for, if some are to be left out."""
+"""The rate is halved only if the election timeout spans at least this many normal heartbeats."""
 
 NO_OP_LEVEL = 1
-"""A no-op means the same at every feature level: it never stops a replica of an older program."""
+"""A no-op has the same meaning at every feature level, so it never stops an older release."""
 
 
 class Leader:
-    """Replicates, counts, and confirms reads, for one term."""
+    """Replicates and commits entries and confirms reads, for one term."""
 
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
@@ -52,7 +53,7 @@ class Leader:
         self.health = ReplicaHealth(core, self.followers)
         self.uncommitted_bytes = core.log.bytes_after(core.commit)
         self._unasked: set[ReplicaId] = set()
-        """Who has to be asked at the next tick whether we lead, if reads still wait for that."""
+        """Followers left out of the read round. They get a heartbeat at the next tick if needed."""
         self.transferee: ReplicaId | None = None
         self._transfer_ends_at = 0
         self._replication_due = False
@@ -70,7 +71,7 @@ class Leader:
     # --- Input ---
 
     def tick(self) -> bool:
-        """Tells what is committed; now and then sends heartbeats, or steps down."""
+        """Announce the commit index, send heartbeats when due, or step down."""
         core = self.core
         if self.transferee is not None and core.ticks >= self._transfer_ends_at:
             self.transferee = None
@@ -78,8 +79,8 @@ class Leader:
             core.step_down("has no state, and nobody takes over")
             return True
         every = self.beat_ticks
-        has_stood_still = core.now_ms - self._beaten_at > (every + 1) * core.config.tick_ms
-        if core.ticks % every == 0 or has_stood_still:
+        was_paused = core.now_ms - self._beaten_at > (every + 1) * core.config.tick_ms
+        if core.ticks % every == 0 or was_paused:
             self._beaten_at = core.now_ms
             self._beat()
             return True
@@ -89,15 +90,16 @@ class Leader:
             commit = min(core.commit, progress.matched)
             if replica in unasked or progress.told_commit < commit:
                 has_news = True
-                # Only a heartbeat is answered, and a new leader wants to know who has a state.
+                # Only heartbeats get a response, and a new leader must learn which followers have a
+                # state.
                 if replica in unasked or progress.rebuilding is None:
                     self._send_heartbeat(replica, progress)
                 else:
-                    self._tell_commit(replica, commit)
+                    self._send_commit(replica, commit)
         return has_news
 
     def may_rest(self, ticks: int) -> bool:
-        """Whether every follower knows what is committed, and no successor is looked for."""
+        """Return whether all followers know the commit index and no transfer or read is pending."""
         core = self.core
         if self.transferee is not None or core.rebuilding or self._unasked:
             return False
@@ -109,13 +111,14 @@ class Leader:
 
     @property
     def beat_ticks(self) -> int:
-        """A heartbeat is due every so many ticks. Where nothing happens half of them are left out:
-        an idle node does little else.
+        """The heartbeat interval in ticks.
+
+        It doubles in an idle group, because heartbeats are most of an idle node's work.
         """
         core, config = self.core, self.core.config
         every = config.heartbeat_ticks
-        rested = 0 if self.transferee is not None else core.ticks - self._busy_at
-        is_quiet = rested > QUIET_TIMEOUTS * config.election_ticks_max
+        idle_ticks = 0 if self.transferee is not None else core.ticks - self._busy_at
+        is_quiet = idle_ticks > QUIET_TIMEOUTS * config.election_ticks_max
         return (
             2 * every
             if is_quiet and config.election_ticks_min >= QUIET_BEATS_MIN * every
@@ -123,8 +126,9 @@ class Leader:
         )
 
     def _beat(self) -> None:
-        """Heartbeats, unless others should lead: clients look elsewhere then. Reads do not rely on
-        this check, each is confirmed by a round of its own.
+        """Send heartbeats, or step down so that clients can find a working leader.
+
+        Reads do not depend on this check; each is confirmed by a read-index round.
         """
         core = self.core
         if not self.health.hears_quorum():
@@ -133,20 +137,21 @@ class Leader:
             core.step_down("its own writes do not become durable")
         else:
             self._ask_for_freshness()
-            core.reads.confirmers = frozenset()  # others may be quicker by now
-            if not self._all_have_everything():
+            core.reads.confirmers = frozenset()  # other followers may be faster now
+            if not self._all_caught_up():
                 self._busy_at = core.ticks
             self._unasked.clear()
             for replica, progress in self.followers.items():
                 self._send_heartbeat(replica, progress)
 
-    def _all_have_everything(self) -> bool:
+    def _all_caught_up(self) -> bool:
         last = self.core.log.last_index
         return all(progress.matched == last for progress in self.followers.values())
 
     def _finds_successor(self) -> bool:
-        """Without a state: hands over to the voter that has one, and the most of the log. False
-        when nobody was found in time.
+        """Transfer leadership to the most up-to-date voter that has a state.
+
+        Called while this leader has no state. Return False if no successor was found in time.
         """
         core = self.core
         timeout = core.config.election_ticks_max
@@ -159,12 +164,12 @@ class Leader:
         return waited < timeout
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Messages of the own term; replicas that are no members are not heard."""
+        """Handle a message of the current term. Messages from non-members are ignored."""
         is_from_leader = isinstance(message, (AppendRequest, HeartbeatRequest, Committed))
         assert not is_from_leader, "two leaders in one term"
         progress = self.followers.get(source)
         if progress is None or not isinstance(message, (AppendResponse, HeartbeatResponse)):
-            return  # the latter are votes that came after the election was won
+            return  # a non-member, or a vote that arrived after the election
         progress.heard_at = self.core.ticks
         progress.has_answered = True
         if isinstance(message, AppendResponse):
@@ -175,11 +180,11 @@ class Leader:
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
     ) -> Entry | ProposeRefusal:
-        """Appends an entry unless a transfer is under way or too much waits to be committed."""
+        """Append an entry, unless a transfer is in progress or too much is uncommitted."""
         if self.transferee is not None or self.core.rebuilding:
             return ProposeRefusal.TRANSFERRING
         config = self.core.config
-        # What is not committed cannot be cut: if it made a log overlong, that log would stay so.
+        # Uncommitted entries cannot be compacted, so they must never make the log too long.
         too_much = self.uncommitted_bytes > min(config.log_inflight_bytes_max, config.log_bytes_max)
         if too_much or self.core.log_is_overlong:
             return ProposeRefusal.LOG_FULL
@@ -188,21 +193,21 @@ class Leader:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRefusal:
-        """Appends a configuration entry once the one before and an own entry are committed."""
+        """Append a configuration once the previous one and an entry of this term are committed."""
         core = self.core
         if self.transferee is not None or core.rebuilding:
             return ProposeRefusal.TRANSFERRING
         if core.commit < max(self.first_index, core.log.configuration_index):
             return ProposeRefusal.RECONFIGURING
         entry = self._append(EntryKind.CONFIGURATION, stamp, level, configuration.encode())
-        assert core.log.configuration == configuration, "in force from its append on"
+        assert core.log.configuration == configuration, "the new configuration must be active"
         self._track_followers()
-        # Those who have not answered a read round yet may be no voters any more.
+        # The replicas that the read round is waiting for may no longer be voters.
         self._confirm_round()
         return entry
 
     def transfer(self, target: ReplicaId) -> bool:
-        """Hands over to ``target`` as soon as it has the whole log (thesis 3.10)."""
+        """Transfer leadership to `target` as soon as it has the whole log (thesis 3.10)."""
         core = self.core
         progress = self.followers.get(target)
         if progress is None or target not in core.log.configuration.voters:
@@ -216,17 +221,17 @@ class Leader:
         return True
 
     def has_state_again(self) -> None:
-        """Those that have waited in vain for a snapshot may have one."""
+        """Probe the followers again that needed a snapshot while this leader had no state."""
         for replica in self.followers:
             self.snapshot_failed(replica)
 
     def all_applied(self) -> None:
-        """The whole log is applied: who waits to take over may do so."""
+        """Continue a pending leader transfer, now that the whole log is applied."""
         if self.transferee is not None:
             self._hand_over(self.followers[self.transferee])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """Looks for the replica at the end of the log: its refusal tells where it really is."""
+        """Probe `target` at the end of the log. A rejection reveals its actual position."""
         progress = self.followers.get(target)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.become_probe(self.core.log.last_index + 1)
@@ -235,7 +240,7 @@ class Leader:
     # --- Output ---
 
     def has_work(self) -> bool:
-        """Whether ``flush`` would send anything."""
+        """Return whether ``flush`` would send anything."""
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
         if next(self._uninformed(), None) is not None:
@@ -243,8 +248,9 @@ class Leader:
         return self._replication_due and any(map(self._can_send, self.followers.values()))
 
     def flush(self) -> None:
-        """Once a turn: sends what it appended, before our own fsync is done, and one read round for
-        all of its reads.
+        """Send the turn's new entries and start one read round for all of its reads.
+
+        Called once per turn. Entries are sent before the leader's own fsync completes.
         """
         core = self.core
         if self._replication_due:
@@ -257,20 +263,22 @@ class Leader:
             self._ask_quickest()
             self._confirm_round()
         for replica, commit in self._uninformed():
-            self._tell_commit(replica, commit)
+            self._send_commit(replica, commit)
 
     def matched(self) -> dict[ReplicaId, int]:
-        """What is durable where: for ourselves as far as our own writes have been confirmed."""
+        """Return the highest durable index of each replica, including the leader."""
         matched = {replica: progress.matched for replica, progress in self.followers.items()}
         matched[self.core.replica] = self.core.log.durable
         return matched
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the leader contradicts itself."""
+        """Raise AssertionError if the internal state is inconsistent."""
         core = self.core
         assert self.core.state is self
-        assert list(self.followers) == sorted(self.followers), "sends in ascending order"
-        assert core.log.term_of(self.first_index) in (core.term, None), "the term began here"
+        assert list(self.followers) == sorted(self.followers), "followers must be sorted"
+        assert core.log.term_of(self.first_index) in (core.term, None), (
+            "the no-op has the wrong term"
+        )
         for progress in self.followers.values():
             progress.check_invariants()
             assert progress.matched <= core.log.last_index
@@ -280,7 +288,7 @@ class Leader:
 
     def _append(self, kind: EntryKind, stamp: int, level: int, payload: bytes) -> Entry:
         core = self.core
-        assert stamp >= core.log.last_stamp, "log time never falls"
+        assert stamp >= core.log.last_stamp, "log time must not decrease"
         entry = Entry(core.log.last_index + 1, core.term, kind, stamp, level, payload)
         core.log.append(entry)
         self.uncommitted_bytes += entry_bytes(entry)
@@ -289,7 +297,7 @@ class Leader:
         return entry
 
     def _track_followers(self) -> None:
-        """Keeps a Progress, in ascending order, for every other replica in the configuration."""
+        """Keep a Progress for every other replica in the configuration, in ascending order."""
         core = self.core
         configuration, before = core.log.configuration, dict(self.followers)
         self.followers.clear()
@@ -301,11 +309,9 @@ class Leader:
         self._replication_due = True
 
     def _can_send(self, progress: Progress) -> bool:
-        """Whether there is something to send, a first probe at least, and room for it.
-
-        A replica whose disk is full gets nothing while the others can do without it: what is left
-        of its disk is for what frees space.
-        """
+        """Return whether there are entries or a probe to send, and the window allows it."""
+        # Send nothing to a replica with a full disk while the others can commit without it. Its
+        # remaining space is reserved for operations that free space.
         if progress.disk_full and self.health.quorum_has_room():
             return False
         news = progress.next_index <= self._end_for(progress)
@@ -314,9 +320,10 @@ class Leader:
         )
 
     def _end_for(self, progress: Progress) -> int:
-        """The last entry that a follower may have now. A learner gets what is committed: there may
-        be a configuration that counts on its vote and that it does not know, and with entries that
-        nobody else has it would refuse all who can lead.
+        """Return the last index that may be sent to a follower now.
+
+        A learner gets only committed entries. A configuration that it has not seen may need its
+        vote, and with entries that no other replica has, it would reject every candidate.
         """
         core = self.core
         return core.commit if progress.is_learner else core.log.last_index
@@ -327,8 +334,9 @@ class Leader:
         progress: Progress,
         requests: dict[tuple[int, int], AppendRequest],
     ) -> None:
-        """Sends what the window allows, in as few requests as ``append_bytes_max`` allows.
-        Followers at the same place get the very same request.
+        """Send as many entries as the window allows, in requests of up to ``append_bytes_max``.
+
+        Followers at the same position share one request object through `requests`.
         """
         core = self.core
         log, end = core.log, self._end_for(progress)
@@ -353,17 +361,17 @@ class Leader:
     def _request_after(self, previous: int, end: int) -> AppendRequest:
         log = self.core.log
         term = log.term_of(previous)
-        assert term is not None, "the entry before is cut or missing"
+        assert term is not None, "the previous entry is compacted or missing"
         entries = log.slice(previous + 1, self.core.config.append_bytes_max)
         entries = entries[: max(0, end - previous)]
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
     def _uninformed(self) -> Iterator[tuple[ReplicaId, int]]:
-        """Who is watched and holds more that is committed than it knows, and how much; nobody while
-        entries are under way that can say so, or before our own clients have been served.
+        """Yield (follower, commit index) for followers with watches and a stale commit index.
 
-        All others learn it from the next entries, or at the next tick. Where clients watch,
-        somebody waits for what is applied; elsewhere every lone put would pay for nothing.
+        Yield nothing while entries are in flight, since later appends carry the commit index, or
+        before the leader has served its own clients. Followers without watches learn the index from
+        the next append or tick, which saves a message for each single put.
         """
         commit = self.core.commit
         if commit == self.core.log.last_index == self.core.applied_index:
@@ -371,15 +379,15 @@ class Leader:
                 if progress.watched and progress.told_commit < min(commit, progress.matched):
                     yield replica, min(commit, progress.matched)
 
-    def _tell_commit(self, replica: ReplicaId, commit: int) -> None:
-        """Nobody answers; if it is lost, the next heartbeat says the same."""
+    def _send_commit(self, replica: ReplicaId, commit: int) -> None:
+        """Send the commit index. If the message is lost, the next heartbeat repeats it."""
         self.followers[replica].told_commit = commit
         self.core.send(replica, Committed(self.core.term, commit))
 
     def _send_probe(self, replica: ReplicaId, previous: int) -> None:
-        """An append without entries: does the follower hold everything up to ``previous``?"""
+        """Send an empty append to check whether the follower's log matches up to `previous`."""
         term = self.core.log.term_of(previous)
-        assert term is not None, "the entry before is cut or missing"
+        assert term is not None, "the previous entry is compacted or missing"
         probe = AppendRequest(self.core.term, previous, term, (), self.core.commit)
         self.core.send(replica, probe)
 
@@ -387,7 +395,7 @@ class Leader:
         core = self.core
         commit = min(core.commit, progress.matched)
         progress.told_commit = max(progress.told_commit, commit)
-        # Only who holds all that was committed when the round began is as fresh as that.
+        # Confirm freshness only if the follower has all entries committed before the round.
         vouched_at = progress.vouched_at if commit >= self._vouched_index else 0
         heartbeat = HeartbeatRequest(
             core.term,
@@ -414,7 +422,7 @@ class Leader:
         if not news:
             return
         if progress.state is ProgressState.SNAPSHOT:
-            # It has moved, and what follows is cut all the same: it needs a newer snapshot.
+            # The follower advanced, but its next entries are compacted. It needs a newer snapshot.
             self._want_snapshot(source)
         if source == self.transferee:
             self._hand_over(progress)
@@ -423,16 +431,16 @@ class Leader:
     def _heartbeat_answered(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        """A sign of life: the moment to find out what was lost on the way.
+        """Record a heartbeat response and recover from lost messages.
 
-        A probe is repeated. Who has requests under way is asked with an empty append whether all of
-        them have arrived; if not, it is probed. Who waits for a snapshot is asked the same at the
-        start of the log, so that it comes back by itself however the news of its installation was
+        A probe is resent. A follower with requests in flight gets an empty append, and returns to
+        probing if it rejects that. A follower that is waiting for a snapshot gets an empty append
+        at the start of the log, so that it resumes even if its acknowledgement of the snapshot was
         lost.
         """
         core = self.core
         progress.sent_at = response.sent_at
-        self._replication_due |= progress.disk_full  # it may have room again, or be needed
+        self._replication_due |= progress.disk_full  # it may have space now, or be needed
         progress.disk_full = response.disk_full
         progress.watched = response.watched
         progress.rebuilding = response.rebuilding
@@ -452,8 +460,9 @@ class Leader:
     # --- Read rounds ---
 
     def _ask_for_freshness(self) -> None:
-        """A round for nobody's read, when there are answers of followers to vouch for. A newer one
-        may have an earlier time: a clock begins anew with its machine.
+        """Start a round without reads if followers have responses with unconfirmed times.
+
+        Times are compared for inequality, because a follower's clock resets when it reboots.
         """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
@@ -469,8 +478,10 @@ class Leader:
             progress.asked_at = progress.sent_at
 
     def _ask_quickest(self) -> None:
-        """Asks those who have confirmed the last reads, if they are a quorum, and spares the others
-        the work. Nobody is waited for beyond the next tick: then the others are asked as well.
+        """Send the round only to the replicas that confirmed the last one, if they are a quorum.
+
+        This saves work on the other followers. They are contacted at the next tick if the round is
+        still unconfirmed.
         """
         core = self.core
         asked = core.reads.confirmers - core.disconnected
@@ -483,22 +494,26 @@ class Leader:
                 self._unasked.add(replica)
 
     def _confirm_round(self) -> None:
-        """Serves the reads of a round that a quorum has answered. What followers had sent before it
-        began they had sent while we led: whatever was committed by then, we had committed."""
+        """Release the reads of the current round if a quorum has responded.
+
+        This also proves that this replica was the leader when the followers sent their earlier
+        responses, so its commit index covered everything committed by then.
+        """
         core = self.core
-        was_under_way = core.reads.round is not NO_ROUND
+        was_in_flight = core.reads.round is not NO_ROUND
         core.output.reads += core.reads.confirmed(core.log.configuration)
-        if was_under_way and core.reads.round is NO_ROUND:
+        if was_in_flight and core.reads.round is NO_ROUND:
             self._unasked.clear()
             self._vouched_index = core.reads.index
             for progress in self.followers.values():
                 progress.vouched_at = progress.asked_at
 
-    # --- Counting ---
+    # --- Commit ---
 
     def advance_commit(self) -> None:
-        """Commits what a quorum holds durably, if it is of the own term (5.4.2); entries of earlier
-        terms are committed with it.
+        """Commit the highest entry that is durable on a quorum, if it is of this term (5.4.2).
+
+        Entries of earlier terms are committed along with it.
         """
         core = self.core
         index = quorum_index(core.log.configuration, self.matched())
@@ -506,7 +521,7 @@ class Leader:
             return
         newly = core.log.entries(core.commit + 1, index)
         self.uncommitted_bytes -= sum(map(entry_bytes, newly))
-        assert self.uncommitted_bytes >= 0, "no entry is committed twice"
+        assert self.uncommitted_bytes >= 0, "an entry was committed twice"
         core.commit_to(index)
         self._replication_due |= bool(core.log.configuration.learners)
         removed = core.replica not in core.log.configuration.all_voters()
@@ -516,14 +531,15 @@ class Leader:
             core.step_down()
 
     def _may_serve_reads(self) -> bool:
-        """Only once an own entry is committed does the commit index cover the terms before."""
+        """Return whether an entry of this term is committed, so the commit index is current."""
         return self.core.commit >= self.first_index
 
     def _is_stuck(self) -> bool:
-        """Whether others should lead, because what we append here has long not become durable.
+        """Return whether the leader's own writes have stalled for so long that it should resign.
 
-        Heartbeats need no disk: a stuck one would otherwise keep a leader that applies and answers
-        nothing. When a disk is *full* reads go on, and a voter with room is asked to lead.
+        Heartbeats need no disk, so a leader with a hung disk would otherwise keep leading without
+        serving. A *full* disk does not count: reads continue, and leadership is transferred to a
+        voter with free space.
         """
         log = self.core.log
         idle = log.durable == log.last_index
@@ -533,13 +549,13 @@ class Leader:
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
-        """Sends TimeoutNow to a transferee that has everything; again, because it may be lost.
+        """Send TimeoutNow once the transferee has the whole log. Repeated in case it is lost.
 
-        What is not applied yet when the term ends is uncertain to our clients: they come first, if
-        we can answer them at all.
+        If the leader can apply entries, it applies all of them first, because clients get an
+        unknown outcome for commands that are unapplied when the term ends.
         """
         core = self.core
-        assert self.transferee is not None, "nobody was asked to take over"
+        assert self.transferee is not None, "no leader transfer is in progress"
         last = core.log.last_index
         can_apply = not (core.disk_full or core.rebuilding)
         if progress.matched == last and (core.applied_index == last or not can_apply):

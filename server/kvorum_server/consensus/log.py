@@ -1,7 +1,7 @@
-"""The part of a replica's log that has not been cut: in memory, contiguous, with its durability.
+"""The in-memory, uncompacted part of a replica's log, and how much of it is durable.
 
-Left out: reading from disk (what is cut is given to followers as a snapshot) and the commit index,
-which belongs to the protocol; callers pass it where it limits what may happen.
+This module never reads from disk; followers that need compacted entries get a snapshot. The commit
+index belongs to the core, which passes it in where it is needed.
 """
 
 from bisect import bisect_right
@@ -12,23 +12,23 @@ from dataclasses import dataclass
 from kvorum_server.types import Configuration, Entry, EntryKind, SnapshotMeta
 
 ENTRY_OVERHEAD_BYTES = 64
-"""What an entry costs beside its payload, in memory and in messages, roughly."""
+"""Approximate size of an entry without its payload, in memory and in messages."""
 
 
 def entry_bytes(entry: Entry) -> int:
-    """The size that limits count for an entry."""
+    """Return the size of `entry` as counted towards limits."""
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
 @dataclass(slots=True)
 class _PendingWrite:
-    """A write under way, ending with entry (index, term); it confirms up to ``confirms``.
+    """A write in flight that ends with (``index``, ``term``) and confirms up to ``confirms``.
 
-    Several writes may be on their way to the disk, and entries of an earlier one may be replaced
-    before it is confirmed, possibly by a later leader's entry of the very same index and term. An
-    entry (7, term 2) that was written, replaced by (7, term 3) and put back is not durable because
-    the first write was: a crash could bring back the second. So every write under way remembers how
-    far truncation has left it meaningful, and confirms no more than that.
+    Several writes may be in flight, and the entries of one may be replaced before it completes,
+    even by an entry with the same index and term. Suppose (7, term 2) is written, replaced by (7,
+    term 3) and then restored. Completion of the first write does not make it durable, because a
+    crash could leave the second write on disk. Truncation therefore lowers ``confirms`` of every
+    pending write.
     """
 
     index: int
@@ -37,16 +37,16 @@ class _PendingWrite:
 
 
 class Log:
-    """Entries after ``start_index``, and how far they are written and durable.
+    """The entries after ``start_index``, and how far they are written and durable.
 
-    cut            start                    durable     written       last
+         compacted      start                    durable     written       last
          v               v                         v           v            v
         [ in checkpoint ][ ... entries in memory that the write-ahead log holds ][ new ]
 
-    ``start`` is the (index, term) of the last entry that was cut; (0, 0) at the beginning.
-    ``written`` is the last entry handed to the write-ahead log, ``durable`` the last one known to
-    have survived its fsync. Always ``start <= durable <= written <= last``. Truncation, at a real
-    conflict only, pulls all of them back.
+    ``start`` is the (index, term) of the last compacted entry, initially (0, 0). ``written`` is the
+    last entry passed to the write-ahead log, and ``durable`` is the last one whose fsync has
+    completed. ``start <= durable <= written <= last`` always holds. Truncation happens only on a
+    conflict and lowers ``durable``, ``written`` and ``last``.
     """
 
     __slots__ = (
@@ -69,7 +69,7 @@ class Log:
         configuration: Configuration,
         entries: Sequence[Entry],
     ) -> None:
-        """``configuration`` is the one in force at ``start``; all ``entries`` are durable."""
+        """Create a log of durable `entries`. `configuration` is the one active at `start`."""
         self.start_index, self.start_term = start
         self.start_stamp = start_stamp
         self.bytes = 0
@@ -82,11 +82,11 @@ class Log:
             self.append(entry)
         self.durable = self.written = self.last_index
 
-    # --- What it holds ---
+    # --- Contents ---
 
     @property
     def first_index(self) -> int:
-        """The first index that is not cut; one past ``last_index`` when the log is empty."""
+        """The first uncompacted index; ``last_index + 1`` if the log is empty."""
         return self.start_index + 1
 
     @property
@@ -106,27 +106,26 @@ class Log:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the newest one in the log.
+        """The active configuration, which is the newest one in the log.
 
-        It is in force from its append on, committed or not, and truncation puts the one before in
-        force again (Raft paper, section 6). The log therefore keeps their history back to its
-        start.
+        A configuration takes effect when it is appended, and truncation restores the previous one
+        (Raft paper, section 6). The log therefore keeps all configurations since its start.
         """
         return self._configurations[-1][1]
 
     @property
     def configuration_index(self) -> int:
-        """The index of the entry that brought the configuration in force."""
+        """The index of the entry that contains the active configuration."""
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Where the log starts: what a snapshot of exactly that place would say."""
+        """Return the start of the log as snapshot metadata."""
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )
 
     def term_of(self, index: int) -> int | None:
-        """The term at ``index``; None before ``start_index`` and after ``last_index``."""
+        """Return the term at `index`, or None outside ``start_index`` to ``last_index``."""
         if index == self.start_index:
             return self.start_term
         if self.start_index < index <= self.last_index:
@@ -134,19 +133,19 @@ class Log:
         return None
 
     def entries(self, first: int, last: int) -> list[Entry]:
-        """The entries first..last, both ends included; all must be held."""
-        assert first > self.start_index, "these entries are cut"
+        """Return the entries from `first` to `last` inclusive. All must be in the log."""
+        assert first > self.start_index, "the entries are compacted"
         assert last <= self.last_index, "the log ends before these entries"
         return self._entries[first - self.start_index - 1 : last - self.start_index]
 
     def bytes_after(self, index: int) -> int:
-        """The size of all entries after ``index``, which is not cut."""
-        assert index >= self.start_index, "these entries are cut"
+        """Return the size of the entries after `index`, none of which may be compacted."""
+        assert index >= self.start_index, "the entries are compacted"
         return sum(map(entry_bytes, self._entries[index - self.start_index :]))
 
     def slice(self, first: int, bytes_max: int) -> tuple[Entry, ...]:
-        """The entries from ``first`` on that fit in ``bytes_max``; one at least if there is one."""
-        assert first > self.start_index, "these entries are cut"
+        """Return the entries from `first` that fit in `bytes_max`, but at least one if any."""
+        assert first > self.start_index, "the entries are compacted"
         position = first - self.start_index - 1
         end = position
         size = 0
@@ -158,16 +157,16 @@ class Log:
         return tuple(self._entries[position:end])
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so is at least as complete as this one (Raft paper, 5.4.1)."""
+        """Return whether a log with this last entry is at least as up to date (Raft, 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """The last place up to ``index`` whose term is at most ``term``: where another log may
-        agree.
+        """Return the last position up to `index` whose term is at most `term`.
 
-        That log has ``term`` at ``index`` (or ends there), so it can agree with nothing later:
-        terms never fall along a log. One answer skips all entries of the conflicting terms at
-        once, on both sides (the optimisation at the end of section 5.3 of the Raft paper).
+        Another log that has `term` at `index`, or ends there, cannot match at any later position,
+        because terms never decrease along a log. One response thus skips all entries of the
+        conflicting terms on both sides (the optimization at the end of section 5.3 of the Raft
+        paper).
         """
         held = max(0, min(index, self.last_index) - self.start_index)
         count = bisect_right(self._entries, term, 0, held, key=lambda entry: entry.term)
@@ -175,22 +174,22 @@ class Log:
             return self.start_index, self.start_term
         return self.start_index + count, self._entries[count - 1].term
 
-    # --- Growing ---
+    # --- Appending ---
 
     def append(self, entry: Entry) -> None:
-        """Adds the next entry."""
-        assert entry.index == self.last_index + 1, "the log has no gaps"
-        assert entry.term >= self.last_term, "terms never fall along a log"
+        """Append the next entry."""
+        assert entry.index == self.last_index + 1, "the log must be contiguous"
+        assert entry.term >= self.last_term, "terms must not decrease along the log"
         if entry.kind is EntryKind.CONFIGURATION:
             self._configurations.append((entry.index, Configuration.decode(entry.payload)))
         self._entries.append(entry)
         self.bytes += entry_bytes(entry)
 
     def merge(self, entries: Sequence[Entry], commit: int) -> None:
-        """Takes in a leader's entries whose predecessor agrees with ours (Raft paper, figure 2).
+        """Merge a leader's entries whose predecessor matches this log (Raft paper, figure 2).
 
-        What we hold already stays, however old the message is; only an entry of another term is a
-        conflict, and it takes everything after it along. Committed entries never conflict.
+        Existing entries are kept even if the message is stale. An entry with a different term is a
+        conflict and is removed with all later entries. Committed entries never conflict.
         """
         for position, entry in enumerate(entries):
             term = self.term_of(entry.index)
@@ -204,7 +203,7 @@ class Log:
             return
 
     def _truncate(self, index: int) -> None:
-        """Drops everything after ``index``."""
+        """Drop all entries after `index`."""
         assert self.start_index <= index < self.last_index, "there is nothing to truncate"
         keep = index - self.start_index
         self.bytes -= sum(map(entry_bytes, self._entries[keep:]))
@@ -215,23 +214,24 @@ class Log:
         self.durable = min(self.durable, index)
         for write in self._writes:
             write.confirms = min(write.confirms, index)
-        assert self.last_index == index, "the log ends where it was truncated"
+        assert self.last_index == index, "truncation left the wrong last index"
 
-    # --- Becoming durable ---
+    # --- Durability ---
 
     def take_unwritten(self) -> list[Entry]:
-        """The entries that the write-ahead log does not have; from now on they are under way."""
+        """Return the entries not yet passed to the write-ahead log, and mark them as written."""
         entries = self._entries[self.written - self.start_index :]
         if entries:
-            assert entries[0].index == self.written + 1, "writes follow each other without a gap"
+            assert entries[0].index == self.written + 1, "writes must be contiguous"
             self.written = self.last_index
             self._writes.append(_PendingWrite(self.last_index, self.last_term, self.last_index))
         return entries
 
     def confirm(self, index: int, term: int) -> bool:
-        """The write that ended with (index, term), and all before it, are durable: is there news?
+        """Mark the write that ended with (`index`, `term`), and all earlier ones, as durable.
 
-        A write that is not under way (it held no entries, say) tells nothing new.
+        Return whether ``durable`` advanced. A write that is not pending, such as one without
+        entries, is ignored.
         """
         if not any(write.index == index and write.term == term for write in self._writes):
             return False
@@ -241,28 +241,28 @@ class Log:
             self.durable = max(self.durable, write.confirms)
             if (write.index, write.term) == (index, term):
                 break
-        assert before <= self.durable <= self.written, "only what was written becomes durable"
+        assert before <= self.durable <= self.written, "an unwritten entry was marked durable"
         return self.durable > before
 
-    # --- Being cut and replaced ---
+    # --- Compaction and snapshots ---
 
     def cut(self, index: int) -> None:
-        """Lets go of the entries up to ``index``, all durable. An older cut changes nothing."""
+        """Compact the log up to the durable `index`. Do nothing if it is already compacted."""
         if index <= self.start_index:
             return
-        assert index <= self.durable, "only durable entries are cut"
+        assert index <= self.durable, "only durable entries can be compacted"
         term = self.term_of(index)
-        assert term is not None, "a cut keeps the term of the last entry that it takes"
+        assert term is not None, "the compaction index must be in the log"
         self._start_at(index, term, self._entries[index - self.start_index - 1].stamp)
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Starts again at a snapshot (Raft paper, section 7).
+        """Restart the log at a snapshot (Raft paper, section 7).
 
-        If the log holds the snapshot's last entry, what follows it agrees with the leader's log and
-        stays; it is written again behind the record of the installation, which drops all entries on
-        disk. Otherwise nothing stays: it could conflict with what was committed meanwhile.
+        If the log contains the snapshot's last entry, the later entries match the leader's log and
+        are kept. They are written again after the installation record, which discards all entries
+        on disk. Otherwise all entries are dropped, because they could conflict with committed ones.
         """
-        assert meta.index > self.start_index, "a snapshot never takes the log back"
+        assert meta.index > self.start_index, "the snapshot must be after the start of the log"
         if self.term_of(meta.index) != meta.term:
             if self.last_index > self.start_index:
                 self._truncate(self.start_index)
@@ -276,33 +276,35 @@ class Log:
         for write in self._writes:
             write.confirms = min(write.confirms, meta.index)
         assert self.start_index <= self.durable <= self.written <= self.last_index, (
-            "the log is whole"
+            "the log positions are out of order"
         )
 
     def _start_at(self, index: int, term: int, stamp: int) -> None:
         gone = index - self.start_index
-        assert 0 < gone <= len(self._entries), "the new start lies inside the log"
+        assert 0 < gone <= len(self._entries), "the new start must be inside the log"
         self.bytes -= sum(map(entry_bytes, self._entries[:gone]))
         del self._entries[:gone]
         self.start_index, self.start_term, self.start_stamp = index, term, stamp
         while len(self._configurations) > 1 and self._configurations[1][0] <= index:
             del self._configurations[0]
-        assert self._configurations[0][0] <= self.start_index, "one configuration is in force here"
+        assert self._configurations[0][0] <= self.start_index, (
+            "the log's start has no configuration"
+        )
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration in force at ``index``, which is not cut."""
-        assert index >= self.start_index, "that configuration is cut"
+        """Return the configuration active at `index`, which must not be compacted."""
+        assert index >= self.start_index, "the configuration is compacted"
         return next(known for at, known in reversed(self._configurations) if at <= index)
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the log contradicts itself. Walks the whole log: for tests."""
+        """Raise AssertionError if the log is inconsistent. For tests: reads the whole log."""
         assert self.start_index <= self.durable <= self.written <= self.last_index
         assert self.bytes == sum(map(entry_bytes, self._entries))
         index, term, stamp = self.start_index, self.start_term, self.start_stamp
         for entry in self._entries:
             assert entry.index == index + 1, "contiguous"
-            assert entry.term >= term, "terms never fall"
-            assert entry.stamp >= stamp, "log time never falls"
+            assert entry.term >= term, "terms must not decrease"
+            assert entry.stamp >= stamp, "log time must not decrease"
             index, term, stamp = entry.index, entry.term, entry.stamp
         in_log = [
             (entry.index, Configuration.decode(entry.payload))

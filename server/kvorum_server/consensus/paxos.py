@@ -1,8 +1,7 @@
-"""Multi-Paxos: anybody may lead, and first makes its log complete.
+"""Multi-Paxos: any replica can be elected, and then recovers the entries that it lacks.
 
-The protocol of "Paxos Made Simple" (Lamport, 2001) and "Paxos Made Live" (Chandra and others, 2007)
-on a log without gaps. What a user gains by it, and what it costs, is told in
-``docs/reference/consensus.md``.
+This is the protocol of "Paxos Made Simple" (Lamport, 2001) and "Paxos Made Live" (Chandra et al.,
+2007) on a log without gaps. ``docs/reference/consensus.md`` describes the trade-offs for users.
 """
 
 from collections.abc import Mapping
@@ -22,64 +21,62 @@ from kvorum_server.types import (
 )
 
 REPLICAS_MAX = 1_000_000
-"""Terms are counted in steps of this, so that people can read them: 3000002 is round 3 of replica
-2. Replica ids are given out one by one, a new one for each move of a group to another node."""
+"""A term is ``round * REPLICAS_MAX + replica``, which is easy to read: 3000002 is round 3 of
+replica 2. Replica ids are sequential, and each move of a group to another node uses a new one.
+"""
 
 
 class Paxos:
-    """See ``Elections`` for what each method means. In the words of this project:
+    """The Multi-Paxos implementation of ``Elections``. Paxos terms map to this code as follows:
 
         ballot                     term: (round, replica) in one number, so that each has one owner
         slot                       index
-        prepare, promise (phase 1) VoteRequest, VoteResponse: once for all places of the log to come
+        prepare, promise (phase 1) VoteRequest, VoteResponse: once for all future log positions
         accept, accepted (phase 2) AppendRequest, AppendResponse: pipelined, as in Raft
 
-    Since terms have owners, quorums of phase 1 need not overlap each other, but only those of phase
-    2: the operator may choose the latter (``quorum.py``).
+    Because each term has one owner, phase 1 quorums need to overlap only phase 2 quorums, not each
+    other. The operator can therefore choose the phase 2 quorum (see ``quorum.py``).
     """
 
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """The smallest term above ``term`` that belongs to ``replica``.
+        """Return the smallest term above `term` that belongs to `replica`.
 
         >>> paxos = Paxos()
         >>> paxos.next_term(0, 2), paxos.next_term(2, 3), paxos.next_term(3, 2)
         (2, 3, 1000002)
         """
-        assert 0 < replica < REPLICAS_MAX, "a term has room for so many owners"
+        assert 0 < replica < REPLICAS_MAX, "the replica id does not fit in a term"
         mine = term - term % REPLICAS_MAX + replica
         return mine if mine > term else mine + REPLICAS_MAX
 
     def told_commit(self, commit: int) -> int:
-        """Up to there the candidate lacks nothing."""
+        """Return `commit`: the candidate's log is complete up to that index."""
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Whether the voter still has all that the candidate may lack.
+        """Return whether the voter still has every entry that the candidate may lack.
 
-        If it has cut what the candidate may lack, it refuses: such a candidate needs a snapshot.
-        Whom Raft would let lead is never refused.
+        If the voter has compacted such entries, the candidate needs a snapshot and is rejected. A
+        candidate that Raft would accept is always accepted.
         """
         is_complete = log.is_up_to_date(request.last_index, request.last_term)
         return is_complete or request.commit >= log.start_index
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """A promise, with the end of the voter's log.
-
-        It promises, durably, not to accept anything of an older term.
-        """
+        """Return a promise not to accept older terms, with the voter's last log position."""
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Leads, if no voter's log goes further; else takes over that log first.
+        """Become the leader, after first fetching the most up-to-date voter's log if necessary.
 
-        What was chosen in an older term is on a quorum of phase 2, which shares a voter with every
-        quorum of phase 1; and the log that ends latest, by term and then by index, holds it.
+        A value chosen in an older term is stored on a phase 2 quorum, which overlaps every phase 1
+        quorum. The most up-to-date log, by term and then index, therefore contains it.
 
-        The new leader proposes everything above what a follower has as its own, closed by a no-op.
-        An acceptance of one place is one of all places before it, so when the no-op is chosen, all
-        is. Because voters accept in order, a log has no holes to be filled.
+        The new leader proposes all entries that a follower lacks, followed by a no-op. Accepting
+        one position accepts all earlier ones, so once the no-op is chosen, all entries are. Voters
+        accept entries in order, so there are no holes to fill.
         """
         log = core.log
         end, voter = max(
@@ -95,15 +92,16 @@ class Paxos:
 
 
 class LogRecovery(Candidate):
-    """Has been elected, and takes over what a voter's log has and its own has not.
+    """An elected candidate that is fetching missing entries from a voter.
 
-    What its own log has instead was never chosen, because the voter's log holds everything that
-    was. So its log is changed at once, like a follower's, and may be left half way: if the voter
-    dies or the time is over, another election decides.
+    The voter's log contains every chosen entry, so conflicting local entries were never chosen. The
+    log is therefore updated in place, like a follower's. Recovery can safely stop halfway: if the
+    voter fails or the timeout expires, another election follows.
 
-    There may be another configuration in what it learns. Its votes have to be a quorum of that one,
-    or it would lead beside the leader of a group that has long had other members. So votes that
-    come late may be needed, and count if the log that is taken over holds all that they speak of.
+    The fetched entries may contain a new configuration. The votes must be a quorum of that
+    configuration, or this replica could lead alongside the leader of the group's current members.
+    Late votes may therefore be needed; they count if the voter's log is not ahead of the recovered
+    log.
     """
 
     __slots__ = ("_asked", "_end", "_voter")
@@ -121,10 +119,10 @@ class LogRecovery(Candidate):
         self._end = end
         """Term and index of the voter's last entry."""
         self._asked = (0, 0)
-        """The place that was asked for last."""
+        """The most recently requested position."""
 
     def tick(self) -> bool:
-        """Asks again, since a message may be lost; campaigns anew when the time is over."""
+        """Resend the request in case it was lost, or campaign again after the timeout."""
         core = self.core
         if core.elapsed >= core.timeout:
             return super().tick()
@@ -134,26 +132,26 @@ class LogRecovery(Candidate):
         return False
 
     def ask(self, index: int, term: int) -> None:
-        """Wants what follows the last place up to ``index`` where both logs may agree."""
+        """Request the entries after the last position up to `index` where the logs may match."""
         self._asked = (index, term)
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Takes in pieces of the voter's log; leads when the last one is durable."""
+        """Merge the voter's entries, and become the leader once the last one is durable."""
         match message:
             case LogResponse() if source == self._voter:
-                self._take_over(message)
+                self._merge_response(message)
             case VoteResponse() if source == self.core.replica:
                 self.votes[source] = message
                 self._lead()
             case VoteResponse() if message.granted:
-                # Whose log goes further may hold what was chosen by members we do not know yet.
+                # A voter with a later log may have entries chosen by members not yet known here.
                 if (message.last_term, message.last_index) <= self._end:
                     self.votes[source] = message
             case _:
                 super().step(source, message)
 
-    def _take_over(self, response: LogResponse) -> None:
+    def _merge_response(self, response: LogResponse) -> None:
         core = self.core
         log = core.log
         if response.previous_index > log.last_index:
@@ -161,7 +159,7 @@ class LogRecovery(Candidate):
             return
         if log.term_of(response.previous_index) != response.previous_term:
             common = log.agreement(response.previous_index, response.previous_term)
-            if common != self._asked:  # else the voter has cut its log since it has voted
+            if common != self._asked:  # else the voter compacted its log after voting
                 self.ask(*common)
             return
         log.merge(response.entries, core.commit)
@@ -174,11 +172,11 @@ class LogRecovery(Candidate):
             self.ask(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Our own vote has come back, so what it says of our log is durable."""
+        """Finish recovery. The replica's own vote has arrived, so the recovered log is durable."""
         core = self.core
         own = self.votes[core.replica]
         complete = (own.last_term, own.last_index) >= self._end
-        assert complete, "the vote of the candidate came back before anybody was asked"
+        assert complete, "the candidate's own vote arrived before its log was recovered"
         if can_elect(core.log.configuration, self.votes):
             core.become_leader()
         elif core.may_campaign():

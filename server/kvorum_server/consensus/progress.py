@@ -1,4 +1,4 @@
-"""What a leader knows of one follower, and how fast it may send to it."""
+"""A leader's replication state and flow control for one follower."""
 
 import enum
 from collections import deque
@@ -6,17 +6,20 @@ from dataclasses import dataclass, field
 
 
 class ProgressState(enum.Enum):
-    """How a follower is fed.
+    """How the leader replicates to a follower.
 
         PROBE ------ a request was accepted ------> REPLICATE
-          ^  <----- a request was refused ---------   |
+          ^  <----- a request was rejected --------   |
           |                                           |
-          +-- failed --  SNAPSHOT  <-- needs entries that are cut (from either)
+          +-- failed --  SNAPSHOT  <-- needs compacted entries (from either state)
 
-    *PROBE*: where the logs agree is a guess; one request at a time tests it, repeated with each
-    heartbeat answer in case it was lost. *REPLICATE*: the guess holds; requests are pipelined,
-    ``next_index`` runs ahead of the answers, at most ``append_inflight_max`` requests are under
-    way. *SNAPSHOT*: nothing can be sent from the log until the snapshot is installed.
+    *PROBE*: the position where the logs match is unknown. One request at a time tests a guess, and
+    it is resent after each heartbeat response in case it was lost.
+
+    *REPLICATE*: the position is known. Requests are pipelined: ``next_index`` runs ahead of the
+    responses, with at most ``append_inflight_max`` requests in flight.
+
+    *SNAPSHOT*: no entries can be sent until the snapshot is installed.
     """
 
     PROBE = "probe"
@@ -26,42 +29,43 @@ class ProgressState(enum.Enum):
 
 @dataclass(slots=True)
 class Progress:
-    """One follower of a leader, for the leader's term.
+    """The state of one follower during the leader's term.
 
-    ``matched`` is a promise of the follower, bound to the leader's term: durable there, and equal
-    to our log. It never falls, whatever is lost, repeated or overtaken on the way, and
-    ``next_index`` never falls to it or below.
+    ``matched`` is the index up to which the follower has confirmed, in this term, that its log is
+    durable and matches the leader's. It never decreases, even if messages are lost, duplicated or
+    reordered. ``next_index`` is always greater than ``matched``.
     """
 
     next_index: int
     """The first entry of the next request."""
     heard_at: int
-    """The leader's tick at which the follower was last heard of, or the term began."""
+    """The leader's tick at the follower's last response, or at the start of the term."""
     has_answered: bool = False
     is_learner: bool = False
     matched: int = 0
     state: ProgressState = ProgressState.PROBE
     probing: bool = False
-    """PROBE only: the request that tests the guess is under way."""
+    """PROBE only: whether a probe is in flight."""
     lost_probes: int = 0
-    """PROBE only: how many in a row were not answered, although the follower is heard."""
+    """PROBE only: consecutive probes without a response, although heartbeats get one."""
     inflight: deque[int] = field(default_factory=deque)
-    """REPLICATE only: the last index of every request under way, ascending."""
+    """REPLICATE only: the last index of each request in flight, in ascending order."""
     told_commit: int = 0
-    """The commit index that the follower has learned if nothing was lost."""
+    """The highest commit index sent to the follower."""
     sent_at: int = 0
-    """The follower's own time in its newest heartbeat answer."""
+    """The follower's clock in its latest heartbeat response."""
     asked_at: int = 0
-    """What ``sent_at`` was when the read round under way began."""
+    """The value of ``sent_at`` when the current read round started."""
     vouched_at: int = 0
-    """What it was when the last confirmed round began: we led at that time or later."""
+    """``asked_at`` of the last confirmed round. This replica was the leader at or after that time.
+    """
     disk_full: bool = False
     watched: bool = False
     rebuilding: bool | None = None
-    """Whether it has lost its state; None: it has not said so in this term."""
+    """Whether the follower has lost its state; None if it has not reported in this term."""
 
     def may_send(self, inflight_max: int) -> bool:
-        """Whether another request may go out now."""
+        """Return whether another request may be sent now."""
         match self.state:
             case ProgressState.PROBE:
                 return not self.probing
@@ -71,9 +75,9 @@ class Progress:
                 return False
 
     def sent(self, last_index: int) -> None:
-        """A request with entries up to ``last_index`` has gone out (none: ``next_index - 1``)."""
+        """Record a sent request that ends at `last_index` (``next_index - 1`` if it is empty)."""
         assert self.state is not ProgressState.SNAPSHOT, "nothing is sent during a snapshot"
-        assert last_index >= self.next_index - 1, "requests go forward"
+        assert last_index >= self.next_index - 1, "requests must be sent in log order"
         if self.state is ProgressState.PROBE:
             self.probing = True
         else:
@@ -81,13 +85,13 @@ class Progress:
             self.inflight.append(last_index)
 
     def accepted(self, matched: int, log_start: int) -> bool:
-        """The follower holds everything up to ``matched``: is that news?
+        """Record that the follower's log matches up to `matched`. Return whether that is new.
 
-        News or the answer to the probe moves on to REPLICATE, unless the entries that follow are
-        cut.
+        Progress, or a response to the probe, switches to REPLICATE unless the next entries are
+        compacted.
         """
-        news = matched > self.matched
-        if not news and not (matched == self.matched and self.state is ProgressState.PROBE):
+        advanced = matched > self.matched
+        if not advanced and not (matched == self.matched and self.state is ProgressState.PROBE):
             return False
         self.matched = matched
         self.next_index = max(self.next_index, matched + 1)
@@ -96,13 +100,13 @@ class Progress:
         if self.state is not ProgressState.REPLICATE and matched >= log_start:
             self._become(ProgressState.REPLICATE)
             self.next_index = matched + 1
-        assert self.matched < self.next_index, "what is matched is not sent again"
-        return news
+        assert self.matched < self.next_index, "next_index must be greater than matched"
+        return advanced
 
     def refused(self, refused_index: int, agreement: int) -> None:
-        """The request after ``refused_index`` did not fit; the logs may agree at ``agreement``.
+        """Handle a rejected append after `refused_index`. The logs may match at `agreement`.
 
-        An old refusal is recognised: everything up to ``matched`` fits, and a probe has one answer.
+        Stale rejections are ignored: those up to ``matched``, and those not for the current probe.
         """
         match self.state:
             case ProgressState.PROBE:
@@ -115,13 +119,13 @@ class Progress:
             self.become_probe(max(self.matched, min(refused_index - 1, agreement)) + 1)
 
     def become_probe(self, next_index: int) -> None:
-        """Looks for the place where the logs agree; ``next_index`` is the next guess."""
-        assert next_index > self.matched, "the guess never goes back behind what is known"
+        """Switch to PROBE, with `next_index` as the next guess."""
+        assert next_index > self.matched, "next_index must be greater than matched"
         self._become(ProgressState.PROBE)
         self.next_index = next_index
 
     def become_snapshot(self) -> None:
-        """The follower needs entries that are cut: it waits for a snapshot."""
+        """Switch to SNAPSHOT, because the follower needs compacted entries."""
         assert self.state is not ProgressState.SNAPSHOT, "one snapshot at a time"
         self._become(ProgressState.SNAPSHOT)
 
@@ -132,9 +136,9 @@ class Progress:
         self.inflight.clear()
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the progress contradicts itself."""
+        """Raise AssertionError if the internal state is inconsistent."""
         assert self.matched < self.next_index
-        assert list(self.inflight) == sorted(self.inflight), "requests go forward"
+        assert list(self.inflight) == sorted(self.inflight), "requests must be in log order"
         assert not self.inflight or self.state is ProgressState.REPLICATE
         assert not self.inflight or self.matched < self.inflight[0]
         assert not self.probing or self.state is ProgressState.PROBE

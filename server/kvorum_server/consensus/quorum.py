@@ -1,10 +1,9 @@
-"""Quorums: the one place that knows how many is enough.
+"""All quorum calculations.
 
-While a configuration is joint (Raft paper, section 6) a decision needs a quorum of the incoming
-*and* of the outgoing voters, each counted by itself: an election, a commit, a read round and the
-leader's own check that it still has followers all ask here, so none of them can forget the second
-half. Learners never count. An empty set of voters has no quorum at all: a replica that knows of no
-configuration decides nothing.
+In a joint configuration (Raft paper, section 6), a decision needs a quorum of the incoming voters
+*and* a quorum of the outgoing voters. Elections, commits, read rounds and check-quorum all use this
+module, so none of them can omit the second half. Learners never count. An empty set of voters has
+no quorum, so a replica without a configuration cannot decide anything.
 """
 
 import enum
@@ -15,7 +14,7 @@ from kvorum_server.types import Configuration, ReplicaId
 
 
 class ElectionOutcome(enum.Enum):
-    """How an election stands."""
+    """The state of an election."""
 
     OPEN = "open"
     WON = "won"
@@ -23,7 +22,7 @@ class ElectionOutcome(enum.Enum):
 
 
 def majority(voters: int) -> int:
-    """The smallest number that is more than half of ``voters``.
+    """Return the smallest number that is more than half of `voters`.
 
     >>> [majority(voters) for voters in (1, 2, 3, 4, 5)]
     [1, 2, 2, 3, 3]
@@ -32,24 +31,24 @@ def majority(voters: int) -> int:
 
 
 def write_quorum(configuration: Configuration, voters: int) -> int:
-    """How many of so many voters make an entry durable.
+    """Return how many of `voters` are needed to commit an entry.
 
-    Read rounds and the leader's check that it still has followers need as many.
+    Read rounds and check-quorum need the same number.
     """
     return min(configuration.write_quorum, voters) or majority(voters)
 
 
 def election_quorum(configuration: Configuration, voters: int) -> int:
-    """How many of so many voters make a leader: as many as leave no write quorum without one.
+    """Return how many of `voters` are needed to elect a leader.
 
-    Where majorities write, majorities elect, also among an even number: a term of Raft belongs to
-    nobody, so two elections must overlap.
+    A committed entry survives because every election quorum overlaps every write quorum. If the
+    write quorum is a majority, so is the election quorum, even for an even number of voters: a Raft
+    term has no owner, so two elections must also overlap each other.
 
-    What keeps a committed entry from being lost is that those who made it durable share a replica
-    with those who elect the next leader. Two majorities do. Multi-Paxos needs no more than that, so
-    there an operator may choose the write quorum W; of N voters N - W + 1 then make an election
-    quorum (Howard, Malkhi and Spiegelman, "Flexible Paxos", 2016). Both numbers hold in each half
-    of a joint configuration, so they may change with the number of voters.
+    Multi-Paxos needs only the first overlap. An operator can therefore choose the write quorum W,
+    and N - W + 1 of N voters form an election quorum (Howard, Malkhi and Spiegelman, "Flexible
+    Paxos", 2016). Both numbers apply to each half of a joint configuration, so they can change with
+    the number of voters.
 
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     >>> write_quorum(five, 5), election_quorum(five, 5)
@@ -61,14 +60,14 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
 
 
 def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
-    """The sets of voters that must agree, each by its own quorum: one, or two while joint."""
+    """Return the voter sets that each need a quorum: two if joint, otherwise one."""
     if configuration.is_joint:
         return (configuration.voters, configuration.outgoing)
     return (configuration.voters,)
 
 
 def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Whether ``replicas`` hold a write quorum in every half.
+    """Return whether `replicas` contain a write quorum of every half.
 
     >>> joint = Configuration((3, 4, 5), (1, 2, 3), learners=(), members=(), next_replica=6)
     >>> has_quorum(joint, {3, 4, 5}), has_quorum(joint, {2, 3, 4})
@@ -81,7 +80,7 @@ def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) ->
 
 
 def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Whether ``replicas`` hold an election quorum in every half."""
+    """Return whether `replicas` contain an election quorum of every half."""
     return all(
         _count(half, replicas) >= election_quorum(configuration, len(half))
         for half in halves(configuration)
@@ -89,18 +88,18 @@ def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> 
 
 
 def can_serve(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Whether ``replicas``, and no others, could elect a leader and commit under it."""
+    """Return whether `replicas` alone could elect a leader and commit entries."""
     return can_elect(configuration, replicas) and has_quorum(configuration, replicas)
 
 
 def keeps_serving(
     before: Configuration, after: Configuration, replicas: Collection[ReplicaId]
 ) -> bool:
-    """Whether a group with ``replicas``, and no others, loses nothing by a change of its members.
+    """Return whether a membership change keeps the group available with only `replicas` alive.
 
-    It has to be able to commit, and to elect a leader if it could before. With a small write quorum
-    a leader may write on although too few are left to elect another one. Then the change that ends
-    this must not wait for those who may never come back.
+    The group must be able to commit, and to elect a leader if it could before. With a small write
+    quorum, a leader can keep writing although too few replicas remain to elect another. The change
+    that repairs this must not wait for replicas that may never return.
 
     >>> from dataclasses import replace
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
@@ -116,7 +115,7 @@ def keeps_serving(
 
 
 def has_majority(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Whether ``replicas`` are more than half of every half: there is no second set like it."""
+    """Return whether `replicas` are a majority of every half. Any two such sets overlap."""
     return all(_count(half, replicas) >= majority(len(half)) for half in halves(configuration))
 
 
@@ -125,8 +124,7 @@ def _count(half: tuple[ReplicaId, ...], replicas: Collection[ReplicaId]) -> int:
 
 
 def quorum_index(configuration: Configuration, matched: Mapping[ReplicaId, int]) -> int:
-    """The highest index that a quorum holds, when replica ``r`` holds everything up to
-    ``matched[r]``.
+    """Return the highest index stored on a quorum, given each replica's `matched` index.
 
     >>> quorum_index(Configuration.initial((11, 22, 33)), {1: 7, 2: 5, 3: 2})
     5
@@ -146,20 +144,20 @@ def _half_index(half: tuple[ReplicaId, ...], quorum: int, matched: Mapping[Repli
 
 @dataclass(slots=True)
 class Tally:
-    """The answers to one election or pre-vote; the first answer of a replica counts."""
+    """The responses in one election or pre-vote. Only a replica's first response counts."""
 
     granted: set[ReplicaId] = field(default_factory=set)
     refused: set[ReplicaId] = field(default_factory=set)
 
     def record(self, replica: ReplicaId, granted: bool) -> None:
-        """Takes in an answer; a repeated one changes nothing."""
+        """Record a response, unless `replica` has already responded."""
         if replica not in self.granted and replica not in self.refused:
             (self.granted if granted else self.refused).add(replica)
-        assert not self.granted & self.refused, "a replica has answered both yes and no"
+        assert not self.granted & self.refused, "a replica both granted and rejected the vote"
 
     def outcome(self, configuration: Configuration) -> ElectionOutcome:
-        """WON with a quorum of grants; LOST once refusals leave no quorum to hope for."""
+        """Return WON if a quorum granted, LOST if no quorum is possible any more, else OPEN."""
         if can_elect(configuration, self.granted):
             return ElectionOutcome.WON
-        hopeful = configuration.all_voters() - self.refused
-        return ElectionOutcome.OPEN if can_elect(configuration, hopeful) else ElectionOutcome.LOST
+        possible = configuration.all_voters() - self.refused
+        return ElectionOutcome.OPEN if can_elect(configuration, possible) else ElectionOutcome.LOST

@@ -1,10 +1,9 @@
-"""Raft: only who holds everything that is committed may lead.
+"""Raft: only a replica that has every committed entry can become the leader.
 
-A voter refuses a candidate whose log is behind its own (Raft paper, 5.4.1). A committed entry is on
-a quorum, a leader has the votes of a quorum, and the two share a voter: so a leader lacks nothing
-and no entry has to travel in an election. The price is that a candidate may have to stand back, and
-that two who ask at the same time can split the votes of a term. All else is in
-``consensus_core.py``.
+A voter rejects a candidate whose log is behind its own (Raft paper, 5.4.1). A committed entry is
+stored on a quorum, which overlaps the quorum that elects the leader. The leader therefore has every
+committed entry, and elections transfer no entries. In exchange, some candidates cannot win, and two
+concurrent candidates can split the vote. The rest of the protocol is in ``core.py``.
 """
 
 from collections.abc import Mapping
@@ -15,26 +14,26 @@ from kvorum_server.types import PreVoteRequest, ReplicaId, VoteRequest, VoteResp
 
 
 class Raft:
-    """See ``Elections`` for what each method means."""
+    """The Raft implementation of ``Elections``."""
 
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Terms belong to nobody: one more."""
+        """Return ``term + 1``. Any replica may campaign in any term."""
         return term + 1
 
     def told_commit(self, commit: int) -> int:
-        """Voters compare where logs end."""
+        """Return 0, because voters only compare last log positions."""
         return 0
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Whether the candidate's log is at least as complete as the voter's."""
+        """Return whether the candidate's log is at least as up to date as the voter's."""
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """The voter has judged: there is nothing more to say."""
+        """Return a vote without a log position, since the voter has already compared the logs."""
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Leads at once."""
+        """Become the leader immediately."""
         core.become_leader()

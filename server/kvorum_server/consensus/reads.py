@@ -1,8 +1,8 @@
 """Read-index rounds: linearizable reads without a log entry (Ongaro's thesis, section 6.4).
 
-A leader may not know that it has been deposed. Before it serves a read it therefore notes its
-commit index and asks a quorum, with a heartbeat, whether it still leads; once they have answered, a
-state that has applied that index contains every write acknowledged before the read arrived.
+A leader may have been deposed without knowing it. Before it serves a read, it records its commit
+index and confirms its leadership with a heartbeat to a quorum. Once the quorum has responded and
+that index is applied, the state contains every write acknowledged before the read arrived.
 """
 
 from dataclasses import dataclass, field
@@ -14,89 +14,85 @@ from kvorum_server.types import NO_ROUND, Configuration, ReadRound, ReplicaId
 
 @dataclass(slots=True)
 class ReadRounds:
-    """The reads of one replica, over all of its leaderships since it was started.
+    """The read rounds of one replica, across all its terms since the process started.
 
-    One round is under way at a time, and the reads that arrive meanwhile share the next one: under
-    load a round serves a whole batch. Every heartbeat repeats the round, so a lost one costs no
-    more than the wait for the next.
+    One round is in flight at a time. Reads that arrive meanwhile share the next round, so under
+    load one round serves a batch. Every heartbeat carries the current round, so a lost heartbeat
+    only delays the round until the next one.
     """
 
     boot: int
     counter: int = 0
     round: ReadRound = NO_ROUND
-    """The round under way, NO_ROUND when there is none."""
+    """The round in flight, or NO_ROUND."""
     index: int = 0
-    """The leader's commit index when the newest round began."""
+    """The leader's commit index when the latest round started."""
     confirmers: frozenset[ReplicaId] = frozenset()
-    """Who has confirmed the last round with reads, and so will soonest confirm the next one."""
+    """The replicas that confirmed the last round with reads, and so are likely the fastest."""
     _waiting: list[int] = field(default_factory=list)
-    _asking: list[int] = field(default_factory=list)
+    _in_flight: list[int] = field(default_factory=list)
     _acknowledged: set[ReplicaId] = field(default_factory=set)
 
     def queue(self, token: int) -> None:
-        """Takes in a read; the next round to start will carry it.
-
-        It joins only a round whose heartbeats are sent after it arrived.
-        """
+        """Queue a read for the next round, whose heartbeats are sent after the read arrived."""
         self._waiting.append(token)
 
     def can_start(self) -> bool:
-        """Whether reads wait and no round is under way.
+        """Return whether reads are queued and no round with reads is in flight.
 
-        A round without reads does not keep them waiting, they replace it. It costs nothing, since
-        heartbeats go out anyway: with it a leader makes sure that it still leads, and can vouch for
-        the state of its followers (bounded staleness).
+        A new round replaces a round without reads. The leader runs such rounds on its regular
+        heartbeats to confirm the freshness of its followers (bounded staleness).
         """
-        return bool(self._waiting) and not self._asking
+        return bool(self._waiting) and not self._in_flight
 
     @property
     def has_reads(self) -> bool:
-        """Whether reads wait for the round under way."""
-        return bool(self._asking)
+        """Whether the round in flight has any reads."""
+        return bool(self._in_flight)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Opens a round for all waiting reads; the leader's own agreement is in it.
+        """Start a round for all queued reads, with the leader's own acknowledgement counted.
 
-        The leader has committed an entry of its own term: before that its commit index may be older
-        than what its predecessor acknowledged (etcd issue 7331).
+        The leader must have committed an entry of its own term. Before that, its commit index may
+        be behind what its predecessor acknowledged (etcd issue 7331).
         """
-        assert not self._asking, "one round with reads at a time"
+        assert not self._in_flight, "one round with reads at a time"
         self.counter += 1
         self.round = ReadRound(self.boot, self.counter)
-        self._asking, self._waiting = self._waiting, []
+        self._in_flight, self._waiting = self._waiting, []
         self.index = commit
         self._acknowledged = {leader}
-        assert self.counter != NO_ROUND.counter, "a round is never mistaken for no round"
+        assert self.counter != NO_ROUND.counter, "a round must differ from NO_ROUND"
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """A replica has answered a heartbeat that carried ``round``; other rounds are over.
+        """Record the response of `replica` to a heartbeat for `round`. Ignore earlier rounds.
 
-        A round is known by the leader's boot and a counter that never restarts within a boot, so no
-        answer to an earlier round, term or process can confirm it (etcd issue 20418 and its
-        relatives).
+        A round is identified by the leader's boot number and a counter that never resets within a
+        boot. A response to an earlier round, term or process therefore cannot confirm it (etcd
+        issue 20418 and related issues).
         """
         if self.round is not NO_ROUND and round == self.round:
             self._acknowledged.add(replica)
 
     def confirmed(self, configuration: Configuration) -> list[ReadReady]:
-        """The reads of the round, if a quorum has answered; this ends the round."""
+        """If a quorum has responded, end the round and return its reads."""
         if self.round is NO_ROUND or not has_quorum(configuration, self._acknowledged):
             return []
-        if self._asking:
+        if self._in_flight:
             self.confirmers = frozenset(self._acknowledged)
-        served = [ReadReady(token, self.index) for token in self._asking]
+        served = [ReadReady(token, self.index) for token in self._in_flight]
         self._end()
         return served
 
     def refuse_all(self) -> list[ReadReady]:
-        """Leadership is lost: no read that is queued or under way may be served."""
-        refused = [ReadReady(token, None) for token in self._asking + self._waiting]
+        """Reject all queued and in-flight reads, because leadership was lost."""
+        refused = [ReadReady(token, None) for token in self._in_flight + self._waiting]
         self._end()
         self._waiting = []
         return refused
 
     def _end(self) -> None:
         self.round = NO_ROUND
-        self._asking = []
+        self._in_flight = []
         self._acknowledged = set()

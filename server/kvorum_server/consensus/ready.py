@@ -1,8 +1,9 @@
-"""What a ``ConsensusCore`` gives to its caller, and what the caller owes it.
+"""The output of a ``ConsensusCore``, and the caller's obligations.
 
-A core is fed (``tick``, ``step``, ``propose``, ``read``, ``appended``...) and drained (``ready``).
-It does no I/O, reads no clock and draws no random number of its own. The caller obeys one rule:
-*what a Ready says must be durable is durable before what that Ready says must wait is sent.*
+The caller provides input (``tick``, ``step``, ``propose``, ``read``, ``appended``...) and collects
+output with ``ready``. The core does no I/O and has no clock or random source of its own. The caller
+must follow one rule: *a Ready's entries and hard state must be durable before its
+``messages_after_append`` are sent.*
 """
 
 import enum
@@ -13,7 +14,7 @@ from kvorum_server.types import Configuration, ConsensusMessage, Entry, HardStat
 
 
 class Role(enum.Enum):
-    """What a replica is at present. Learners replicate and never vote or campaign."""
+    """The role of a replica. Learners receive the log but never vote or campaign."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -22,10 +23,10 @@ class Role(enum.Enum):
 
 
 class Randomness(Protocol):
-    """Where election timeouts come from: a ``random.Random``, seeded in the simulator."""
+    """The source of election timeouts: a ``random.Random``, which the simulator seeds."""
 
     def randrange(self, start: int, stop: int, /) -> int:
-        """An integer in [start, stop)."""
+        """Return an integer in [start, stop)."""
         ...
 
 
@@ -39,7 +40,7 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class RoleChange:
-    """A change worth a log line: who became what, in which term, led by whom, and why."""
+    """A role change to log, with the term, the leader and the reason."""
 
     role: Role
     term: int
@@ -53,30 +54,34 @@ class Ready:
 
     hard_state: HardState | None = None
     entries: list[Entry] = field(default_factory=list)
-    """For the write-ahead log, with ``hard_state`` as one write, in the order of the Readys. When
-    it is durable the caller says ``appended(index, term)`` of the last entry, if there was any."""
+    """Entries to write to the write-ahead log together with ``hard_state``, in Ready order. Once
+    they are durable, the caller calls ``appended(index, term)`` for the last entry, if any.
+    """
     messages: list[tuple[ReplicaId, ConsensusMessage]] = field(default_factory=list)
-    """These may leave at once: a leader replicates in parallel with its own fsync."""
+    """Messages to send immediately. A leader replicates in parallel with its own fsync."""
     messages_after_append: list[tuple[ReplicaId, ConsensusMessage]] = field(default_factory=list)
-    """These leave when the write of this Ready is durable and ``appended`` was said, unless the
-    term has changed since. A Ready that makes no write has them wait for the last write given
-    before it; they leave at once when that one is durable already. One that is addressed to the
-    replica itself is stepped back into it: a candidate's vote for itself is a promise like any
-    other."""
+    """Messages to send once this Ready's write is durable and ``appended`` has been called.
+
+    They are dropped if the term has changed by then. If this Ready has no write, they wait for the
+    latest earlier write, or are sent immediately if that is already durable. A message addressed to
+    the replica itself, such as a candidate's own vote, is passed to ``step``.
+    """
     committed: list[Entry] = field(default_factory=list)
-    """Committed *and* durable here, each once, in order. After applying them the caller says
-    ``applied(index)``."""
+    """Entries that are committed *and* locally durable, each delivered once and in order. The
+    caller applies them and then calls ``applied(index)``.
+    """
     reads: list[ReadReady] = field(default_factory=list)
     snapshot_targets: list[ReplicaId] = field(default_factory=list)
-    """Replicas that need entries which the log no longer holds: send them a snapshot.
+    """Replicas that need a snapshot, because the entries that they lack are compacted.
 
-    It has arrived when ``matched`` of the replica reaches its index; a transfer that does not get
-    there in time is reported with ``snapshot_failed``."""
+    A transfer is complete when the replica's ``matched`` reaches the snapshot's index. The caller
+    reports a transfer that times out with ``snapshot_failed``.
+    """
     transitions: list[RoleChange] = field(default_factory=list)
 
 
 class ProposeRefusal(enum.Enum):
-    """Why a proposal was not appended. Nothing was logged: the client may try elsewhere."""
+    """Why a proposal was rejected. Nothing was appended, so the client can safely retry."""
 
     NOT_LEADER = "not leader"
     TRANSFERRING = "leadership is being handed over"
@@ -103,14 +108,17 @@ class Status:
     """On the leader: the highest index known durable on each replica; else empty."""
     log_bytes: int
     fresh_at: int = 0
-    """On a follower: its own time (see ``ConsensusCore.at``) at which it sent the newest heartbeat
-    answer that the leader of this term has vouched for: a read round that began after the answer
-    arrived was confirmed, and all that was committed then is applied here. So the state has
-    everything that was committed before that time, by whatever leader. 0 = none yet."""
+    """On a follower: a local time (see ``ConsensusCore.at``) such that the state contains
+    everything that any leader had committed before it; 0 = none yet.
+
+    This is the send time of the latest heartbeat response for which the current leader then
+    confirmed a read round, and whose commit index is applied here.
+    """
     heard_replicas: frozenset[ReplicaId] = frozenset()
-    """On the leader: itself and the replicas that have answered it lately. Who is dead or cut off
-    without a word is missing after an election timeout, while its connection may stand for long."""
+    """On the leader: itself and the replicas that responded recently. A crashed or partitioned
+    replica drops out after an election timeout, even if its connection remains open.
+    """
     full_replicas: frozenset[ReplicaId] = frozenset()
     """On the leader: the replicas (itself included) that reported a full disk."""
     roomy_replicas: frozenset[ReplicaId] = frozenset()
-    """On the leader: the others that reported, in this term, a disk that is not full."""
+    """On the leader: the followers that reported free disk space in this term."""
