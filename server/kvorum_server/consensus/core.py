@@ -342,7 +342,9 @@ class ConsensusCore:
         return True
 
     def lose_state(self) -> None:
-        """Mark the state as lost or corrupt. Sets ``rebuilding`` until ``rebuild`` or ``install``."""
+        """Mark the state as lost or corrupt. Sets ``rebuilding`` until ``rebuild``
+        or ``install``.
+        """
         self.rebuilding = True
         self.step_down()
         if isinstance(self.state, Candidate):

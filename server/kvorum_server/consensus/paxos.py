@@ -140,7 +140,7 @@ class LogRecovery(Candidate):
         """Merge the voter's entries, and become the leader once the last one is durable."""
         match message:
             case LogResponse() if source == self._voter:
-                self._merge_response(message)
+                self._take_over(message)
             case VoteResponse() if source == self.core.replica:
                 self.votes[source] = message
                 self._lead()
@@ -151,7 +151,7 @@ class LogRecovery(Candidate):
             case _:
                 super().step(source, message)
 
-    def _merge_response(self, response: LogResponse) -> None:
+    def _take_over(self, response: LogResponse) -> None:
         core = self.core
         log = core.log
         if response.previous_index > log.last_index:

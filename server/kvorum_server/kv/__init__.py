@@ -1,7 +1,8 @@
 """The state machine of a partition: a multi-version key-value map with exactly-once sessions.
 
-Bottom-up: ``rows`` (what stands on disk), ``refusal`` (an expected no), ``mvcc`` (writes),
-``history`` (reads of the past), ``scan`` (sliced range reads), ``compaction`` (forgetting),
-``session`` (exactly once), ``txn`` (one atomic step of many operations), ``admission`` (what never
-enters the log), ``machine`` (the whole).
+The main modules, from the bottom up: ``rows`` (stored format), ``refusal`` (expected errors),
+``mvcc`` (writes), ``history`` (reads at past revisions), ``scan`` (sliced range reads),
+``compaction`` (removal of old revisions), ``session`` (deduplication), ``txn`` (atomic
+multi-operation commands), ``admission`` (validation before logging) and ``machine`` (which combines
+them).
 """

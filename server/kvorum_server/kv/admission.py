@@ -1,9 +1,9 @@
-"""What never enters the log.
+"""Validation of commands before they enter the log.
 
-The leader looks at every submission before it appends it: a command that breaks a limit, names a
-reserved key or contradicts itself is refused here, with a typed error, and costs no entry. The
-verdict is a function of the submission and Config alone, so it can be given again anywhere. What it
-guarantees, apply does not check again; but apply stays deterministic for whatever it is given.
+The leader checks every submission before it appends it. A command that exceeds a limit, uses a
+reserved key or is self-contradictory is rejected with a typed error and is never logged. The result
+depends only on the submission and Config, so every node reaches the same one. Apply does not repeat
+these checks, but it is deterministic for any input.
 """
 
 from collections.abc import Callable, Iterable
@@ -42,19 +42,19 @@ TRANSACTION_NUMBER_BYTES = 16
 
 
 class Admission:
-    """The limits of one node, ready to be applied.
+    """Validates submissions against a node's limits.
 
-    Keys that begin with a zero byte are reserved: with a letter after it they belong to the recipes
-    of client libraries (locks, queues...), all others to the system. A *range* may still begin
-    anywhere, so that "everything from the first key" can be said.
+    Keys that start with a zero byte are reserved. If a letter follows, they belong to client
+    library recipes (locks, queues...); otherwise they belong to the system. A *range* may start
+    anywhere, so that it can cover the whole key space.
 
-    The rule against writing a key twice is etcd's: within the operations that one branch of a
-    transaction may run, nested transactions with both their branches included, no key is put twice
-    and none is both put and deleted. An increment is a put.
+    The rule against duplicate writes is etcd's. Among the operations of one txn branch, including
+    both branches of nested txns, no key may be put twice, or both put and deleted. An increment
+    counts as a put.
 
-    A cluster with several partitions refuses keys whose token is that of another one. No key ever
-    changes its partition, so what was right here is right for ever and apply need not look again.
-    Ranges may lie in many partitions: each answers for its own keys.
+    With several partitions, a key whose token belongs to another partition is rejected. Keys never
+    move between partitions, so apply need not check again. A range may span partitions; each
+    partition handles its own keys.
 
     >>> admission = Admission(Config())
     >>> admission.admit(Submission(put=Put(key=b"greeting", value=b"hello"))) is None
@@ -74,33 +74,33 @@ class Admission:
             "delete_range": self._delete_range,
             "txn": self._txn,
             "increment": self._increment,
-            "compact": _anything,
-            "hash_state": _anything,
-            "session_open": _anything,
-            "session_close": _anything,
+            "compact": _always_valid,
+            "hash_state": _always_valid,
+            "session_open": _always_valid,
+            "session_close": _always_valid,
             "lease_grant": self._lease_grant,
-            "lease_revoke": _anything,
+            "lease_revoke": _always_valid,
             "lease_keep_alive": self._lease_keep_alive,
-            "lease_expire": _of_nodes,
+            "lease_expire": _reject_internal,
             "prepare": self._prepare_or_decide,
             "decide": self._prepare_or_decide,
             "pre_commit": _names_transaction,
-            "confirm": _of_nodes,
-            "drop": _of_nodes,
+            "confirm": _reject_internal,
+            "drop": _reject_internal,
             "recover": _names_transaction,
-            "finish": _of_nodes,
-            "settle": _of_nodes,
-            "forget": _of_nodes,
-            "skip_revisions": _of_nodes,
+            "finish": _reject_internal,
+            "settle": _reject_internal,
+            "forget": _reject_internal,
+            "skip_revisions": _reject_internal,
         }
 
     def admit(self, submission: Submission) -> Error | None:
-        """Why this must not be logged; None: it may."""
+        """Return the error that prevents logging `submission`, or None if it is valid."""
         arm = submission.WhichOneof("command")
         check = self._checks.get(arm) if arm is not None else None
         try:
             if check is None:
-                _refuse_arm(arm)
+                _reject_unknown(arm)
             else:
                 check(getattr(submission, arm))
             if submission.HasField("request"):
@@ -110,10 +110,12 @@ class Admission:
         if submission.session and not submission.sequence:
             return _invalid("sequences of a session start at 1").error
         if arm == "prepare" and not submission.session:
-            return _invalid("a transaction needs a session: else it might be prepared twice").error
+            return _invalid(
+                "a transaction needs a session, so that it cannot be prepared twice"
+            ).error
         return None
 
-    # --- One method for each command ---
+    # --- Checks by command ---
 
     def _put(self, put: Put) -> None:
         key, value = put.key, put.value
@@ -121,17 +123,19 @@ class Admission:
         _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
         self._request(len(key) + len(value))
         if put.ignore_value and value:
-            raise _invalid("ignore_value keeps the present value: give none")
+            raise _invalid("ignore_value keeps the current value; omit the value")
         if put.ignore_lease and (put.lease or put.ttl_ms):
-            raise _invalid("ignore_lease keeps the present lease: give none")
+            raise _invalid("ignore_lease keeps the current lease; omit lease and ttl")
         if put.ttl_ms:
             self._ttl(put.ttl_ms)
             if put.lease:
-                raise _invalid("a key with a ttl has a lease of its own: give none")
+                raise _invalid("a key with a ttl gets its own lease; set either lease or ttl")
         if put.sequential and (put.ignore_value or put.ignore_lease):
-            raise _invalid("a sequential put makes a new key: there is nothing to keep")
+            raise _invalid("a sequential put creates a new key; omit ignore_value and ignore_lease")
         if put.sequential and self._tokens is not None and tag_of(key) == key:
-            raise _invalid("the key of a sequential put needs a {tag}, or it may belong elsewhere")
+            raise _invalid(
+                "the key of a sequential put needs a {tag} that determines its partition"
+            )
 
     def _delete(self, delete: Delete) -> None:
         self._key(delete.key)
@@ -139,7 +143,7 @@ class Admission:
     def _delete_range(self, delete: DeleteRange) -> None:
         self._range(delete.key, delete.range_end)
         if not delete.range_end:
-            _refuse_reserved(delete.key)
+            _reject_reserved(delete.key)
 
     def _increment(self, increment: Increment) -> None:
         self._key(increment.key)
@@ -149,7 +153,7 @@ class Admission:
 
     def _lease_grant(self, grant: LeaseGrant) -> None:
         if grant.lease < 0:
-            raise _invalid("the id of a lease is positive; 0 = the group chooses one")
+            raise _invalid("a lease id must be positive, or 0 to let the server choose one")
         self._ttl(grant.ttl_ms)
 
     def _lease_keep_alive(self, renewal: LeaseKeepAlive) -> None:
@@ -163,7 +167,7 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, depth: int) -> int:
-        """Checks every operation and compare; how many there are now."""
+        """Validate all operations and compares, and return `count` plus their number."""
         config = self._config
         _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")
         count += len(txn.compares) + len(txn.success) + len(txn.failure)
@@ -186,7 +190,7 @@ class Admission:
     def _compare(self, compare: Compare) -> None:
         self._range(compare.key, compare.range_end)
         if compare.WhichOneof("target") is None:
-            raise Refusal(ErrorCode.MALFORMED, "a compare names nothing to compare")
+            raise Refusal(ErrorCode.MALFORMED, "a compare has no target")
         if compare.relation not in Compare.Relation.values():
             raise Refusal(ErrorCode.MALFORMED, f"unknown relation {compare.relation}")
 
@@ -207,14 +211,17 @@ class Admission:
             case "lease_keep_alive":
                 self._lease_keep_alive(operation.lease_keep_alive)
             case "lease_revoke":
-                _anything(operation.lease_revoke)
+                _always_valid(operation.lease_revoke)
             case _:
                 raise Refusal(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _transaction_range(self, query: Range) -> None:
         self._range(query.key, query.range_end)
         if query.revision and query.range_end:
-            raise _invalid("a transaction reads the past key by key; read the range with a query")
+            raise _invalid(
+                "a transaction can read only single keys at a past revision; read the range "
+                "with a query"
+            )
 
     def _prepare_or_decide(self, command: Prepare | Decide) -> None:
         _identity(command.transaction)
@@ -223,7 +230,7 @@ class Admission:
         _at_most(limit, "transaction_keys_max", len(command.participants), "participants")
 
     def _part(self, part: TransactionPart) -> None:
-        """Its size, its keys and its writes, each of another key."""
+        """Validate the size and keys of `part`, and that it writes each key at most once."""
         self._request(part.ByteSize())
         count = len(part.reads) + len(part.scans) + len(part.writes)
         limit = self._config.transaction_keys_max
@@ -239,7 +246,7 @@ class Admission:
                     key = operation.put.key
                     self._put(operation.put)
                     if Put(key=key, value=operation.put.value) != operation.put:
-                        raise _invalid("a put of a transaction has a key, a value and no options")
+                        raise _invalid("a put in a transaction accepts only a key and a value")
                 case "delete":
                     key = operation.delete.key
                     self._delete(operation.delete)
@@ -248,7 +255,8 @@ class Admission:
                     self._increment(operation.increment)
                 case _:
                     raise Refusal(
-                        ErrorCode.MALFORMED, "a transaction puts, deletes and increments keys"
+                        ErrorCode.MALFORMED,
+                        "a transaction can write only with put, delete and increment",
                     )
             if key in written:
                 raise _invalid("the transaction writes a key twice")
@@ -260,7 +268,7 @@ class Admission:
         if not key:
             raise _invalid("the key is empty")
         if key.startswith(RESERVED):
-            _refuse_reserved(key)
+            _reject_reserved(key)
         if self._tokens is not None:
             check_token(key, self._tokens)
         size = len(key) + more_bytes
@@ -276,7 +284,7 @@ class Admission:
             )
 
     def _range(self, key: bytes, range_end: bytes) -> None:
-        """Both ends have the size of a key, or of the zero byte above one."""
+        """Validate a range. Each end may be one byte longer than a key, to express key + 0x00."""
         if not key and not range_end:
             raise _invalid("the key is empty")
         if not range_end and self._tokens is not None:
@@ -289,12 +297,12 @@ class Admission:
         _at_most(limit, "request_bytes_max", size, "bytes of request")
 
 
-def _anything(_: object) -> None:
-    """Commands that nothing can be wrong with."""
+def _always_valid(_: object) -> None:
+    """Accept a command that needs no validation."""
 
 
-def _of_nodes(_: object) -> None:
-    raise _invalid("only the nodes of the cluster give this command")
+def _reject_internal(_: object) -> None:
+    raise _invalid("this command is internal; only cluster nodes may send it")
 
 
 def _names_transaction(command: PreCommit | Recover) -> None:
@@ -304,16 +312,16 @@ def _names_transaction(command: PreCommit | Recover) -> None:
 def _identity(transaction: TransactionId) -> None:
     if len(transaction.number) != TRANSACTION_NUMBER_BYTES:
         raise Refusal(
-            ErrorCode.MALFORMED, f"a transaction's number has {TRANSACTION_NUMBER_BYTES} bytes"
+            ErrorCode.MALFORMED, f"a transaction number must have {TRANSACTION_NUMBER_BYTES} bytes"
         )
 
 
-def _refuse_reserved(key: bytes) -> None:
+def _reject_reserved(key: bytes) -> None:
     if key.startswith(RESERVED) and not key[1:2].isalpha():
         raise _invalid("keys that begin with a zero byte are reserved")
 
 
-def _refuse_arm(arm: str | None) -> None:
+def _reject_unknown(arm: str | None) -> None:
     if arm in CATALOG_COMMANDS:
         raise _invalid(f"{arm} is a command of the catalog (group 0)")
     raise Refusal(ErrorCode.MALFORMED, "the submission has no command that this node knows")
@@ -328,16 +336,16 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
         raise Refusal(ErrorCode.LIMIT_EXCEEDED, f"{found} {what} exceed {option} ({limit})")
 
 
-# --- No key is written twice ---
+# --- Duplicate writes ---
 
 _Keys = tuple[bytes, bytes]
-"""The first and the last key that a put may write: the same one, unless it is sequential."""
+"""The first and last key that a put may write. They differ only for a sequential put."""
 
 _Ranges = list[tuple[bytes, bytes]]
 
 
 def _written(branch: Iterable[Operation]) -> tuple[set[_Keys], _Ranges]:
-    """Keys that a branch may put and ranges it may delete; refuses what meets itself."""
+    """Return the keys that `branch` may put and the ranges it may delete. Reject overlaps."""
     deleted: _Ranges = []
     for operation in branch:
         if operation.HasField("delete"):
@@ -368,13 +376,13 @@ def _keys_of(put: Put) -> _Keys:
 
 
 def _add(put: set[_Keys], keys: _Keys, deleted: _Ranges) -> None:
-    if keys in put or any(_meets(start, end, keys) for start, end in deleted):
+    if keys in put or any(_overlaps(start, end, keys) for start, end in deleted):
         raise _invalid("the transaction writes a key twice")
     put.add(keys)
 
 
-def _meets(start: bytes, range_end: bytes, keys: _Keys) -> bool:
-    """Whether a range has any of the keys."""
+def _overlaps(start: bytes, range_end: bytes, keys: _Keys) -> bool:
+    """Return whether the range contains any of `keys`."""
     first, last = keys
     if not range_end:
         return first <= start <= last

@@ -1,24 +1,23 @@
-"""Current rows that were used lately, so that most puts and gets of warm keys ask no engine.
+"""A cache of recently used current rows, so that most puts and gets of hot keys skip the engine.
 
 All partitions of a node share one cache. A row key starts with its space, and only one state
-machine writes a space: every change goes through ``put`` or ``forget`` before the next read, so the
-cache returns what the overlay or the engine would. The rows of a dropped space age out, because a
+machine writes to a space. Every change calls ``put`` or ``forget`` before the next read, so the
+cache agrees with the overlay and the engine. Rows of a dropped space simply age out, because a
 running node never reuses a space.
 """
 
 ROW_OVERHEAD_BYTES = 160
-"""What an entry of the dictionary and two bytes objects cost beside their contents, about."""
+"""Approximate memory overhead of one dictionary entry and two bytes objects."""
 
 
 class RowCache:
-    """At most about ``bytes_max`` of rows by their row key.
+    """A map from row key to row, limited to about ``bytes_max``.
 
-    Two generations instead of a linked list: rows that are used move to the young one; when that is
-    half of the limit it becomes the old one, and the old one, unused since, is dropped as a whole.
-    Costs are two dictionary look-ups at most and no bookkeeping per access.
+    It approximates LRU with two generations. A row that is used moves to the young generation. When
+    that reaches half the limit, it becomes the old generation and the previous old one is dropped.
+    A lookup costs at most two dictionary accesses.
 
-    The limit counts bytes of keys and rows and a flat overhead for each; it is not exact, and need
-    not be.
+    The size is an estimate: the bytes of keys and rows plus a fixed overhead per row.
 
     >>> cache = RowCache(bytes_max=1000)
     >>> cache.put(b"a", b"1"); cache.put(b"b", None)
@@ -35,7 +34,7 @@ class RowCache:
         self._young_bytes = 0
 
     def find(self, key: bytes, missing: bytes | None = None) -> bytes | None:
-        """The row, None when it is known to be absent, ``missing`` when it is not here."""
+        """Return the row, None if it is cached as absent, or `missing` if it is not cached."""
         row = self._young.get(key, missing)
         if row is not missing:
             return row
@@ -45,7 +44,7 @@ class RowCache:
         return row
 
     def put(self, key: bytes, row: bytes | None) -> None:
-        """What the row is now; None: it is gone."""
+        """Cache `row` for `key`. None records that the row does not exist."""
         self._young[key] = row
         self._young_bytes += len(key) + ROW_OVERHEAD_BYTES + (len(row) if row is not None else 0)
         if self._young_bytes > self._bytes_max:
@@ -54,6 +53,6 @@ class RowCache:
             self._young_bytes = 0
 
     def forget(self, key: bytes) -> None:
-        """The row is no longer known."""
+        """Remove `key` from the cache."""
         self._young.pop(key, None)
         self._old.pop(key, None)

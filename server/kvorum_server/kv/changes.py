@@ -1,8 +1,8 @@
-"""What has happened to the items of a group, for those who watch them: one source of events.
+"""The source of watch events for a group.
 
-Every event has a *position*: its revision, and how many events of the same revision came before it.
-Positions are those of the log, equal on every replica and after every restart, so a watch that
-ended anywhere can go on anywhere.
+Every event has a *position*: its revision and its index within that revision. Positions derive from
+the log, so they are the same on every replica and across restarts. A watch can therefore resume on
+any replica.
 """
 
 from collections.abc import Iterator
@@ -14,23 +14,23 @@ from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
 
 Position = tuple[int, int]
-"""A revision, and how many of its events come before."""
+"""A revision and the index of an event within it."""
 
 Change = tuple[Position, bytes, bytes, int]
-"""Position, key, version, and the revision of the version that was there before (0 = none)."""
+"""Position, key, version, and the revision of the previous version (0 = none)."""
 
 
 class Changes:
-    """The events of one group. Looked at between the writing of a turn's rows and the next turn.
+    """The events of one group. Use it only after a turn's rows are written and before the next
+    turn.
 
-    Events are read from the *event* rows, which hold them in order. Those of the turn that has just
-    been are still in memory, as ``mvcc`` has collected them: whoever has had all before them need
-    not read.
+    Events are read in order from the *event* rows. The events of the latest turn are also kept in
+    memory by ``mvcc``, so a watch that is up to date needs no engine read.
 
-    Rows are cleared away at the beginning of a turn, and never beyond the revision that was
-    compacted when the turn before ended. What a turn has compacted is therefore still whole at its
-    end, events and what was there before them: ``oldest_revision`` follows one turn behind. So a
-    watch that has had everything never meets a compaction.
+    Compacted rows are deleted at the start of a turn, and only up to the revision that was
+    compacted at the end of the previous turn. Events and previous versions that a turn compacts are
+    therefore still readable at its end, and ``oldest_revision`` lags by one turn. As a result,
+    compaction never ends a watch that is up to date.
     """
 
     __slots__ = (
@@ -54,24 +54,22 @@ class Changes:
 
     @property
     def next_position(self) -> Position:
-        """Where the first event will be that has not happened yet."""
+        """The position of the next event."""
         return self._versions.revision + 1, 0
 
     def listen(self) -> None:
-        """A turn is over, or somebody begins to watch: from here on events are kept in memory."""
+        """Keep new events in memory. Called after each turn and when the first watch starts."""
         self._versions.recent, self._versions.replaced = [], {}
         self._recent_from = self.next_position
         self.oldest_revision = self._versions.compacted_revision + 1
 
     def ignore(self) -> None:
-        """Nobody watches any more."""
+        """Stop keeping events in memory, because no watches are left."""
         self._versions.recent, self._versions.replaced = None, {}
 
     def since(self, position: Position) -> Iterator[Change]:
-        """All events from a position on, in order; lazily. The position is not older than the
-        oldest.
-        """
-        assert position[0] >= self.oldest_revision, "what was compacted may have been cleared away"
+        """Yield all events from `position` in order. It must not precede ``oldest_revision``."""
+        assert position[0] >= self.oldest_revision, "the position is compacted"
         last_revision = number = 0
         for superseded, key, version in self._read(position):
             revision = mod_revision(version)
@@ -94,11 +92,11 @@ class Changes:
             yield from events(row)
 
     def before(self, change: Change) -> bytes | None:
-        """The version that a change has replaced or deleted; None where there was none."""
+        """Return the version that `change` replaced or deleted, or None if there was none."""
         position, key, _, superseded = change
         if not superseded:
             return None
-        assert superseded < position[0], "no revision changes a key twice"
+        assert superseded < position[0], "a revision changed a key twice"
         recent = self._versions.replaced.get((escape(key), position[0]))
         if recent is not None:
             return recent

@@ -1,9 +1,8 @@
-"""Forgetting: when to compact, and how the space of what was compacted comes back.
+"""When to compact the history, and how to reclaim its space.
 
-Compaction itself is a command in the log and costs nothing: it raises the compacted revision C, and
-reads below it are refused from then on. What no readable revision can see any more is cleared away
-afterwards, in slices, by each replica at its own pace; no log entry says so, and nothing in apply
-may depend on how far it has come.
+Compaction is a cheap log command. It only raises the compacted revision C, and reads below C are
+rejected from then on. Each replica later deletes the unreachable rows in slices, at its own pace.
+This cleanup is not logged, so apply must never depend on its progress.
 """
 
 from collections import deque
@@ -32,20 +31,19 @@ from kvorum_server.storage.rows import (
 )
 
 SAMPLES = 16
-"""How finely the age of revisions is known: to a sixteenth of ``history_age_ms``."""
+"""Revision ages are sampled at intervals of ``history_age_ms / SAMPLES``."""
 
 SLACK = 10
-"""Compaction by count waits until a tenth too many are kept: it should not come every turn."""
+"""Compaction by count waits until the limit is exceeded by 1/SLACK, so that it is infrequent."""
 
 
 class Cleaner:
-    """The clean-up of one space. Its place is in the rows, so a restart goes on where it was.
+    """Deletes the compacted rows of one space. Its cursor is stored, so it resumes after a restart.
 
-    It walks the event rows from the oldest, up to the last entry that lies wholly at or below C,
-    and deletes them. Each event is met once, so clearing costs in proportion to what was written,
-    whatever is overwritten how often. The cursor is a row of its own, in the same write as the
-    deletions; without it, every slice would seek over the tombstones that the engine keeps for the
-    rows deleted before.
+    It deletes event rows from the oldest up to the last entry that is entirely at or below C. Each
+    event is visited once, so the cost is proportional to the number of writes. The cursor row is
+    written together with the deletions. Without it, every slice would have to skip the engine's
+    tombstones for the rows deleted earlier.
     """
 
     __slots__ = (
@@ -66,10 +64,12 @@ class Cleaner:
         self._cleared_revision = 0
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Clears away about so many events (whole event rows); False when nothing is left to do."""
+        """Delete about `events_max` events, in whole rows. Return False if none are left."""
         if self._cleared_revision == compacted_revision:
             return False
-        assert compacted_revision > self._cleared_revision, "the compacted revision only rises"
+        assert compacted_revision > self._cleared_revision, (
+            "the compacted revision must not decrease"
+        )
         start = self._event_prefix + self._cursor
         end = self._event_prefix + EVENT_KEY.pack(compacted_revision + 1, 0)
         cleared = 0
@@ -87,18 +87,18 @@ class Cleaner:
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Applies the three rules to every event of a row; how many there were.
+        """Clean up the history rows for each event in `row`, and return the number of events.
 
-        For each event (key, r), superseding revision p:
+        For an event (key, r) that superseded revision p:
 
-        1.  The history row (key, p) goes: at C and above, (key, r) or something newer is read
-            instead.
-        2.  If the event is a deletion, its tombstone (key, r) goes as well: nothing older is left
-            to hide.
-        3.  Else, if (key, r) has been superseded, after C, it is still readable and its event row
-            is about to go: its value moves into its history row. (Superseded at or below C, it is
-            left to rule 1.) A version that is current stands in its own row; if it is superseded
-            later, apply writes it inline.
+        1. The history row (key, p) is deleted, because reads at C or above see (key, r) or a newer
+           version.
+        2. If the event is a deletion, its tombstone (key, r) is deleted too, because no older
+           version remains.
+        3. Otherwise, if (key, r) was superseded after C, it is still readable but is about to lose
+           its event row. Its value is copied into its history row. If it was superseded at or below
+           C, rule 1 removes it. A current version has its own row, and apply inlines it when it is
+           superseded.
         """
         overlay = self._overlay
         found = events(row)
@@ -119,7 +119,7 @@ class Cleaner:
 
 
 class Retention:
-    """Knows roughly how old each revision is and which compaction is due."""
+    """Tracks the approximate age of revisions and decides when compaction is due."""
 
     __slots__ = ("_age_ms", "_revisions_max", "_samples")
 
@@ -127,10 +127,10 @@ class Retention:
         self._revisions_max = config.history_revisions_max
         self._age_ms = config.history_age_ms
         self._samples: deque[tuple[int, int]] = deque()
-        """(stamp, revision the group had then), oldest first, a sixteenth of the age apart."""
+        """(stamp, revision at that time) pairs, oldest first; see ``SAMPLES``."""
 
     def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
-        """Samples the stamps of event rows, evenly over the revisions that are kept."""
+        """Sample the stamps of event rows, evenly across the retained revisions."""
         prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)
         for sampled in range(oldest_revision, revision + 1, step):
@@ -140,7 +140,7 @@ class Retention:
                 self.note(EVENT_ROW.unpack_from(row[1])[0], last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
-        """The group had this revision at this log time (ms)."""
+        """Record that the group was at `revision` at log time `stamp` (ms)."""
         samples, age_ms = self._samples, self._age_ms
         if not age_ms:
             return
@@ -151,7 +151,7 @@ class Retention:
             samples.popleft()
 
     def due(self, stamp: int, revision: int, compacted_revision: int) -> int | None:
-        """The revision to compact at now, None when nothing is too old or too many."""
+        """Return the revision to compact at, or None if the history is within its limits."""
         target = 0
         kept = self._revisions_max
         if kept and revision - compacted_revision > kept + kept // SLACK:

@@ -1,9 +1,9 @@
-"""How transactions ended: the records of the group that saw to their end.
+"""Transaction outcome records, kept by the group that decided the transaction.
 
-A record has the names of the participants that have not finished. When the last one has, a *mark*
-is left, so that whoever asks for the outcome hears it; after ``transaction_outcome_retention_ms``
-nobody can ask in good faith any more, and the leader has the mark forgotten, oldest first. A record
-never changes its outcome; one that somebody has not finished is never forgotten.
+A record lists the participants that have not finished. Once all have finished, it remains as a
+*mark*, so that the outcome can still be queried. After ``transaction_outcome_retention_ms``, the
+leader proposes to delete marks, oldest first. The outcome in a record never changes, and a record
+with unfinished participants is never deleted.
 """
 
 from collections.abc import Container, Iterator
@@ -28,26 +28,26 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
 FORGET_STEP_MS = 1000
-"""Marks are forgotten this much at a time, not one by one, or less where they are kept for less."""
+"""Marks are deleted in batches that span this much log time, or the retention if it is shorter."""
 
 SKIP_UNSETTLED_LEVEL = 5
 
 
 class Decision(NamedTuple):
-    """``since`` is the log time of the decision, milliseconds."""
+    """The outcome of a transaction. ``since`` is the log time of the decision in milliseconds."""
 
     identity: TransactionId
     outcome: TransactionOutcome
     since: int
     participants: tuple[GroupId, ...]
-    """Those that have not finished."""
+    """The participants that have not finished."""
 
 
 class Decisions:
-    """The records of one group.
+    """The outcome records of one group.
 
-    They stand in rows under ``not_after``. Memory holds only those that somebody has not finished:
-    marks may be many, and are looked up one at a time.
+    The rows are ordered by ``not_after``. Only records with unfinished participants are kept in
+    memory; marks can be numerous and are read on demand.
     """
 
     __slots__ = ("_end", "_oldest_mark", "_overlay", "_prefix", "_retention_ms", "unsettled")
@@ -58,12 +58,13 @@ class Decisions:
         self._prefix = table_prefix(space, Table.DECIDED)
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
-        """By the number of the transaction."""
+        """Records with unfinished participants, by transaction number."""
         self._oldest_mark = 0
-        """No mark is older: not_after, milliseconds of log time. Only the leader looks at it."""
+        """A lower bound for the ``not_after`` of all marks (log time, ms). Only the leader uses it.
+        """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
-        """What the record says; PENDING without one."""
+        """Return the recorded outcome, or PENDING if there is no record."""
         row = self._overlay.get(self._key(identity))
         return PENDING if row is None else _outcome_of(row)
 
@@ -74,7 +75,7 @@ class Decisions:
         since: int,
         participants: tuple[GroupId, ...],
     ) -> None:
-        """Writes how a transaction ended and who has not finished it."""
+        """Store the outcome of a transaction and its unfinished participants."""
         row = DECIDED_ROW.pack(outcome, since, identity.primary)
         row += b"".join(map(PARTICIPANT.pack, participants))
         self._overlay.put(self._key(identity), row)
@@ -85,7 +86,7 @@ class Decisions:
             self._oldest_mark = min(self._oldest_mark, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Some participants have finished."""
+        """Remove the participants that have finished from a record."""
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:
             identity, outcome, since, participants = decision
@@ -93,17 +94,17 @@ class Decisions:
             self.record(identity, outcome, since, left)
 
     def deferred_requests(self, under_way: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Whom the leader should tell to finish."""
+        """Yield a Finish request for each unfinished participant, unless one is in flight."""
         for number, decision in self.unsettled.items():
             for participant in decision.participants:
                 name = number + PARTICIPANT.pack(participant)
                 if name not in under_way:
-                    yield _finish_there(name, decision, participant)
+                    yield _finish_request(name, decision, participant)
 
-    # --- Forgetting ---
+    # --- Deleting marks ---
 
     def forgettable(self, log_time: int) -> Forget | None:
-        """The command that is due when the oldest mark has been kept for long enough."""
+        """Return a Forget command if the oldest mark is past its retention, else None."""
         before = log_time - self._retention_ms
         if before < self._oldest_mark + min(FORGET_STEP_MS, self._retention_ms):
             return None
@@ -115,7 +116,7 @@ class Decisions:
         return Forget(before=before) if before > self._oldest_mark else None
 
     def forget(self, forget: Forget, stamp: int, budget: Budget, level: int) -> None:
-        """Removes the marks that are old enough at the stamp of this entry, some at a time."""
+        """Delete the marks that are past their retention at `stamp`, within `budget`."""
         before = max(0, min(forget.before, stamp - self._retention_ms))
         old = []
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):
@@ -149,8 +150,8 @@ class Decisions:
         return unsettled
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say; raises AssertionError if not."""
-        assert self.unsettled == self._load(), "memory holds the records of the rows"
+        """Raise AssertionError if memory differs from the rows."""
+        assert self.unsettled == self._load(), "unsettled records differ from the rows"
 
 
 def _first_key(not_after: int) -> bytes:
@@ -162,7 +163,7 @@ def _outcome_of(row: bytes) -> TransactionOutcome:
     return outcome
 
 
-def _finish_there(name: bytes, decision: Decision, participant: GroupId) -> DeferredRequest:
+def _finish_request(name: bytes, decision: Decision, participant: GroupId) -> DeferredRequest:
     identity = decision.identity
     finish = Finish(transaction=identity, committed=decision.outcome == COMMITTED)
     settle = Submission(settle=Settle(transaction=identity, participants=[participant]))

@@ -1,10 +1,9 @@
-"""Between the rows of a partition and the items of a backup file, in both directions.
+"""Conversion between the rows of a partition and the contents of a backup file.
 
-Saving reads the leases and the *current* rows of a view that does not move, slice by slice, and
-encodes them as the file wants them. Restoring makes the rows of a new group from them: current rows
-with the revisions and versions they had, and a meta row that says where the group stands. Sessions,
-old versions and the events that hold them are left out: a command that was sent to the old cluster
-has nothing to do with this one.
+A backup reads the leases and the *current* rows from a fixed view, in slices, and encodes them in
+the file format. A restore creates the rows of a new group: current rows with their original
+revisions and versions, and a meta row. Sessions, old versions and events are omitted, because
+commands sent to the old cluster do not apply to the new one.
 """
 
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -27,24 +26,24 @@ from kvorum_server.storage.rows import (
 from kvorum_server.types import GroupId
 
 REVISION_BUMP_DEFAULT = 1_000_000_000
-"""No survivor is so many writes behind what was lost."""
+"""Larger than the number of writes by which a surviving replica or backup can be behind."""
 
 COUNTER_MAX = 1 << 52
-"""No revision, index, term or time has ever counted so far: room to go on from it."""
+"""Upper bound for a plausible revision, index, term or time. It leaves space for further growth."""
 
 
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """Some items or leases as the file holds them, and how many they are."""
+    """A batch of encoded items or leases, and their number."""
 
     count: int
     payload: bytes
 
 
 class GroupView:
-    """What a file says of a group, as an engine has it between two turns. Close it when done.
+    """A fixed view of a group, taken between two turns, for a backup. Close it after use.
 
-    Raises NewerFormat or DamagedRows when the rows cannot be used.
+    Raises NewerFormat or DamagedRows if the rows cannot be read.
     """
 
     __slots__ = ("_snapshot", "_space", "saved")
@@ -64,14 +63,14 @@ class GroupView:
         )
 
     def leases(self) -> Iterator[bytes]:
-        """The leases, encoded, by id; lazily, and before the view is closed."""
+        """Yield the encoded leases in id order. The view must still be open."""
         for rest, row in self._rows(Table.LEASE):
             (lease,) = LEASE_ID.unpack(rest)
             ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
             yield encode_lease(lease, ttl_ms, is_ending, is_private)
 
     def items(self) -> Iterator[bytes]:
-        """The items, encoded, in key order; lazily, and before the view is closed."""
+        """Yield the encoded items in key order. The view must still be open."""
         for escaped, row in self._rows(Table.CURRENT):
             create_revision, mod_revision, version, lease, _, _ = VERSION.unpack_from(row)
             key, value = unescape(escaped), row[VERSION.size :]
@@ -82,12 +81,12 @@ class GroupView:
         return ((key[PREFIX_BYTES:], row) for key, row in self._snapshot.scan(start, end))
 
     def close(self) -> None:
-        """Lets the engine forget the old rows. Idempotent."""
+        """Release the engine snapshot. Idempotent."""
         self._snapshot.close()
 
 
 def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterator[Slice]:
-    """Items or leases in slices within both limits; one that is larger goes alone.
+    """Group encoded items or leases into slices. An oversized one gets its own slice.
 
     >>> list(slices([b"a", b"b", b"c"], rows_max=2, bytes_max=1000))
     [Slice(count=2, payload=b'ab'), Slice(count=1, payload=b'c')]
@@ -105,8 +104,9 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Where revisions go on above all that was given out since ``held``: at ``now``, which is later
-    each time, or beyond what is held if that is later still.
+    """Return a revision above all that may have been issued since revision `held`.
+
+    This is `now`, which increases with every call, or ``held + bump`` if `now` is not greater.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -115,19 +115,20 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
 
 
 def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0) -> MetaRow:
-    """Where the new group begins: beyond everything that the old one can have reached.
+    """Return the meta row of a restored group, ahead of anything the old group reached.
 
-    Its revision is the old one plus a *bump*, or a later one that is told, above those of earlier
-    restores, and everything below is compacted: whoever watched the old cluster, or reads at one of
-    its revisions, is told ``Compacted`` and starts over instead of missing what was lost, and a
-    fencing token handed out before the restore is below every one after it. Its first index is
-    raised by the bump: ids of sessions are made of indexes, so none that the old cluster gave out
-    can come to mean another client's session. Log time and term go on from where they were.
+    The revision is the saved one plus `revision_bump`, or `revision_min` if that is above the saved
+    one, which keeps it above earlier restores. All lower revisions are compacted. A client that
+    watches or reads at an old revision therefore gets ``Compacted`` instead of missing lost writes,
+    and fencing tokens keep increasing across the restore.
+
+    The index is also raised by the bump. Session ids derive from indexes, so an old id cannot
+    identify another client's session. Log time and term continue from their saved values.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
     MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107)
     """
-    assert revision_bump > 0, "a restored group does not repeat revisions"
+    assert revision_bump > 0, "the revision bump must be positive"
     revision = revision_after(saved.revision, revision_min, revision_bump)
     return MetaRow(
         index=saved.index + revision_bump,
@@ -141,10 +142,9 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
 def restored_leases(
     space: int, meta: MetaRow, leases: Iterable[BackupLease]
 ) -> dict[bytes, bytes | None]:
-    """The leases of a new group, each with its whole time before it; what was ending goes on.
+    """Return the lease rows of a restored group. Each lease gets its full TTL unless it is ending.
 
-    Whoever holds one may find the new cluster and renew it, and if nobody does, it ends with its
-    keys like any other.
+    A holder can renew its lease in the new cluster; otherwise it expires with its keys as usual.
     """
     prefix = table_prefix(space, Table.LEASE)
     rows: dict[bytes, bytes | None] = {}
@@ -156,9 +156,9 @@ def restored_leases(
 
 
 def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes | None]:
-    """The current rows of a new group, and what its leases know of them.
+    """Return the current rows and lease-key rows of a restored group.
 
-    They point to no event: below the compacted revision nobody looks for one.
+    The rows refer to no events, because events below the compacted revision are never read.
     """
     prefix, lease_prefix = table_prefix(space, Table.CURRENT), table_prefix(space, Table.LEASE_KEY)
     rows: dict[bytes, bytes | None] = {}
@@ -172,7 +172,7 @@ def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes
 
 
 def impossible(saved: BackupGroup) -> str | None:
-    """Why no group can have stood where the file says; None when it can have.
+    """Return why the counters in `saved` are invalid, or None if they are plausible.
 
     >>> impossible(BackupGroup(group=1, revision=0))
     'group 1 cannot be at revision 0, index 0 and term 0'
@@ -187,7 +187,7 @@ def impossible(saved: BackupGroup) -> str | None:
 
 
 def impossible_lease(last: int, leases: Iterable[BackupLease]) -> str | None:
-    """Why no group can have these leases after the one of id ``last``; None when it can.
+    """Return why `leases` cannot follow the lease with id `last`, or None if they can.
 
     >>> impossible_lease(5, [BackupLease(5, 1000, False, False)])
     'lease 5 with a ttl of 1000 ms cannot follow lease 5'
@@ -202,9 +202,9 @@ def impossible_lease(last: int, leases: Iterable[BackupLease]) -> str | None:
 def contradiction(
     saved: BackupGroup, leases: Container[int], last_key: bytes, items: Sequence[BackupItem]
 ) -> str | None:
-    """Why items cannot follow ``last_key`` in a group as it was saved; None when they can.
+    """Return why `items` cannot follow `last_key` in the saved group, or None if they can.
 
-    Digests say that a file is what was written; this says that what was written can be a state.
+    Digests prove that a file is unchanged; this checks that its contents form a valid state.
 
     >>> item = BackupItem(b"k", b"v", 2, 9, 1, 0)
     >>> contradiction(BackupGroup(group=1, revision=5), (), b"", [item])

@@ -1,10 +1,9 @@
-"""Reading the past: the state as it was at a revision.
+"""Reads at a past revision.
 
-Rows of the past that compaction has forgotten may still be there, because the clean-up runs behind
-and at another pace on each replica. They never show: whoever asks for a revision at or above the
-compacted one meets a newer row of the same key first. The *number* of rows read does depend on
-them, so nothing deterministic may be decided from it; a transaction therefore reads the past only
-key by key.
+Compacted rows may still exist, because each replica cleans up later and at its own pace. They are
+never returned: a read at or above the compacted revision finds a newer row of the same key first.
+They do affect the *number* of rows read, so no deterministic decision may depend on that number.
+For this reason, a txn can read only single keys at a past revision.
 """
 
 from collections.abc import Callable, Iterator
@@ -32,36 +31,36 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""Following a pointer reads an event row of up to 64 KiB: as much work as reading so many rows."""
+"""The cost, in rows, of following a pointer, which reads an event row of up to 64 KiB."""
 
 
 WALKED_MAX = 16
-"""Versions of one key that a scan walks over before it seeks: a seek takes as long as so many."""
+"""Versions of one key that a scan steps over before it seeks, which costs about as much."""
 
 AFTER_REVISIONS = b"\xff"
-"""Sorts after every revision, for none is negative."""
+"""Sorts after every packed revision, because revisions are not negative."""
 
 
 class RowSource(Protocol):
-    """Rows to read: an engine, its snapshot, or the overlay."""
+    """A source of rows: an engine, an engine snapshot or the overlay."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent."""
+        """Return the value of a row, or None if it does not exist."""
         ...
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows of [start, end) in key order, or from the end backwards."""
+        """Iterate over the rows in [start, end), in ascending or reverse key order."""
         ...
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""The version of (chunk, key, revision) among the events of the entry being applied."""
+"""Looks up the version for (chunk, key, revision) in the entry being applied."""
 
 
 class History:
-    """The read side of a group's past. Holds no state but where the tables are."""
+    """Reads past versions of a group's keys. It holds only the table prefixes."""
 
     __slots__ = ("_current_prefix", "_event_end", "_event_prefix", "_history_prefix", "space")
 
@@ -75,12 +74,11 @@ class History:
     def version_at(
         self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
     ) -> bytes | None:
-        """The version of one key at a revision, None when the key was not there.
+        """Return the version of `key` at `revision`, or None if the key did not exist.
 
-        While an entry is applied, its own events are no rows yet: ``pending`` knows them.
-
-        It is the current row, when that is no newer than the revision; else the newest history row
-        at or below it; and nothing when that is a tombstone or there is none.
+        This is the current row if it is not newer than `revision`, otherwise the newest history row
+        at or below `revision`, unless that is a tombstone. `pending` supplies the events of the
+        entry being applied, which are not yet stored as rows.
         """
         escaped = escape(key)
         current = view.get(self._current_prefix + escaped)
@@ -92,13 +90,11 @@ class History:
         return self._resolve(view, escaped, *newest, pending)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
-        """(escaped key, version) of every key of a range at the query's revision, in scan order.
+        """Yield (escaped key, version) for each key in the range at the query's revision.
 
-        Yields None for work that found nothing, so that the reader can count what it spends and
-        stop anywhere. Where only the count is asked for, versions are not looked up (and are
-        empty).
-
-        It merges the current and the history table, both in key order.
+        Merges the current and history tables in scan order. Yields None for work that found
+        nothing, so that the caller can count its effort and pause at any point. For a count-only
+        query, past versions are not resolved and are empty.
         """
         revision, reverse = query.revision, query.reverse
         currents = self._scan(view, Table.CURRENT, query)
@@ -141,14 +137,14 @@ class History:
             yield None if found is None else (escaped, found)
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
-        """The history row of a key that was its newest version at a revision, if there is one."""
+        """Return the newest history row of a key at or below `revision`, if any."""
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)
 
     def _scan(
         self, view: RowSource, table: Table, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """The rows of a range, or those that come after the history of a key, in scan order."""
+        """Scan the query's range, skipping past the history of the key `beyond` if given."""
         start, end = table_range(self.space, table, query.key, query.range_end)
         if beyond is not None and query.reverse:
             end = self._history_prefix + beyond
@@ -164,7 +160,7 @@ class History:
         row: bytes,
         pending: Pending | None,
     ) -> bytes | None:
-        """The version that a history row stands for; None for a tombstone."""
+        """Return the version that a history row refers to, or None for a tombstone."""
         if row[0] == HistoryKind.INLINE:
             return row[1:]
         if row[0] == HistoryKind.TOMBSTONE:

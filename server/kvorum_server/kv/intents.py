@@ -1,7 +1,7 @@
-"""What a transaction has read and will write in one group: validated, made into intents, written.
+"""Validation of a transaction's reads in one group, and preparation and execution of its writes.
 
-An *intent* is a put or a delete that nothing can refuse any more. It can be applied whatever
-happens meanwhile, because its key is locked: nobody else may write it.
+An *intent* is a put or delete that can no longer be rejected. Its key is locked, so no other write
+can interfere before it is applied.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
@@ -15,7 +15,9 @@ from kvorum_server.kv.scan import Budget
 
 
 class Intents:
-    """Judges parts of transactions by the versions and locks of a group."""
+    """Validates transaction parts against a group's versions and locks, and writes
+    their intents.
+    """
 
     __slots__ = ("_leases", "_locks", "_operations", "_versions")
 
@@ -28,7 +30,7 @@ class Intents:
         self._locks = locks
 
     def validate(self, part: TransactionPart, budget: Budget) -> None:
-        """Refuses if anything that was read has changed, or is about to."""
+        """Raise Refusal if anything that `part` read has changed or is locked for writing."""
         versions, locks = self._versions, self._locks
         if part.everything:
             locks.check_read_range(b"", TO_THE_END)
@@ -53,7 +55,7 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """The writes of a part, as puts and deletes that nothing can refuse any more."""
+        """Validate `part` and return its writes as intents."""
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]
 
@@ -93,7 +95,7 @@ class Intents:
                 raise Refusal(ErrorCode.MALFORMED, "a transaction puts, deletes and increments")
 
     def write(self, part: TransactionPart) -> None:
-        """Does what was intended. An increment leaves the key its lease, a put takes it away."""
+        """Apply the intents. An increment keeps the key's lease; a put detaches it."""
         versions = self._versions
         for operation in part.writes:
             if operation.HasField("delete"):

@@ -1,9 +1,9 @@
-"""Leases: keys that stay for as long as somebody says that they shall.
+"""Leases: keys that are deleted unless a client keeps renewing them.
 
-A lease lives ``ttl_ms`` of log time after its grant and after each keep-alive. Nothing ends by
-itself: the leader asks ``due`` at every tick and proposes what it finds, and apply ends a lease
-only if its deadline is not after the stamp of that very entry. So a leader that was deposed, or was
-slow, ends nothing that was renewed meanwhile, and no node's clock is ever asked.
+A lease lives for ``ttl_ms`` of log time after its grant and after each keep-alive. Expiry goes
+through the log. The leader calls ``due`` at every tick and proposes the result, and apply expires a
+lease only if its deadline is at or before the entry's stamp. A deposed or slow leader therefore
+cannot expire a lease that was renewed meanwhile, and apply never reads a node's clock.
 """
 
 from collections.abc import Iterator
@@ -28,10 +28,10 @@ from kvorum_server.storage.rows import (
 )
 
 LOOKS_MAX = 4096
-"""Heap entries that ``due`` looks at in one call: a new leader finds all of them out of date."""
+"""Maximum heap entries that one ``due`` call examines. On a new leader, all of them are stale."""
 
 HEAP_SLACK = 64
-"""Entries of leases that are gone are not worth a clean-up while they are so few."""
+"""Number of stale heap entries that are tolerated regardless of the number of leases."""
 
 TIMESTAMP_INTERVAL_MS = 3000
 """The longest gap between the entries of a group with leases. Log time resumes at the last entry
@@ -44,10 +44,10 @@ def timestamp_command() -> Submission:
 
 
 class LeaseState(NamedTuple):
-    """One lease. Deadline in milliseconds of log time.
+    """The state of one lease. ``deadline`` is in milliseconds of log time.
 
-    A *private* one is made by a put with a ttl, for that key alone. It goes with its last key, and
-    so does one that is *ending*.
+    A *private* lease is created by a put with a TTL, for that key only. A private or *ending* lease
+    is deleted together with its last key.
     """
 
     ttl_ms: int
@@ -56,15 +56,15 @@ class LeaseState(NamedTuple):
     is_private: bool
     keys: int
     owner: int = 0
-    """Number of the user who has begun it; 0: nobody was asked, and the first who renews it has it.
+    """Number of the user that granted the lease. 0 = no owner; the first user to renew it owns it.
     """
 
 
 class LeaseTable:
-    """All leases of a group. ``begin_entry``, then changes, then ``finish_entry``.
+    """All leases of a group. Make changes between ``begin_entry`` and ``finish_entry``.
 
-    Which keys a lease has stands in rows only; memory knows how many. ``Versions`` tells this table
-    when a key changes its lease (``move``), because it alone knows which lease a key had.
+    A lease's keys are stored only in rows; memory holds their count. ``Versions`` calls ``move``
+    when a key changes its lease, because only it knows the key's previous lease.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
@@ -107,7 +107,7 @@ class LeaseTable:
         self.stamp = 0
         """Log time of the entry being applied, milliseconds."""
         self.user = 0
-        """Number of the user whose command is being applied; 0: who may do it with every lease."""
+        """Number of the user whose command is being applied; 0 = may access every lease."""
         self.user_leases_max = 0
         """The limit for that user, from the command being applied; 0 = none."""
         self._next_identity = 0
@@ -123,13 +123,11 @@ class LeaseTable:
         return len(self._leases)
 
     def find(self, identity: int) -> LeaseState | None:
-        """The lease as it is now, None when there is none of this id."""
+        """Return the lease with this id, or None."""
         return self._leases.get(identity)
 
     def find_own(self, identity: int) -> LeaseState | None:
-        """The same for the present user, who cannot tell the leases of others from none: their ids
-        can be guessed.
-        """
+        """Like ``find``, but hide the leases of other users, because lease ids can be guessed."""
         lease = self._leases.get(identity)
         is_foreign = lease is not None and lease.owner and self.user not in (0, lease.owner)
         return None if is_foreign else lease
@@ -137,14 +135,14 @@ class LeaseTable:
     # --- Entries and transactions ---
 
     def begin_entry(self, index: int, stamp: int) -> None:
-        """The next changes belong to one entry, stamped with log time (ms)."""
-        assert not self._changed, "the entry before is finished"
+        """Start the changes of the entry at `index` with log time `stamp` (ms)."""
+        assert not self._changed, "the previous entry is not finished"
         self.stamp = stamp
         self._next_identity = index << POSITION_BITS
 
     def finish_entry(self) -> None:
-        """Writes a row for every lease that the entry has changed."""
-        assert self._undo is None, "a transaction ends with its command"
+        """Write or delete the row of every lease that the entry changed."""
+        assert self._undo is None, "a transaction is still open"
         for identity in self._changed:
             key = self._prefix + LEASE_ID.pack(identity)
             lease = self._leases.get(identity)
@@ -157,18 +155,18 @@ class LeaseTable:
         self._changed.clear()
 
     def begin_transaction(self) -> None:
-        """From here to ``end_transaction`` everything can be rolled back."""
-        assert self._undo is None, "transactions do not nest here"
+        """Start recording changes for ``roll_back``, until ``end_transaction``."""
+        assert self._undo is None, "a transaction is already open"
         self._undo = {}
 
     def end_transaction(self) -> None:
-        """What was changed stays."""
+        """Keep the changes made since ``begin_transaction``."""
         self._undo = None
         self._undo_keys = []
 
     def roll_back(self) -> None:
-        """Undoes every change since ``begin_transaction``."""
-        assert self._undo is not None, "there is a transaction to undo"
+        """Undo all changes since ``begin_transaction``."""
+        assert self._undo is not None, "no transaction is open"
         leases, keys = self._undo, self._undo_keys
         self.end_transaction()
         for identity, lease in leases.items():
@@ -176,12 +174,12 @@ class LeaseTable:
         for row_key, row in reversed(keys):
             self._put_key(row_key, row)
 
-    # --- What commands do ---
+    # --- Commands ---
 
     def grant(self, identity: int, ttl_ms: int, *, is_private: bool = False) -> int:
-        """Begins a lease and returns its id; 0 = the group chooses one.
+        """Create a lease and return its id. If `identity` is 0, choose an id.
 
-        Refuses an id that exists, and a lease too many.
+        Raises Refusal if the id exists or a lease limit is reached.
         """
         if identity in self._leases:
             raise Refusal(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
@@ -202,8 +200,9 @@ class LeaseTable:
         return identity
 
     def _choose(self) -> int:
-        """An id that no lease has, or ever had unless a client chose it: made of the entry's index
-        and, below it, a number in the entry, as those of sessions are.
+        """Return an unused id, built like a session id from the entry's index and a counter.
+
+        No earlier lease had this id, unless a client chose it.
         """
         while self._next_identity in self._leases:
             self._next_identity += 1
@@ -211,7 +210,7 @@ class LeaseTable:
         return self._next_identity - 1
 
     def renew(self, identity: int) -> int:
-        """Begins the time of a lease anew; its ttl in milliseconds, 0 when it is gone or ending."""
+        """Renew a lease and return its TTL in milliseconds, or 0 if it is missing or ending."""
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
@@ -220,18 +219,18 @@ class LeaseTable:
         return lease.ttl_ms
 
     def end(self, identity: int) -> None:
-        """From now on the lease lives only until its last key is deleted.
+        """Mark a lease as ending, so that it is deleted together with its last key.
 
-        Keys go together with their lease, in one revision. Where there are more of them than one
-        command may touch, the lease is *ending*: nobody can renew it or give it another key, and
-        the leader goes on until the last key is gone.
+        Normally a lease and its keys are deleted in one revision. If it has more keys than one
+        command may delete, the lease stays in the *ending* state. It cannot be renewed or get new
+        keys, and the leader keeps proposing its expiry until all keys are deleted.
         """
         lease = self._leases[identity]
         deadline = min(lease.deadline, self.stamp)
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Refuses a key for a lease that cannot have it; ``present_lease`` has the key now."""
+        """Raise Refusal unless a key that now has `present_lease` may be attached to this lease."""
         lease = self.find_own(identity)
         if lease is None:
             raise Refusal(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
@@ -248,11 +247,11 @@ class LeaseTable:
             )
 
     def move(self, escaped: bytes, source: int, target: int) -> None:
-        """A key leaves one lease and comes to another; 0 stands for none."""
+        """Move a key from the lease `source` to the lease `target`; 0 means no lease."""
         if source:
             self._put_key(self._key_prefix + LEASE_ID.pack(source) + escaped, None)
             lease = self._leases[source]
-            assert lease.keys > 0, "a key leaves a lease that had it"
+            assert lease.keys > 0, "the source lease has no keys"
             self._keep_for_keys(source, lease._replace(keys=lease.keys - 1))
         if target:
             self._put_key(self._key_prefix + LEASE_ID.pack(target) + escaped, b"")
@@ -260,28 +259,29 @@ class LeaseTable:
             self._set(target, lease._replace(keys=lease.keys + 1))
 
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
-        """Keys of a lease in key order, from ``first`` on."""
+        """Return up to `count_max` keys of a lease in key order, starting at `first`."""
         return list(islice(self.each_key(identity, first), count_max))
 
     def each_key(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
-        """The same, one after the other, as long as nothing is changed."""
+        """Yield the keys of a lease from `first`. The table must not change during iteration."""
         prefix = self._key_prefix + LEASE_ID.pack(identity)
         end = self._key_prefix + LEASE_ID.pack(identity + 1)
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):
             yield unescape(key[len(prefix) :])
 
     def above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
-        """The leases with larger ids, in the order of their ids; between entries."""
+        """Yield the leases with ids above `identity`, in id order. Call only between entries."""
         start = self._prefix + LEASE_ID.pack(max(0, identity) + 1)
         for row_key, _ in self._overlay.scan(start, table_end(self._space, Table.LEASE)):
             (found,) = LEASE_ID.unpack_from(row_key, len(self._prefix))
             yield found, self._leases[found]
 
-    # --- What the leader asks ---
+    # --- Expiry ---
 
     def due(self, log_time: int) -> list[int]:
-        """Leases whose time is over at ``log_time`` and those that are ending, as many as one
-        command may end. Changes nothing: what is proposed may be lost.
+        """Return the expired and ending leases at `log_time`, up to the limit for one command.
+
+        The leases stay due, because the proposal may be lost.
         """
         heap = self._heap
         found: dict[int, int] = {}
@@ -298,15 +298,15 @@ class LeaseTable:
             heappush(heap, (deadline, identity))
         return list(found)
 
-    # --- Inside ---
+    # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Changes a lease; it is over when it has no key and lived only for that."""
+        """Store `lease`, or delete it if it is private or ending and has no keys left."""
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 
     def _set(self, identity: int, lease: LeaseState | None) -> None:
-        """What a lease is from now on; None: it is gone."""
+        """Store `lease`, or delete the lease if it is None."""
         before = self._leases.get(identity)
         if self._undo is not None:
             self._undo.setdefault(identity, before)
@@ -324,7 +324,7 @@ class LeaseTable:
             self._rebuild_heap()
 
     def _put_key(self, row_key: bytes, row: bytes | None) -> None:
-        """Writes that a lease has a key, or (None) that it has it no more."""
+        """Write the row that attaches a key to a lease, or delete it if `row` is None."""
         if self._undo is not None:
             self._undo_keys.append((row_key, b"" if row is None else None))
         if row is None:
@@ -333,18 +333,17 @@ class LeaseTable:
             self._overlay.put(row_key, row)
 
     def _rebuild_heap(self) -> None:
-        """Makes the heap from the leases that there are.
+        """Rebuild the deadline heap from the existing leases.
 
-        It finds what is due: it has an entry for each lease under the deadline that it had some
-        time ago. Renewals do not touch it; an entry that comes up too early goes back under the
-        present deadline. What is left over from leases that are gone is thrown out when it is more
-        than half.
+        The heap has an entry for each lease, at or before its deadline. Renewals do not update it;
+        ``due`` reinserts an entry that comes up early. It is rebuilt when more than half of its
+        entries are stale.
         """
         self._heap = [(lease.deadline, identity) for identity, lease in self._leases.items()]
         heapify(self._heap)
 
     def _load(self) -> dict[int, LeaseState]:
-        """The leases as the rows tell them. Raises DamagedRows."""
+        """Load the leases from the rows. Raises DamagedRows if a key's lease is missing."""
         keys: dict[int, int] = {}
         end = table_end(self._space, Table.LEASE_KEY)
         for row_key, _ in self._overlay.scan(self._key_prefix, end):
@@ -357,25 +356,26 @@ class LeaseTable:
             count, owner = keys.pop(identity, 0), owner_in(row, LEASE_ROW.size)
             leases[identity] = LeaseState(ttl_ms, deadline, is_ending, is_private, count, owner)
         if keys:
-            raise DamagedRows(self._space, f"there are keys of leases that are not: {list(keys)}")
+            raise DamagedRows(self._space, f"keys are attached to missing leases: {list(keys)}")
         return leases
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say; raises AssertionError if not.
+        """Raise AssertionError if memory differs from the rows or the heap is inconsistent.
 
-        The heap has an entry at or before the deadline of every lease; its form is all that is no
-        function of the rows.
+        The heap's layout is the only state that is not a function of the rows.
         """
-        assert not self._changed, "invariants hold between entries"
-        assert self._leases == self._load(), "memory holds the leases of the rows"
-        assert self.owners.by_user == _owners_of(self._leases).by_user, "the index has every owner"
+        assert not self._changed, "an entry is in progress"
+        assert self._leases == self._load(), "the leases differ from the rows"
+        assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"
         noted: dict[int, int] = {}
         for deadline, identity in self._heap:
             noted[identity] = min(deadline, noted.get(identity, deadline))
         for identity, lease in self._leases.items():
-            assert noted[identity] <= lease.deadline, "no lease is found due too late"
-            assert lease.keys or not (lease.is_ending or lease.is_private), "it went with its keys"
-        assert len(self._heap) <= 2 * len(self._leases) + HEAP_SLACK, "the heap is bounded"
+            assert noted[identity] <= lease.deadline, "a heap entry is later than the deadline"
+            assert lease.keys or not (lease.is_ending or lease.is_private), (
+                "the lease outlived its keys"
+            )
+        assert len(self._heap) <= 2 * len(self._leases) + HEAP_SLACK, "the heap is too large"
 
 
 def _owners_of(leases: dict[int, LeaseState]) -> Owners:

@@ -1,9 +1,9 @@
-"""Locks of transactions: what nobody else may write, or read, until they have finished.
+"""The locks that prepared transactions hold until they finish.
 
-A transaction that has prepared its part in this group holds an *exclusive* lock on every key that
-it will write and a *shared* one on every key and range that it has read. Everybody respects them:
-another transaction, and also a plain put, the end of a lease, a plain get. Whoever meets a lock is
-refused as LOCKED, and nobody waits here, so nobody can wait in a circle.
+A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
+on every key and range that it has read. Locks apply to other transactions and also to plain puts,
+gets and lease expiry. A conflicting request is rejected as LOCKED instead of waiting, so deadlocks
+are impossible.
 """
 
 from collections.abc import Iterator
@@ -12,18 +12,18 @@ from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.refusal import Refusal
 
 NOW = 1 << 64
-"""Later than every log time: who asks now meets all locks."""
+"""A time later than any log time. A read at this time conflicts with all exclusive locks."""
 
 TO_THE_END = b"\x00"
-"""The range end that stands for the end of the key space."""
+"""The range end that means the end of the key space."""
 
 
 class LockTable:
-    """Who holds what, by the number of the transaction.
+    """The locks of a group, by transaction number.
 
-    It is a function of the rows of prepared transactions and is made from them after a restart or a
-    snapshot. It is small: a transaction holds its locks for two round trips. So ranges are compared
-    with one lock after the other; a group without transactions pays one look at ``held``.
+    The table is rebuilt from the rows of prepared transactions after a restart or snapshot. It is
+    small, because a transaction holds its locks for only two round trips, so range checks scan the
+    locks linearly. Without transactions, the only cost is checking that ``held`` is empty.
 
     >>> from kvorum_proto.command_pb2 import Put, RangeRead
     >>> locks = LockTable()
@@ -40,26 +40,27 @@ class LockTable:
 
     def __init__(self) -> None:
         self.held: dict[bytes, TransactionPart] = {}
-        """What each transaction has locked; empty: there are no locks at all."""
+        """The locked part of each transaction. Empty if there are no locks."""
         self._since: dict[bytes, int] = {}
         """The log time at which each transaction prepared, oldest first."""
         self._writers: dict[bytes, bytes] = {}
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []
-        """Transaction, first key, range end."""
+        """(transaction, first key, range end) of each shared range lock."""
 
-    # --- Taking and giving back ---
+    # --- Acquire and release ---
 
     def add(self, number: bytes, part: TransactionPart, since: int = 0) -> None:
-        """Locks everything in the part of a transaction that has prepared at log time ``since``;
-        nobody else has a conflicting lock.
+        """Lock `part` for a transaction that prepared at log time `since`.
+
+        The caller has checked that there are no conflicting locks.
         """
-        assert number not in self.held, "a transaction prepares once in a group"
+        assert number not in self.held, "the transaction already holds locks"
         self.held[number] = part
         self._since[number] = since
         for operation in part.writes:
             key = key_of(operation)
-            assert key not in self._writers, "one writer at a time"
+            assert key not in self._writers, "the key already has an exclusive lock"
             self._writers[key] = number
         for read in part.reads:
             self._readers.setdefault(read.key, set()).add(number)
@@ -68,7 +69,7 @@ class LockTable:
             self._scans.append((number, b"", TO_THE_END))
 
     def remove(self, number: bytes) -> None:
-        """Frees all locks of a transaction."""
+        """Release all locks of a transaction."""
         part = self.held.pop(number)
         del self._since[number]
         for operation in part.writes:
@@ -81,25 +82,23 @@ class LockTable:
         if part.scans or part.everything:
             self._scans = [scan for scan in self._scans if scan[0] != number]
 
-    # --- Asking ---
+    # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Whether the present value of a key is the one that counts, for who has asked at a log
-        time.
+        """Return whether a read that first arrived at log time `asked_at` may read `key` now.
 
-        An exclusive lock keeps out readers because its transaction may be committed already,
-        elsewhere: who was told so must not read the old value here. Who reads a single key passes
-        the lock of a transaction that has prepared after the question came, or it would meet a
-        newer one each time it comes again.
+        An exclusive lock blocks readers because its transaction may already be committed in another
+        group, and a client that knows this must not read the old value. A single-key read ignores
+        locks acquired after it arrived; otherwise each retry could hit a newer lock.
         """
         writer = self._writers.get(key)
         return writer is None or self._since[writer] > asked_at
 
     def may_write(self, key: bytes) -> bool:
-        """Whether nobody relies on a key as it is.
+        """Return whether `key` has no lock.
 
-        What was read has to stay true until the transaction is decided. That includes keys that
-        were absent and ranges without them, so nobody puts a phantom there.
+        A transaction's reads must stay valid until it is decided. This includes absent keys and
+        gaps in ranges, which prevents phantoms.
         """
         return (
             key not in self._writers
@@ -108,16 +107,16 @@ class LockTable:
         )
 
     def may_read_range(self, start: bytes, range_end: bytes) -> bool:
-        """As ``may_read``, for all keys of a range, also those that are not there yet.
+        """Return whether no key in the range, existing or not, has an exclusive lock.
 
-        No lock is passed here: next to a key that is still locked the reader could find another one
-        that was written after that transaction was acknowledged. So writers wait for it
-        (``lock_queue.py``).
+        Unlike ``may_read``, this ignores no locks. Otherwise a reader could see the old value of a
+        locked key next to a key written after that transaction was acknowledged. Instead, writers
+        yield to a waiting range read (see ``lock_queue.py``).
         """
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
-        """Log time at which the first of those has prepared who are about to write in a range."""
+        """Return the log time of the oldest exclusive lock in the range."""
         writers = self._writers.items()
         return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
 
@@ -129,7 +128,7 @@ class LockTable:
             yield self.held[number]
 
     def may_write_range(self, start: bytes, range_end: bytes) -> bool:
-        """As ``may_write``, for all keys of a range."""
+        """Like ``may_write``, for all keys in a range."""
         return (
             self.may_read_range(start, range_end)
             and not any(is_in_range(key, start, range_end) for key in self._readers)
@@ -139,42 +138,42 @@ class LockTable:
             )
         )
 
-    # --- Insisting ---
+    # --- Checks ---
 
     def check_read(self, key: bytes, asked_at: int = NOW) -> None:
-        """Refuses what ``may_read`` denies."""
+        """Raise LOCKED unless ``may_read`` is true."""
         if not self.may_read(key, asked_at):
             raise locked()
 
     def check_write(self, key: bytes) -> None:
-        """Refuses what ``may_write`` denies."""
+        """Raise LOCKED unless ``may_write`` is true."""
         if not self.may_write(key):
             raise locked()
 
     def check_read_range(self, start: bytes, range_end: bytes) -> None:
-        """Refuses what ``may_read_range`` denies."""
+        """Raise LOCKED unless ``may_read_range`` is true."""
         if not self.may_read_range(start, range_end):
             raise locked()
 
     def check_write_range(self, start: bytes, range_end: bytes) -> None:
-        """Refuses what ``may_write_range`` denies."""
+        """Raise LOCKED unless ``may_write_range`` is true."""
         if not self.may_write_range(start, range_end):
             raise locked()
 
 
 def locked() -> Refusal:
-    """The refusal of everybody who meets a lock."""
+    """Return the Refusal for a request that conflicts with a lock."""
     return Refusal(ErrorCode.LOCKED, "a transaction that is about to end has a lock; try again")
 
 
 def key_of(operation: Operation) -> bytes:
-    """The key that a write of a transaction is about."""
+    """Return the key of a transaction's write operation."""
     key: bytes = getattr(operation, operation.WhichOneof("operation") or "").key
     return key
 
 
 def is_in_range(key: bytes, start: bytes, range_end: bytes) -> bool:
-    """Whether a range as commands name it has a key.
+    """Return whether `key` is in the range, given as in commands.
 
     >>> [is_in_range(b"b", b"a", end) for end in (b"c", b"", b"\\x00")]
     [True, False, True]

@@ -1,9 +1,9 @@
-"""Writes of a multi-version map: every change has a revision, and old versions stay.
+"""Writes to the multi-version map. Every change has a revision, and old versions are kept.
 
-A write goes to three tables: the new version to *current*, the one it replaces to *history* (a
-pointer, not a copy), and both what happened and the new value to the *event* row of the entry (see
-``rows``). Reading the present therefore never meets an old version: a key overwritten a million
-times costs one look-up like any other.
+A write updates three tables (see ``rows``). *current* gets the new version, *history* gets a
+pointer to the replaced version, and the entry's *event* row gets the change with the new value.
+Reads of the current state never touch old versions, so they cost one lookup however often a key was
+overwritten.
 """
 
 from collections.abc import Iterator
@@ -36,17 +36,17 @@ from kvorum_server.storage.rows import (
 )
 
 NOT_CACHED = b""
-"""No row is empty: stands for one that the cache does not hold."""
+"""Sentinel for a cache miss. A real row is never empty."""
 
 FIRST_KEY = b"\x01"
-"""Of users; what sorts before it belongs to recipes."""
+"""The first user key. Keys that sort before it belong to recipes."""
 
 FIRST_REVISION = 1
 """The revision of an empty group."""
 
 
 class Versions:
-    """The write side of a group's map, over the turn's overlay.
+    """The write side of a group's map, on top of the turn's overlay.
 
     >>> from kvorum_server.config import Config
     >>> from kvorum_server.storage.memory import MemoryEngine
@@ -109,27 +109,24 @@ class Versions:
         self._undo: list[tuple[bytes, bytes | None]] | None = None
         self._mark = (0, 0, 0, 0)
         self.added = 0
-        """How many keys of users there are more than when this object was made."""
+        """The net number of user keys added since this object was created."""
         self.recent: list[list[bytes]] | None = None
-        """The events of the entries finished lately, as ``changes`` wants them; None: nobody does.
+        """The events of recently finished entries, for ``changes``. None if there are no watches.
         """
         self.replaced: dict[tuple[bytes, int], bytes] = {}
-        """Versions that were superseded lately, by escaped key and superseding revision."""
+        """Recently superseded versions, by escaped key and superseding revision."""
 
     # --- Entries and transactions ---
 
     def begin_entry(self, stamp: int) -> None:
-        """The next writes belong to one entry, stamped with log time (ms)."""
-        assert not self._changed, "the entry before is committed"
+        """Start the writes of an entry with log time `stamp` (ms)."""
+        assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
 
     def finish_entry(self) -> None:
-        """Writes the events of the entry, a row for every 64 KiB.
-
-        They are collected while it is applied, so their cost is per entry.
-        """
-        assert not self._changed, "every write is committed before its entry ends"
-        assert self._undo is None, "a transaction ends with its command"
+        """Write the events collected for the entry, in one row per 64 KiB."""
+        assert not self._changed, "the entry has uncommitted writes"
+        assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
             return
         head = EVENT_ROW.pack(self._stamp)
@@ -142,13 +139,11 @@ class Versions:
         self._offset = EVENT_ROW.size
 
     def commit(self) -> int:
-        """Ends a command: its writes, if any, are the next revision. Returns the revision.
+        """End a command and return the revision, which increases if the command wrote anything.
 
-        Revisions are those of etcd: an empty group is at 1 and the first write makes 2; all writes
-        between two calls share one; what changes nothing takes none; the version number of a key
-        restarts at 1 after a delete.
-
-        No current row has a later revision than the group.
+        Revisions work as in etcd. An empty group is at revision 1, and the first write creates
+        revision 2. All writes of one command share a revision. A key's version restarts at 1 after
+        a delete. No current row has a later revision than the group.
         """
         if self._changed:
             self.revision += 1
@@ -160,11 +155,11 @@ class Versions:
 
     @property
     def revision_so_far(self) -> int:
-        """What ``commit`` would return now."""
+        """The revision that ``commit`` would return now."""
         return self.revision + self._changed
 
     def has_written(self, key: bytes) -> bool:
-        """Whether the command under way has changed a key: no command may do so twice."""
+        """Return whether the current command changed `key`. It may do so only once."""
         if not self._changed:
             return False
         current = self.get(key)
@@ -174,21 +169,20 @@ class Versions:
         return self._overlay.get(tombstone) is not None
 
     def begin_transaction(self) -> None:
-        """From here to ``commit`` everything can be rolled back, changes of leases included.
+        """Start recording changes, including those to leases, until ``commit`` or ``roll_back``.
 
-        The transaction may be refused half-way. So what each row was before is noted, and
-        ``roll_back`` restores it. Restored rows are written again with their old value, which is
-        invisible: the state is a function of the rows, not of how often they were written.
+        A txn may be rejected partway, so the previous value of each row is saved. ``roll_back``
+        writes those values again, which leaves the state as if nothing had been written.
         """
-        assert self._undo is None, "transactions nest as operations, not as undo logs"
-        assert not self._changed, "a transaction is a command of its own"
+        assert self._undo is None, "a transaction is already open"
+        assert not self._changed, "a transaction must start a new command"
         self._leases.begin_transaction()
         self._undo = []
         self._mark = (len(self._chunks), len(self._chunks[-1]), self._offset, self.added)
 
     def roll_back(self) -> None:
-        """Undoes every write since ``begin_transaction``."""
-        assert self._undo is not None, "there is a transaction to undo"
+        """Undo all writes since ``begin_transaction``."""
+        assert self._undo is not None, "no transaction is open"
         for key, row in reversed(self._undo):
             if row is None:
                 self._overlay.delete(key)
@@ -202,10 +196,10 @@ class Versions:
         self._undo = None
         self._changed = False
 
-    # --- Reading the present, this entry's writes included ---
+    # --- Reads of the current state, including this entry's writes ---
 
     def get(self, key: bytes) -> bytes | None:
-        """The current version of a key, None when there is none."""
+        """Return the current version of `key`, or None if the key does not exist."""
         return self._current(self._current_prefix + escape(key))
 
     def _current(self, row_key: bytes) -> bytes | None:
@@ -217,7 +211,7 @@ class Versions:
         return version
 
     def scan(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Keys of the range with their current versions, in key order; lazily, of the state now."""
+        """Yield the keys in the range with their current versions, in key order."""
         start, end = table_range(self.space, Table.CURRENT, key, range_end)
         if start >= end:
             return
@@ -225,7 +219,7 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """A version whose event belongs to the entry being applied and is no row yet."""
+        """Return a version from the entry being applied, whose event is not yet stored."""
         parts = self._chunks[chunk]
         for place in range(1, len(parts), 3):
             version = parts[place + 1]
@@ -236,7 +230,7 @@ class Versions:
     # --- Writing ---
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
-        """Sets a key; returns the version that was replaced."""
+        """Set `key` and return the replaced version, if any."""
         overlay = self._overlay
         escaped = escape(key)
         current = self._current_prefix + escaped
@@ -259,7 +253,7 @@ class Versions:
         return old
 
     def delete(self, key: bytes) -> bytes | None:
-        """Deletes a key; returns the version that was there; without one nothing changes."""
+        """Delete `key` and return its version. Return None and do nothing if it is absent."""
         escaped = escape(key)
         current = self._current_prefix + escaped
         old = self._current(current)
@@ -270,7 +264,7 @@ class Versions:
         if lease:
             self._leases.move(escaped, lease, 0)
         revision = self.revision + 1
-        assert previous <= revision, "a version is not newer than what supersedes it"
+        assert previous <= revision, "the deleted version is from a future revision"
         self._supersede(escaped, old, previous, revision, chunk, offset)
         self._record(key, b"", previous, 0, 0, 0)
         tombstone = self._history_prefix + escaped + REVISION.pack(revision)
@@ -290,11 +284,7 @@ class Versions:
         number: int,
         lease: int,
     ) -> bytes:
-        """Adds an event to the entry's; returns the version in it.
-
-        A write knows the lease of the version that it replaces, and tells ``lease``: a put costs
-        one comparison for it.
-        """
+        """Add an event to the current entry and return its encoded version."""
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
         if self._offset + size > CHUNK_BYTES and parts:
@@ -312,14 +302,13 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> None:
-        """Keeps a version readable at the revisions before the one that replaces it.
+        """Write the history row that keeps `old` readable at revisions before `revision`.
 
-        The history rows of a key, taken with its current row, name every version that is still
-        readable exactly once. One that points names an event row that stands, or a revision below
-        the compacted one.
+        A key's history rows and current row together list every readable version exactly once. A
+        pointer refers either to an existing event row or to a compacted revision.
 
         A version at or below the compacted revision is written inline, because its event row may be
-        gone. That looks at the compacted revision alone and never at how far the clean-up has come,
+        deleted. This depends only on the compacted revision and never on the cleanup's progress,
         which differs between replicas.
         """
         if self.recent is not None:
@@ -335,7 +324,7 @@ class Versions:
 
 
 def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False) -> None:
-    """Writes a version into the message that clients get."""
+    """Fill the client-facing `item` from `key` and `version`."""
     create_revision, revision, number, lease, _, _ = VERSION.unpack_from(version)
     item.key = key
     if not keys_only:
@@ -348,11 +337,11 @@ def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False
 
 
 def value_of(version: bytes) -> bytes:
-    """The value of a version."""
+    """Return the value stored in `version`."""
     return version[VERSION.size :]
 
 
 def lease_of(version: bytes) -> int:
-    """The lease that a version belongs to, 0 = none."""
+    """Return the lease of `version`, or 0 if it has none."""
     lease: int = REVISION.unpack_from(version, 24)[0]
     return lease

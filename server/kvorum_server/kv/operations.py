@@ -1,8 +1,7 @@
-"""What single operations do to the map, whether they come alone or inside a transaction.
+"""Single operations on the map, run either alone or inside a txn.
 
-Each takes its message and fills in a Result, or refuses before it has changed anything. Revisions
-in answers are those the group has once the command is done: inside a transaction, the one revision
-that all its writes share.
+Each operation fills in a Result, or raises Refusal before it has changed anything. The revision in
+a result is the group's revision after the command; all writes of a txn share one revision.
 """
 
 import re
@@ -36,7 +35,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
-    """The operations of a group, on its versions and leases."""
+    """Executes operations on a group's versions and leases."""
 
     __slots__ = ("_history", "_leases", "_locks", "_overlay", "_versions")
 
@@ -55,7 +54,7 @@ class Operations:
         self._overlay = overlay
 
     def put(self, put: Put, result: Result, budget: Budget) -> None:
-        """Sets a key. KEY_NOT_FOUND where something of an absent key was to be kept."""
+        """Set a key. Raises KEY_NOT_FOUND for ``ignore_value`` or ``ignore_lease`` on a new key."""
         versions = self._versions
         key, value, lease = put.key, put.value, put.lease
         if put.sequential:
@@ -82,18 +81,18 @@ class Operations:
         result.put.revision = versions.revision_so_far
 
     def _sequential(self, prefix: bytes) -> bytes:
-        """The key of a sequential put: it names the revision that writes it."""
+        """Return the key of a sequential put: `prefix` followed by the writing revision."""
         key = prefix + b"%016x" % (self._versions.revision + 1)
         self.check_written(key)
         return key
 
     def check_written(self, key: bytes) -> None:
-        """Refuses to change a key twice in one revision, where admission could not foresee it."""
+        """Reject a second write of `key` in one revision that admission could not detect."""
         if self._versions.has_written(key):
             raise Refusal(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
 
     def delete(self, delete: Delete, result: Result, budget: Budget) -> None:
-        """Deletes a key. One that is not there is no refusal and takes no revision."""
+        """Delete a key. Deleting an absent key succeeds and creates no revision."""
         versions = self._versions
         if self._locks.held:
             self._locks.check_write(delete.key)
@@ -106,34 +105,34 @@ class Operations:
         result.delete.revision = versions.revision_so_far
 
     def delete_range(self, delete: DeleteRange, result: Result, budget: Budget) -> None:
-        """Deletes the first keys of a range, as many as the budget has; all or none if atomic."""
+        """Delete the first keys of a range, up to `budget`. If atomic, delete all or none."""
         versions, answer = self._versions, result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
-        doomed: list[tuple[bytes, bytes]] = []
+        to_delete: list[tuple[bytes, bytes]] = []
         next_key = b""
         for key, version in versions.scan(delete.key, delete.range_end):
-            if len(doomed) == budget.keys_left or (
+            if len(to_delete) == budget.keys_left or (
                 delete.previous and not budget.take(len(key) + len(version))
             ):
                 next_key = key
                 break
-            doomed.append((key, version))
+            to_delete.append((key, version))
         if next_key and delete.atomic:
             raise Refusal(
                 ErrorCode.RANGE_TOO_LARGE, "the range is too large to be deleted in one step"
             )
-        for key, version in doomed:
+        for key, version in to_delete:
             versions.delete(key)
             if delete.previous:
                 fill_item(answer.previous.add(), key, version)
-        budget.keys_left -= len(doomed)
-        answer.deleted = len(doomed)
+        budget.keys_left -= len(to_delete)
+        answer.deleted = len(to_delete)
         answer.next_key = next_key
         answer.revision = versions.revision_so_far
 
     def increment(self, increment: Increment, result: Result, budget: Budget) -> None:
-        """Adds to the number under a key; an absent key counts as 0. The lease stays."""
+        """Add to the integer stored in a key and keep its lease. An absent key counts as 0."""
         if self._locks.held:
             self._locks.check_write(increment.key)
         number, lease = self.sum_of(increment)
@@ -142,7 +141,7 @@ class Operations:
         result.increment.revision = self._versions.revision_so_far
 
     def sum_of(self, increment: Increment) -> tuple[int, int]:
-        """What an increment comes to, and the lease that the key has; writes nothing."""
+        """Return the result of `increment` and the key's lease, without writing."""
         present = self._versions.get(increment.key)
         number, lease = 0, 0
         if present is not None:
@@ -159,12 +158,12 @@ class Operations:
     # --- Leases ---
 
     def lease_grant(self, grant: LeaseGrant, result: Result, _: Budget) -> None:
-        """Begins a lease. LEASE_EXISTS for an id that is taken."""
+        """Create a lease. Raises LEASE_EXISTS if the id is in use."""
         result.lease_grant.lease = self._leases.grant(grant.lease, grant.ttl_ms)
         result.lease_grant.ttl_ms = grant.ttl_ms
 
     def lease_keep_alive(self, renewal: LeaseKeepAlive, result: Result, _: Budget) -> None:
-        """Renews leases; one that is gone or ending is no refusal but has no time left."""
+        """Renew leases. A missing or ending lease gets a TTL of 0 instead of an error."""
         answer = result.lease_keep_alive
         answer.SetInParent()
         answer.ttl_ms.extend(map(self._leases.renew, renewal.leases))
@@ -172,7 +171,7 @@ class Operations:
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
     ) -> None:
-        """Ends a lease. ``whole``: all its keys go now, or it is refused as RANGE_TOO_LARGE."""
+        """Revoke a lease. With `whole`, delete all its keys now or raise RANGE_TOO_LARGE."""
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
             raise Refusal(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
@@ -186,9 +185,10 @@ class Operations:
         answer.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
-        """Ends the leases whose time is over at the stamp of this entry. One that the leader saw as
-        due may have been renewed since; one whose keys do not fit any more waits for the next
-        command, so that they go together.
+        """Expire the listed leases whose deadline has passed at this entry's stamp.
+
+        A lease may have been renewed since the leader proposed this. A lease whose keys exceed the
+        remaining budget waits for the next command, so that its keys are deleted together.
         """
         keys_max = budget.keys_left
         for identity in expire.leases:
@@ -201,8 +201,10 @@ class Operations:
         result.done.SetInParent()
 
     def _end_lease(self, identity: int, budget: Budget, *, whole: bool = False) -> int:
-        """Deletes the keys of a lease, as many as the budget has; how many there were. Those that a
-        transaction has locked wait for its end, and the lease with them; ``whole``: refused.
+        """Delete a lease's keys, up to `budget`, and return how many were deleted.
+
+        Locked keys remain, and so does the lease, until their transaction finishes. With `whole`, a
+        locked key raises LOCKED instead.
         """
         keys = self._leases.keys(identity, budget.keys_left)
         if self._locks.held:
@@ -221,12 +223,12 @@ class Operations:
     # --- Reading inside a transaction ---
 
     def check_compare(self, compare: Compare) -> None:
-        """Refuses to compare what a transaction across groups may have changed already."""
+        """Raise LOCKED if a cross-partition transaction may have changed the compared keys."""
         if self._locks.held:
             self._locks.check_read_range(compare.key, compare.range_end)
 
     def range(self, query: Range, result: Result, budget: Budget) -> None:
-        """Reads a range of the present or one key of the past, inside a transaction."""
+        """Inside a txn, read a range at the current revision or one key at a past revision."""
         versions = self._versions
         if query.revision:
             if query.range_end:
@@ -246,13 +248,13 @@ class Operations:
                 page.take(escape(query.key), version)
             return
         for found in range_rows(self._overlay, self._history, query):
-            assert found is not None, "a scan of the present finds something in every row"
+            assert found is not None, "a scan of current rows never yields None"
             if not page.take(*found):
                 break
 
 
 def check_revision(versions: Versions, revision: int) -> None:
-    """Refuses a revision that is not there yet, not any more, or never was."""
+    """Raise Refusal if `revision` is negative, in the future or compacted."""
     if revision < 0:
         raise Refusal(ErrorCode.INVALID_REQUEST, f"{revision} is no revision; 0 means now")
     if revision > versions.revision:
@@ -264,7 +266,7 @@ def check_revision(versions: Versions, revision: int) -> None:
 
 
 def compacted(versions: Versions, revision: int) -> Refusal:
-    """The refusal of a revision that compaction has forgotten, with the oldest one left."""
+    """Return the Refusal for a compacted `revision`, with the oldest available revision."""
     oldest = max(versions.compacted_revision, FIRST_REVISION)
     return Refusal(
         ErrorCode.COMPACTED,
@@ -274,16 +276,16 @@ def compacted(versions: Versions, revision: int) -> Refusal:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Pays for a previous item, which cannot be cut."""
+    """Charge `budget` for a previous item, which cannot be paginated."""
     if not budget.take(len(version)):
         raise Refusal(ErrorCode.LIMIT_EXCEEDED, "the answers of the transaction are too large")
 
 
 def _integer(value: bytes) -> int:
-    """The number that a value spells.
+    """Parse `value` as an integer, or raise NOT_AN_INTEGER.
 
-    Numbers are what Redis and every client can read back as text: an optional minus, no leading
-    zeros, no plus, no blanks, within signed 64 bits.
+    The format is that of Redis: signed 64-bit decimal with an optional minus sign, and without
+    leading zeros, plus sign or spaces.
     """
     if _INTEGER.fullmatch(value):
         number = int(value)

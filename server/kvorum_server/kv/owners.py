@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 
 class Owners:
-    """Ids by user number. Owner 0, which stands for no user, is not indexed.
+    """Ids by user number. Owner 0, which means no user, is not indexed.
 
     >>> owners = Owners()
     >>> owners.move(7, 0, 1); owners.move(8, 0, 1); owners.move(8, 1, 2)

@@ -1,7 +1,7 @@
-"""The encoded answers of plain puts: a revision each, and one that is close to the last.
+"""Fast encoding of the results of plain puts.
 
-Protobuf takes as long for such an answer as a put takes to write a row. Integers are encoded seven
-bits at a time, the lowest first, so 128 revisions in a row differ in one byte.
+Encoding such a result with protobuf takes as long as writing the row. A varint stores seven bits
+per byte, lowest first, so the results for 128 consecutive revisions differ in only one byte.
 """
 
 from kvorum_proto.command_pb2 import PutResult, Result
@@ -10,14 +10,14 @@ BLOCK_BITS = 7
 BLOCK = 1 << BLOCK_BITS
 
 LOWEST_BITS = tuple(bytes((BLOCK | bits,)) for bits in range(BLOCK))
-"""The first byte of an integer that has more than one."""
+"""The possible first bytes of a multi-byte varint."""
 
 HEAD_BYTES = 3
-"""What comes before the integer: the field of the Result, its length, and the field in it."""
+"""Bytes before the varint: the Result's field tag, its length and the inner field tag."""
 
 
 class PutAnswers:
-    """Encodes what a put is answered.
+    """Encodes put results, reusing the bytes of the previous one.
 
     >>> PutAnswers().encode(300) == Result(put=PutResult(revision=300)).SerializeToString()
     True
@@ -30,7 +30,7 @@ class PutAnswers:
         self._head = self._tail = b""
 
     def encode(self, revision: int) -> bytes:
-        """An encoded Result that says this revision and no more."""
+        """Return an encoded put Result that contains only `revision`."""
         block = revision >> BLOCK_BITS
         if block != self._block:
             self._block = block

@@ -1,11 +1,11 @@
-"""What a partition answers without changing: one method for each query.
+"""The read-only queries of a partition, one method per query.
 
-Every answer is of the applied state, after the rows of the turn were written. Single keys and a
-page of leases are answered at once; a range becomes a ``RangeScan``, which goes on in slices when a
-turn may not read so much.
+Queries read the applied state after the turn's rows are written. Single keys and pages of leases
+are returned immediately. A range becomes a ``RangeScan``, which continues in slices if it is too
+large for one turn.
 
-Reading the past and cutting pages is the business of ``history`` and ``scan``; who may ask, and
-after which entry, is decided before (``replica/reads.py``).
+``history`` and ``scan`` implement past revisions and pagination. Authorization and read consistency
+are handled earlier, in ``replica/reads.py``.
 """
 
 from collections.abc import Callable
@@ -71,12 +71,12 @@ class Queries:
         self._config = config
         self._tokens = tokens
         self._keys: int | None = None
-        """How many keys of users there were when none was ``added``; None: nobody has asked."""
+        """The number of user keys at the time when ``added`` was 0; None until the first count."""
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """The answer at this log time (ms); a Scan when it takes more than a slice.
+        """Run `query` at `log_time` (ms). Return a RunningScan if it needs several slices.
 
-        Raises Refusal.
+        Raises Refusal if the query is rejected.
         """
         arm = query.WhichOneof("query")
         if query.consistency == Query.STALE:
@@ -103,12 +103,13 @@ class Queries:
                 raise Refusal(ErrorCode.MALFORMED, "a partition does not know this query")
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
-        """Refuses to read what may have changed already: a transaction that has locked it may be
-        committed. The whole range, not only the page: the next pages come from the same revision.
-        The past does not change.
+        """Raise LOCKED if the keys are locked by a transaction that may already be committed.
 
-        The refusal tells the log time, and who comes again brings it along: then a single key
-        passes newer locks, and writers wait for a range.
+        The whole range is checked, because later pages are read at the same revision. Reads of past
+        revisions need no check.
+
+        The error carries the log time, which a retry sends back as ``asked_at``. A single-key read
+        then ignores newer locks, and writers yield to a range read.
         """
         try:
             if arm == "get" and not query.get.revision:
@@ -120,8 +121,9 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """The same for who may be told what was true at ``asked_at``: a transaction that has
-        prepared since was not committed then.
+        """Like ``_check_locks``, for a stale read that accepts the state as of ``asked_at``.
+
+        Transactions that prepared later are ignored, because they were not committed at that time.
         """
         if arm == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)
@@ -146,7 +148,7 @@ class Queries:
         raise locked()
 
     def _validate(self, query: Validate) -> Result:
-        """Whether a transaction that wrote nothing has seen one moment."""
+        """Check that the reads of a read-only transaction form a consistent snapshot."""
         self._transactions.intents.validate(query.part, Budget(self._config))
         result = Result()
         result.done.SetInParent()
@@ -188,17 +190,18 @@ class Queries:
             result.range.revision = versions.revision
             result.range.count = self._keys + versions.added
             return result
-        tell = self._remember_count() if counts_all else None
+        on_done = self._remember_count() if counts_all else None
         snapshot = self._engine.snapshot()
         rows = range_rows(snapshot, self._history, query)
         budget = None if query.count_only else Budget(self._config)
         page = Page(query, versions.revision, Result(), budget)
-        scan = RangeScan(snapshot, rows, page, self._config.scan_slice_rows, tell)
+        scan = RangeScan(snapshot, rows, page, self._config.scan_slice_rows, on_done)
         return scan.advance() or scan
 
     def _remember_count(self) -> Callable[[Result], None]:
-        """Takes the count of all keys that begins now. Only the first one reads them: whoever asks
-        later gets it with what was added since.
+        """Return a callback that caches the result of a count of all keys that starts now.
+
+        Later counts add the net number of new keys to the cached value instead of scanning.
         """
         added = self._versions.added
 
@@ -208,7 +211,7 @@ class Queries:
         return remember
 
     def _lease(self, query: LeaseQuery, log_time: int) -> Result:
-        """One lease and a page of its keys; an unknown one is an empty answer."""
+        """Return a lease and a page of its keys, or an empty result for an unknown lease."""
         result = Result()
         answer = result.lease
         answer.SetInParent()

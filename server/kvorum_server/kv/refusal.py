@@ -1,9 +1,11 @@
-"""Refusals: what cannot be done, as an expected result.
+"""Expected errors of commands and queries.
 
-It is a result like any other: decided from replicated state alone, stored in the session,
-sent to the client. Inside the state machine it travels as an exception, because a transaction must
-be able to give up in the middle of any operation; ``machine`` turns it into a Result at one place.
-Nothing else is ever caught there: any other exception is a bug and stops the node.
+A refusal is an ordinary result: it depends only on replicated state, is stored in the session and
+is sent to the client. Inside the state machine it is an exception, so that a txn can abort in any
+operation; ``machine`` converts it to a Result. Any other exception is a bug and stops the node.
+
+Do not reword a message that apply can produce. It is stored and hashed, so it must be identical on
+replicas that run different releases.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
@@ -11,23 +13,23 @@ from kvorum_proto.wire.tokens import TokenRange
 
 
 class Refusal(Exception):
-    """A command or query that cannot be done, with its code and one line for people."""
+    """A rejected command or query, with an error code and a one-line message."""
 
     def __init__(self, code: ErrorCode, message: str, *, oldest_revision: int = 0) -> None:
         super().__init__(message)
         self.error = Error(code=code, message=message, oldest_revision=oldest_revision)
 
     def result(self) -> Result:
-        """The answer that carries this refusal."""
+        """Return a Result that carries this error."""
         return Result(error=self.error)
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:
-    """Refuses a key that belongs to another partition: here nobody would ever find it."""
+    """Raise WRONG_GROUP if `key` belongs to another partition."""
     if not tokens.holds(key):
         raise Refusal(ErrorCode.WRONG_GROUP, "the key belongs to another partition; see its token")
 
 
 def refused(code: ErrorCode, message: str) -> bytes:
-    """An encoded refusal, for those that are always the same and made once."""
+    """Return an encoded error Result, for constant errors that are encoded once."""
     return Refusal(code, message).result().SerializeToString()

@@ -1,12 +1,12 @@
-"""Requests under a name of their own: applied once for all who bring it, without a session.
+"""Request ids: exactly-once execution without a session.
 
-A session belongs to one client that lives on. Who sends a single request, from whatever language
-and through whatever node, names it instead (``RequestId``), and the group remembers the name with
-what it has answered. Refusals are answers, too; only who has met a lock is to try again.
+Sessions suit long-lived clients. A client that sends a single request, in any language and through
+any node, attaches a ``RequestId`` instead. The group stores the id with the result, including
+errors. Only LOCKED is not stored, because the client should retry it.
 
-Log time is cut into periods of ``request_id_retention_ms``. A name is looked for in the present
-period and in the one before, so it is known for one period at least and for two at most; what is
-older goes, some rows an entry. Nothing is kept in memory but how many bytes there are.
+Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
+and the previous period, so it is retained for between one and two periods. Each entry deletes a
+bounded number of older rows. Only the total size is kept in memory.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, Submission
@@ -17,16 +17,16 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 FIRST_LEVEL = 3
-"""The feature level from which on groups remember request ids."""
+"""The first feature level at which groups store request ids."""
 
 ID_BYTES_MAX = 64
 DIGEST_BYTES = 16
 
 COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
-"""What may come under a request id."""
+"""The commands that may have a request id."""
 
 EXPIRY_ROWS = 1024
-"""An entry removes so many old rows at most; it cannot add more."""
+"""Maximum expired rows that one entry deletes. An entry cannot add more than this."""
 
 REUSED = refused(
     ErrorCode.REQUEST_ID_REUSED,
@@ -40,35 +40,46 @@ FULL = refused(
 
 
 def check_request(submission: Submission, arm: str | None) -> None:
-    """Raises Refusal when a command cannot have the request id that it comes with."""
+    """Raise Refusal if the submission's request id is invalid or not allowed for its command."""
     request = submission.request
     if submission.session:
-        raise Refusal(ErrorCode.INVALID_REQUEST, "a command has a session or a request id")
+        raise Refusal(
+            ErrorCode.INVALID_REQUEST, "a command cannot have both a session and a request id"
+        )
     if arm not in COMMANDS:
-        raise Refusal(ErrorCode.INVALID_REQUEST, f"{arm} takes no request id")
+        raise Refusal(ErrorCode.INVALID_REQUEST, f"{arm} does not accept a request id")
     if not 1 <= len(request.id) <= ID_BYTES_MAX:
         raise Refusal(
             ErrorCode.LIMIT_EXCEEDED,
             f"a request id has 1 to {ID_BYTES_MAX} bytes, not {len(request.id)}",
         )
     if len(request.digest) != DIGEST_BYTES:
-        raise Refusal(ErrorCode.MALFORMED, f"the digest of a request has {DIGEST_BYTES} bytes")
+        raise Refusal(
+            ErrorCode.MALFORMED, f"the digest of a request must have {DIGEST_BYTES} bytes"
+        )
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Under which a request is remembered. That of a user is longer than any id, so that no id
-    leads to what somebody else was answered.
+    """Return the name under which a request is stored.
+
+    A name that includes a user is longer than any plain id, so no id can be crafted to read another
+    user's result.
     """
     return _stem(request) + encoded_owner(user) if user else request.id
 
 
 def _stem(request: RequestId) -> bytes:
-    """What the names of all users for one id begin with; its last byte is the length of the id."""
+    """Return the prefix shared by all users' names for this id. Its last byte is the
+    id's length.
+    """
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
 class RequestIds:
-    """What a group remembers. ``begin_entry``, then find and keep, then ``finish_entry``."""
+    """The stored requests of a group.
+
+    For each entry, call ``begin_entry``, then ``find`` and ``keep``, then ``finish_entry``.
+    """
 
     __slots__ = (
         "_bytes",
@@ -89,14 +100,14 @@ class RequestIds:
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
         self._first = self._row_key(0, b"")
-        """No row stands before it. A hint: the engine need not pass what was removed again."""
+        """No row sorts before this key. It saves the engine from skipping deleted rows again."""
         self._period = 0
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]
         self._written = self._bytes
 
     def begin_entry(self, stamp: int) -> None:
-        """Starts an entry: what was remembered for long enough goes first."""
+        """Start an entry by deleting expired requests."""
         self._period = stamp // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")
         if not self._bytes or self._first >= before:
@@ -113,8 +124,9 @@ class RequestIds:
         self._first = before
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
-        """What to answer without applying anything; None: apply it and ``keep`` the answer. Each
-        user has names of its own, and those from before anybody was asked.
+        """Return the stored result or an error, or None if the caller should apply and ``keep``.
+
+        Each user has its own ids, and also sees those stored while auth was disabled.
         """
         for name in (_name(request, user), request.id) if user else (request.id,):
             for period in (self._period, self._period - 1):
@@ -126,7 +138,7 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _answer_to_any_user(self, request: RequestId) -> bytes | None:
-        """Who repeats a request after rights have ceased to count is nobody in particular."""
+        """Find the result under any user, for a request that is retried after auth was disabled."""
         stem = _stem(request)
         after = stem[:-1] + bytes([stem[-1] + 1])
         for period in range(max(0, self._period - 1), self._period + 1):
@@ -137,7 +149,7 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        """Remembers the answer, unless it only says that the command has to come again."""
+        """Store `result`, unless it is LOCKED and the client should retry."""
         if Result.FromString(result).error.code == ErrorCode.LOCKED:
             return
         key = self._row_key(self._period, _name(request, user))
@@ -146,7 +158,7 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Writes down how much there is."""
+        """Store the total size if it changed."""
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))
             self._written = self._bytes
@@ -158,7 +170,9 @@ class RequestIds:
         return len(key) - len(self._prefix) + len(row)
 
     def check_invariants(self) -> None:
-        """The number of bytes is that of the rows; raises AssertionError if not."""
+        """Raise AssertionError if the total size differs from that of the rows."""
         rows = self._overlay.scan(self._row_key(0, b""), self._end)
-        assert self._bytes == sum(self._size(key, row) for key, row in rows), "no byte is forgotten"
-        assert self._bytes == self._written, "invariants hold between entries"
+        assert self._bytes == sum(self._size(key, row) for key, row in rows), (
+            "the total size is wrong"
+        )
+        assert self._bytes == self._written, "an entry is in progress"

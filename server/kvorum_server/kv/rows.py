@@ -1,4 +1,4 @@
-"""What the rows of a partition hold, byte by byte.
+"""The stored row formats of a partition.
 
 ::
 
@@ -12,31 +12,30 @@
     phase     transaction             -> Phase
     request   period, request id      -> digest, result        request "" -> bytes of all others
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
-    meta      ""                      -> MetaRow        meta "cleared" -> the clean-up's cursor
+    meta      ""                      -> MetaRow        meta "cleared" -> the cleanup cursor
 
-A *version* is a header (create and mod revision, version, lease, and where its event stands: chunk
-and offset) followed by the value. A current row and its event hold the very same bytes, encoded
-once. Deleting a key makes an event whose version is 0 and that has no value.
+A *version* is a header followed by the value. The header holds the create and mod revisions, the
+version number, the lease, and the chunk and offset of the event. A current row and its event
+contain the same bytes, encoded once. A delete creates an event with version number 0 and no value.
 
-A value is stored twice and no more: as the current version and in the event row of its entry. When
-a newer version takes its place, a *history* row is written for the old one: a pointer into the
-event row that has it, and the revision that superseded it. The event row is found by the first
-event key at or after the pointed revision, because an entry's events are keyed by its last
-revision; chunk and offset then lead straight to the bytes. When compaction is about to remove an
-event row that a readable version still needs, the version moves *inline* into its history row (see
+A value is stored at most twice: as the current version and in its entry's event row. When it is
+superseded, a *history* row is written with a pointer into that event row and the superseding
+revision. An entry's events are keyed by its last revision, so the event row is the first one at or
+after the version's revision; chunk and offset then locate the bytes. Before compaction deletes an
+event row that a readable version needs, it copies the version *inline* into the history row (see
 ``compaction``).
 
-An *owner* is the number of the user who has begun a session or lease; there is none where nobody
-was asked.
+An *owner* is the number of the user that created a session or lease. It is absent if there was no
+authenticated user.
 
-Integers are big-endian so that they sort. A golden file of rows guards all of this.
+Integers are big-endian so that they sort correctly. A golden file tests these formats.
 """
 
 import enum
 import struct
 
 CHUNK_BYTES = 64 * 1024
-"""Event rows close at this size; a larger event stands in a row of its own."""
+"""Maximum size of an event row. A larger event gets its own row."""
 
 VERSION = struct.Struct(">qqqqHI")
 """create revision, mod revision, version, lease, chunk, offset; then the value."""
@@ -74,10 +73,10 @@ OWNER = struct.Struct(">Q")
 """The number of a user, at the end of a row."""
 
 PREPARED_ROW = struct.Struct(">Q")
-"""Stamp of the entry that locked it; then the Prepare, with what its increments came to."""
+"""Stamp of the locking entry. The Prepare follows, with its increments resolved to puts."""
 
 DECIDED_KEY = struct.Struct(">Q16s")
-"""not_after (ms of log time) and number of a transaction: the oldest first."""
+"""not_after (ms of log time) and transaction number, so that the oldest sorts first."""
 
 DECIDED_ROW = struct.Struct(">BQI")
 """Outcome, stamp of the decision, primary; then a PARTICIPANT for each that has not finished."""
@@ -88,7 +87,7 @@ REQUEST_PERIOD = struct.Struct(">Q")
 """Log time of the request, in units of ``request_id_retention_ms``; then the id."""
 
 REQUEST_BYTES = struct.Struct(">Q")
-"""How many bytes the remembered requests have together."""
+"""The total size of the stored requests."""
 
 REVISION_MAX = 2**63 - 1
 
@@ -106,23 +105,23 @@ TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """The owner in a row whose other parts have this length; 0: there is none."""
+    """Return the owner stored at offset `end` of `row`, or 0 if the row ends there."""
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 
 
 def encoded_owner(owner: int) -> bytes:
-    """What stands for an owner at the end of a row."""
+    """Return the row suffix for `owner`, which is empty for 0."""
     return OWNER.pack(owner) if owner else b""
 
 
 def mod_revision(version: bytes) -> int:
-    """The revision that wrote a version."""
+    """Return the revision that wrote `version`."""
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision
 
 
 def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
-    """The events of an event row in order: previous revision, key, version."""
+    """Return the events in `row` in order, as (previous revision, key, version)."""
     found = []
     offset = EVENT_ROW.size
     while offset < len(row):
@@ -131,11 +130,11 @@ def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
         version_start = key_start + key_bytes
         offset = version_start + version_bytes
         found.append((previous, row[key_start:version_start], row[version_start:offset]))
-    assert offset == len(row), "an event row ends with its last event"
+    assert offset == len(row), "the event row is truncated"
     return found
 
 
 def is_tombstone(version: bytes) -> bool:
-    """Whether the version of an event says that the key was deleted."""
+    """Return whether an event's `version` records a deletion."""
     number: int = REVISION.unpack_from(version, 16)[0]
     return number == 0

@@ -1,12 +1,10 @@
 """Range reads, in slices.
 
-A page has at most ``limit`` items and a bounded number of bytes, and says where to go on. Reading
-it may still take many rows (a count, a range of the past), so the work is cut in slices:
-``advance`` reads ``scan_slice_rows`` rows of a view that does not move and goes on in the next
-turn. Most pages fit one slice, and then the first ``advance`` has the answer.
+A page has at most ``limit`` items and a bounded size, and includes the key at which to continue. A
+count or a read at a past revision may still visit many rows, so the work is split into slices. Each
+turn, ``advance`` reads ``scan_slice_rows`` rows from a fixed view. Most pages need only one slice.
 
-A scan backwards that stops names the next key *downwards*: go on with the range that ends just
-above it.
+A reverse scan reports the next *lower* key. Continue with a range that ends just above that key.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,11 +17,11 @@ from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
 
 Rows = Iterator[tuple[bytes, bytes] | None]
-"""(escaped key, version) in scan order; None = a row was read that gave nothing."""
+"""(escaped key, version) pairs in scan order. None marks a row that produced no result."""
 
 
 def range_rows(view: RowSource, history: History, query: Range) -> Rows:
-    """The versions that a range query sees."""
+    """Return the versions that a range query reads."""
     if query.revision:
         return history.versions_at(view, query)
     start, end = table_range(history.space, Table.CURRENT, query.key, query.range_end)
@@ -38,7 +36,7 @@ def _without_prefix(rows: Iterator[tuple[bytes, bytes]]) -> Rows:
 
 
 class Budget:
-    """What one command or query may still do. A transaction shares one among its operations."""
+    """The remaining work allowed for one command or query. A txn's operations share one budget."""
 
     __slots__ = ("_spent", "bytes_left", "items_left", "keys_left")
 
@@ -49,7 +47,9 @@ class Budget:
         self._spent = False
 
     def take(self, size: int) -> bool:
-        """Spends an item of so many bytes; False when it is too much. The first one never is."""
+        """Charge one item of `size` bytes. Return False if it does not fit; the first
+        always fits.
+        """
         if self._spent and (self.items_left == 0 or size > self.bytes_left):
             return False
         self._spent = True
@@ -58,19 +58,19 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Keys and items that were taken from the budget."""
+        """Return the number of keys and items charged so far."""
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left
 
 
 class Page:
-    """The answer to a range query as it grows: ``take`` rows until it refuses one."""
+    """Builds the result of a range query. Call ``take`` for each row until it returns False."""
 
     __slots__ = ("_budget", "_count_only", "_keys_only", "_limit_left", "result")
 
     def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
-        """Without a budget the page has no end but the range's own: for counts, cut in slices."""
-        assert query.count_only or budget is not None, "items are bounded"
+        """Create an empty page. `budget` is None only for a count, which covers the whole range."""
+        assert query.count_only or budget is not None, "a page of items needs a budget"
         self.result = result
         result.range.revision = revision
         self._budget = budget
@@ -79,7 +79,7 @@ class Page:
         self._limit_left = query.limit if query.limit and not query.count_only else -1
 
     def take(self, escaped: bytes, version: bytes) -> bool:
-        """Adds a row; False when the page is full and goes on from this key."""
+        """Add a row. If the page is full, set ``next_key`` to this key and return False."""
         answer = self.result.range
         size = 0
         if not self._count_only:
@@ -95,9 +95,9 @@ class Page:
 
 
 class RangeScan:
-    """A range query under way: the Scan of the state machine's contract."""
+    """A range query in progress. Implements ``RunningScan``."""
 
-    __slots__ = ("_page", "_rows", "_slice_rows", "_snapshot", "_tell")
+    __slots__ = ("_on_done", "_page", "_rows", "_slice_rows", "_snapshot")
 
     def __init__(
         self,
@@ -105,18 +105,18 @@ class RangeScan:
         rows: Rows,
         page: Page,
         slice_rows: int,
-        tell: Callable[[Result], None] | None = None,
+        on_done: Callable[[Result], None] | None = None,
     ) -> None:
-        """``tell`` is called with the answer as soon as there is one."""
-        assert slice_rows > 0, "a slice makes progress"
-        self._tell = tell
+        """Create a scan. `on_done` is called with the result when the scan completes."""
+        assert slice_rows > 0, "slice_rows must be positive"
+        self._on_done = on_done
         self._snapshot = snapshot
         self._rows = rows
         self._page = page
         self._slice_rows = slice_rows
 
     def advance(self) -> Result | None:
-        """Reads the next slice; the answer when it was the last, else None."""
+        """Read the next slice. Return the result after the last slice, else None."""
         rows_left = self._slice_rows
         for found in self._rows:
             if found is not None and not self._page.take(*found):
@@ -125,11 +125,11 @@ class RangeScan:
             if rows_left == 0:
                 return None
         self.close()
-        if self._tell is not None:
-            self._tell(self._page.result)
+        if self._on_done is not None:
+            self._on_done(self._page.result)
         return self._page.result
 
     def close(self) -> None:
-        """Gives the view back. Idempotent."""
+        """Release the snapshot. Idempotent."""
         self._rows = iter(())
         self._snapshot.close()

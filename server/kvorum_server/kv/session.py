@@ -1,10 +1,10 @@
-"""Exactly once: what a client asked for, and what it was told, survive as long as it may ask again.
+"""Sessions: exactly-once execution of retried commands.
 
-A client that lost a reply sends the same (session, sequence) again, to whichever node leads by
-then. The command must not run twice, and the second answer must be the first one, refusals
-included: so every outcome is stored, replicated and part of snapshots. The client says up to where
-it has its answers (``acknowledged_below``); what lies below is forgotten, and a late copy of it is
-refused as stale.
+A client that lost a reply resends the same (session, sequence) to the current leader. The command
+must not run twice, and the retry must get the original result, even if that was an error. Every
+result is therefore stored, replicated and included in snapshots. The client reports which results
+it has received (``acknowledged_below``). Those are deleted, and a late duplicate of their commands
+is rejected as stale.
 """
 
 from collections import OrderedDict, deque
@@ -26,12 +26,12 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 POSITION_BITS = 10
-"""A session id is the index of its opening entry and, below it, the place in that entry."""
+"""A session id is the index of the opening entry, followed by the command's position in it."""
 
 POSITIONS_MAX = 1 << POSITION_BITS
 
 EXPIRY_ROWS = 1024
-"""An entry stops removing dead sessions after this many rows."""
+"""An entry stops deleting expired sessions after this many rows."""
 
 EXPIRED = refused(
     ErrorCode.SESSION_EXPIRED,
@@ -62,7 +62,7 @@ NO_POSITION = refused(
 
 
 class Session:
-    """One client's memory in one group."""
+    """One client's session in one group."""
 
     __slots__ = (
         "acknowledged_below",
@@ -79,7 +79,7 @@ class Session:
     def __init__(self, identity: int, owner: int) -> None:
         self.identity = identity
         self.owner = owner
-        """Number of the user who has opened it; 0: nobody was asked, who uses it gets it."""
+        """Number of the user that opened the session. 0 = no owner; the first user owns it."""
         self.last_index = 0
         self.last_stamp = 0
         self.acknowledged_below = 1
@@ -88,10 +88,10 @@ class Session:
         self.rows: deque[tuple[int, int]] = deque()
         """(entry index, largest sequence in the row or 0), oldest first."""
         self.fresh: list[int] = []
-        """Sequences that the entry being applied has answered."""
+        """The sequences that got a result in the entry being applied."""
 
     def acknowledge(self, below: int) -> None:
-        """Forgets the results of all sequences below; what is acknowledged stays so."""
+        """Drop the results of all sequences less than `below`. This cannot be undone."""
         if below <= self.acknowledged_below:
             return
         results = self.results
@@ -106,19 +106,19 @@ class Session:
         self.acknowledged_below = below
 
     def keep(self, sequence: int, result: bytes) -> None:
-        """Remembers an outcome of the entry being applied."""
-        assert sequence >= self.acknowledged_below, "what is acknowledged is not answered"
-        assert sequence not in self.results, "an outcome is decided once"
+        """Store a result produced by the entry being applied."""
+        assert sequence >= self.acknowledged_below, "the sequence is already acknowledged"
+        assert sequence not in self.results, "the sequence already has a result"
         self.results[sequence] = result
         self.result_bytes += len(result)
         self.fresh.append(sequence)
 
 
 class SessionTable:
-    """All sessions of a group. ``begin_entry``, then judge and keep, then ``finish_entry``.
+    """All sessions of a group.
 
-    A session belongs to a group, not to a stream: which node holds the client's connection does not
-    matter.
+    For each entry, call ``begin_entry``, then ``judge`` and ``keep``, then ``finish_entry``. A
+    session belongs to a group, not to a stream, so the client may connect through any node.
     """
 
     __slots__ = (
@@ -148,7 +148,7 @@ class SessionTable:
         self._index = 0
         self._stamp = 0
         self.user = 0
-        """Number of the user whose command is being applied; 0: who may use every session."""
+        """Number of the user whose command is being applied; 0 = may use every session."""
         self._touched: dict[int, Session] = {}
         self._sessions: OrderedDict[int, Session] = self._load()
         self.owners = _owners_of(self._sessions)
@@ -159,33 +159,34 @@ class SessionTable:
     # --- One entry ---
 
     def begin_entry(self, index: int, stamp: int) -> None:
-        """Starts an entry: dead sessions go first.
+        """Start an entry by deleting expired sessions.
 
-        A session unused for ``session_idle_ms`` of log time is dead: refused at once, and removed a
-        few an entry. That is decided from the entry's stamp, so every replica agrees. For the same
-        reason everything kept in memory is a function of the rows alone, and the order of removal
-        too: by the last entry that used a session, then by id.
+        A session expires after ``session_idle_ms`` of log time without use. It is rejected
+        immediately, and each entry deletes a bounded number of them. All replicas must agree, so
+        expiry depends only on the entry's stamp, and the in-memory state depends only on the rows.
+        That includes the order of deletion: by the last entry that used a session, then by id.
         """
-        assert not self._touched, "the entry before is finished"
+        assert not self._touched, "the previous entry is not finished"
         self._index = index
         self._stamp = stamp
         rows_left = EXPIRY_ROWS
         while self._sessions and rows_left > 0:
             oldest = next(iter(self._sessions.values()))
-            if not self._is_dead(oldest):
+            if not self._is_expired(oldest):
                 break
             rows_left -= len(oldest.rows)
             self._remove(oldest)
 
     def find(self, identity: int) -> Session | None:
-        """The session, now used by this entry; None when it is unknown, dead or somebody else's:
-        ids can be guessed, and what a session has stored is for its owner.
+        """Return a session and mark it as used, or None if it is unknown or expired.
+
+        Another user's session also yields None, because ids can be guessed and results are private.
         """
         session = self._sessions.get(identity)
         if session is None or not self._is_ours(session):
             return None
         if identity not in self._touched:
-            if self._is_dead(session):
+            if self._is_expired(session):
                 return None
             self._touched[identity] = session
         if self.user and not session.owner:
@@ -194,7 +195,7 @@ class SessionTable:
         return session
 
     def judge(self, session: Session, sequence: int, acknowledged_below: int) -> bytes | None:
-        """What to answer without applying anything; None: apply it and ``keep`` the outcome."""
+        """Return the stored result or an error, or None if the caller should apply and ``keep``."""
         if acknowledged_below > session.acknowledged_below:
             session.acknowledge(acknowledged_below)
         stored = session.results.get(sequence)
@@ -204,14 +205,14 @@ class SessionTable:
             return STALE
         if sequence >= session.acknowledged_below + self._window:
             return BEYOND_WINDOW
-        # The lowest sequence that the client still waits for is always let through: its answer is
-        # what lets the client acknowledge the others, and a limit must not lock a session up.
+        # Always accept the lowest unacknowledged sequence. The client needs its result before it
+        # can acknowledge the others, so rejecting it would block the session permanently.
         if session.result_bytes >= self._bytes_max and sequence > session.acknowledged_below:
             return TOO_MANY_BYTES
         return None
 
     def open(self, position: int, limits: UserLimits) -> int | bytes:
-        """The id of a new session, or the refusal."""
+        """Open a session and return its id, or an encoded error."""
         if position >= POSITIONS_MAX:
             return NO_POSITION
         exceeded = exceeded_limit(
@@ -224,7 +225,7 @@ class SessionTable:
         if exceeded is not None:
             return TOO_MANY_SESSIONS if exceeded == "total" else TOO_MANY_USER_SESSIONS
         identity = self._index << POSITION_BITS | position
-        assert identity not in self._sessions, "an id is never used again"
+        assert identity not in self._sessions, "session ids must not be reused"
         session = Session(identity, self.user)
         session.last_stamp = self._stamp
         self._sessions[identity] = session
@@ -233,14 +234,14 @@ class SessionTable:
         return identity
 
     def close(self, identity: int) -> None:
-        """Forgets a session. One that is not there is closed already."""
+        """Delete a session. Do nothing if it does not exist or belongs to another user."""
         session = self._sessions.get(identity)
         if session is not None and self._is_ours(session):
             self._touched.pop(identity, None)
             self._remove(session)
 
     def finish_entry(self) -> None:
-        """Writes one row for every session that the entry used."""
+        """Write one row for each session that the entry used."""
         for identity in sorted(self._touched):
             session = self._touched[identity]
             self._write(session)
@@ -250,16 +251,16 @@ class SessionTable:
     def _is_ours(self, session: Session) -> bool:
         return self.user == 0 or session.owner in (0, self.user)
 
-    def _is_dead(self, session: Session) -> bool:
+    def _is_expired(self, session: Session) -> bool:
         return self._stamp - session.last_stamp > self._idle_ms
 
     def _write(self, session: Session) -> None:
-        """The row of this entry; rows that it makes superfluous go.
+        """Write the session's row for this entry and delete obsolete rows.
 
-        A session has a row for every entry that used it. The newest is always kept, because it says
-        when the session was last used; an older one goes when all its sequences are acknowledged.
-        Rows leave from both ends of the list, in constant time each; one in the middle waits for
-        its neighbours. There are at most two rows for each sequence of the window.
+        A session gets a row for every entry that uses it. The newest row is always kept, because it
+        records the last use. An older row is obsolete once all its sequences are acknowledged. Rows
+        are removed only from the two ends of the list, in constant time each. This leaves at most
+        two rows per sequence in the window.
         """
         assert session.last_index < self._index, "one row per session and entry"
         results = session.results
@@ -290,10 +291,10 @@ class SessionTable:
     def _row_key(self, identity: int, index: int) -> bytes:
         return self._prefix + SESSION_KEY.pack(identity, index)
 
-    # --- From rows ---
+    # --- Loading ---
 
     def _load(self) -> OrderedDict[int, Session]:
-        """The sessions as the rows have them, in the order of their last use."""
+        """Load the sessions from the rows, ordered by last use."""
         sessions: dict[int, Session] = {}
         for key, row in self._overlay.scan(self._prefix, self._end):
             identity, index = SESSION_KEY.unpack_from(key, len(self._prefix))
@@ -318,22 +319,26 @@ class SessionTable:
         return OrderedDict((session.identity, session) for session in ordered)
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say, down to the order; raises AssertionError if not."""
-        assert not self._touched, "invariants hold between entries"
+        """Raise AssertionError if memory, including the order of sessions, differs from
+        the rows.
+        """
+        assert not self._touched, "an entry is in progress"
         loaded = self._load()
-        assert list(loaded) == list(self._sessions), "sessions die in the order of their last use"
-        assert self.owners.by_user == _owners_of(loaded).by_user, "the index has every owner"
+        assert list(loaded) == list(self._sessions), "sessions must be ordered by last use"
+        assert self.owners.by_user == _owners_of(loaded).by_user, "the owner index is stale"
         for identity, expected in loaded.items():
             session = self._sessions[identity]
-            assert session.results == expected.results, "memory holds the results of the rows"
-            assert session.result_bytes == expected.result_bytes, "bytes are those of the results"
-            assert session.rows == expected.rows, "memory knows its rows"
-            assert session.owner == expected.owner, "the newest row knows the owner"
-            assert session.last_stamp == expected.last_stamp, "last use is in the newest row"
-            assert session.acknowledged_below == expected.acknowledged_below, (
-                "newest row knows most"
+            assert session.results == expected.results, "results differ from the rows"
+            assert session.result_bytes == expected.result_bytes, (
+                "result_bytes differs from the rows"
             )
-            assert len(session.rows) <= 2 * self._window + 1, "the window bounds the rows"
+            assert session.rows == expected.rows, "the row list differs from the rows"
+            assert session.owner == expected.owner, "the owner differs from the rows"
+            assert session.last_stamp == expected.last_stamp, "last_stamp differs from the rows"
+            assert session.acknowledged_below == expected.acknowledged_below, (
+                "acknowledged_below differs from the rows"
+            )
+            assert len(session.rows) <= 2 * self._window + 1, "the session has too many rows"
 
 
 def _owners_of(sessions: Mapping[int, Session]) -> Owners:
@@ -344,7 +349,7 @@ def _owners_of(sessions: Mapping[int, Session]) -> Owners:
 
 
 def _results(row: bytes) -> tuple[list[tuple[int, bytes]], int]:
-    """(sequence, encoded result) of a session row, and where they end."""
+    """Return the (sequence, encoded result) pairs in a session row, and their end offset."""
     results = []
     _, _, count = SESSION_ROW.unpack_from(row)
     offset = SESSION_ROW.size

@@ -1,10 +1,10 @@
-"""Three-phase commit: a transaction that any of its groups can bring to its end (Skeen, 1981).
+"""Three-phase commit, in which any participant can complete a transaction (Skeen, 1981).
 
-Everybody prepares. Then everybody *pre-commits*, which says: all have prepared. One rule carries
-everything: **nothing is committed before all have pre-committed.** So a group that has prepared and
-hears nothing more may *drop* the transaction alone, at once and without asking. One that has
-pre-committed may not: it asks the others to pre-commit, too. Either each of them does, sooner or
-later; then the transaction is committed. Or one of them has dropped it; then so do all.
+All participants prepare. Then all *pre-commit*, which records that all have prepared. The key rule
+is: **a transaction commits only after all participants have pre-committed.** A group that has only
+prepared may therefore *drop* (abort) the transaction on its own. A group that has pre-committed may
+not; it asks the others to pre-commit. If they all do, the transaction commits. If one has dropped
+it, all drop it.
 """
 
 from collections.abc import Container, Iterator
@@ -37,30 +37,31 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """A group knows nothing of a transaction that this one has pre-committed.
+    """Tracks a pre-committed transaction that another participant (``group``) does not know.
 
-    Who has dropped a transaction may have told the others before they had prepared, and forgotten
-    it when they ask. So this group asks the rest: if it was committed, somebody keeps that until
-    this group has finished; if nobody does, it was dropped.
+    That participant may have dropped the transaction, notified the others before they prepared, and
+    since deleted its record. This group therefore queries the remaining participants. If the
+    transaction committed, one of them keeps that outcome until this group has finished. If none has
+    it, the transaction was dropped.
     """
 
     group: GroupId
-    unasked: set[GroupId]
-    """Who may know since then that it was committed."""
+    pending: set[GroupId]
+    """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """That it was dropped, once nobody is left who could know better."""
-        if self.unasked:
+        """Return the Drop command once all participants have ruled out a commit, else None."""
+        if self.pending:
             return None
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
 
 
 class Phases:
-    """The transactions in three phases that have prepared in one group and are not over there.
+    """The unfinished three-phase transactions that are prepared in one group.
 
-    Whoever concludes keeps the outcome until all others have finished (``decisions.py``), as a
-    primary does in two phases. A group that has finished keeps nothing and has nothing to say to
-    those who ask: they are told by the one that has concluded.
+    The group that concludes a transaction keeps the outcome until all others have finished (see
+    ``decisions.py``), like the primary in two-phase commit. The other groups need not keep it,
+    because the concluding group notifies every participant.
     """
 
     __slots__ = ("_group", "_in_doubt", "_overlay", "_patience_ms", "_phases", "_prefix", "_space")
@@ -73,13 +74,13 @@ class Phases:
         self._prefix = table_prefix(space, Table.PHASE)
         self._phases = self._load()
         self._in_doubt: dict[bytes, InDoubt] = {}
-        """Of the leader, about what this group has pre-committed."""
+        """Leader only: pre-committed transactions that another participant does not know."""
 
     def __contains__(self, number: bytes) -> bool:
         return number in self._phases
 
     def begin(self, prepare: Prepare, stamp: int) -> None:
-        """It has prepared."""
+        """Record that a transaction has prepared."""
         groups = set(prepare.participants)
         if self._group not in groups or len(groups) != len(prepare.participants):
             raise Refusal(
@@ -90,7 +91,7 @@ class Phases:
         self._put(Phase(transaction=identity, participants=participants, since=stamp))
 
     def end(self, number: bytes) -> bool:
-        """It is over here; whether it was one in three phases."""
+        """Remove a transaction. Return whether it was a three-phase transaction."""
         self._in_doubt.pop(number, None)
         if self._phases.pop(number, None) is None:
             return False
@@ -98,18 +99,18 @@ class Phases:
         return True
 
     def others(self, number: bytes) -> tuple[GroupId, ...]:
-        """The other participants."""
+        """Return the other participants."""
         return tuple(g for g in self._phases[number].participants if g != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
-        """Whether this group cannot drop it any more.
+        """Return whether this group has pre-committed, and so can no longer drop on its own.
 
-        Before that it can: it will never pre-commit then, and nobody can commit without it.
+        Dropping is safe before that, because the transaction cannot commit without this group.
         """
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
-        """All have prepared."""
+        """Record that all participants have prepared."""
         if not self.has_pre_committed(number):
             phase = self._copy(number)
             phase.confirmed.append(self._group)
@@ -117,8 +118,8 @@ class Phases:
             self._put(phase)
 
     def confirm(self, number: bytes, group: GroupId) -> bool:
-        """Another group has pre-committed; whether all have now."""
-        assert self.has_pre_committed(number), "nobody asks before that"
+        """Record that `group` has pre-committed. Return whether all participants have."""
+        assert self.has_pre_committed(number), "this group must pre-commit first"
         phase = self._copy(number)
         if group not in phase.confirmed:
             phase.confirmed.append(group)
@@ -128,14 +129,14 @@ class Phases:
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
-        """What brings those to their end whose client says nothing any more."""
+        """Yield the requests that complete transactions whose client has stopped responding."""
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
             if not phase.confirmed:
                 if number not in under_way and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))
-                    yield DeferredRequest(number, self._group, drop, _nothing)
+                    yield DeferredRequest(number, self._group, drop, _ignore_response)
                 continue
             in_doubt = self._in_doubt.get(number)
             for group in phase.participants:
@@ -143,7 +144,7 @@ class Phases:
                 if name in under_way:
                     continue
                 if in_doubt is not None:
-                    if group in in_doubt.unasked:
+                    if group in in_doubt.pending:
                         yield self._ask_for_a_commit(name, phase, group, in_doubt)
                 elif group not in phase.confirmed:
                     yield self._ask_to_pre_commit(name, phase, group, level)
@@ -151,16 +152,16 @@ class Phases:
     def _ask_to_pre_commit(
         self, name: bytes, phase: Phase, group: GroupId, level: int
     ) -> DeferredRequest:
-        """Asks another group to pre-commit, too.
+        """Return a request for `group` to pre-commit.
 
-        In Skeen's protocol, who has pre-committed commits after a while *without asking*, and when
-        messages are late another one may have dropped the transaction meanwhile. Asking costs
-        nothing here, because a participant is a quorum of nodes and not a machine. Where that
-        quorum is lost, the others wait for it.
+        In Skeen's protocol, a pre-committed participant commits after a timeout *without asking*.
+        With delayed messages, another participant may have aborted by then. Asking is affordable
+        here, because a participant is a replicated group and not a single machine. If that group
+        loses its quorum, the others wait for it.
         """
         identity = phase.transaction
 
-        def heard(result: Result) -> Submission | None:
+        def on_response(result: Result) -> Submission | None:
             if result.HasField("done"):
                 return Submission(confirm=Confirm(transaction=identity, participant=group))
             if result.error.code == TRANSACTION_ABORTED:
@@ -173,18 +174,18 @@ class Phases:
             return None
 
         question = Submission(pre_commit=PreCommit(transaction=identity))
-        return DeferredRequest(name, group, question, heard)
+        return DeferredRequest(name, group, question, on_response)
 
     def _ask_for_a_commit(
         self, name: bytes, phase: Phase, group: GroupId, in_doubt: InDoubt
     ) -> DeferredRequest:
-        def heard(result: Result) -> Submission | None:
+        def on_response(result: Result) -> Submission | None:
             if result.HasField("recover") and result.recover.outcome != COMMITTED:
-                in_doubt.unasked.discard(group)
+                in_doubt.pending.discard(group)
             return in_doubt.conclusion(phase)
 
         question = Submission(recover=Recover(transaction=phase.transaction))
-        return DeferredRequest(name, group, question, heard)
+        return DeferredRequest(name, group, question, on_response)
 
     # --- Rows ---
 
@@ -203,10 +204,10 @@ class Phases:
         return {key[len(self._prefix) :]: Phase.FromString(row) for key, row in rows}
 
     def check_invariants(self, prepared: Container[bytes]) -> None:
-        """Memory is what the rows say; raises AssertionError if not."""
-        assert self._phases == self._load(), "memory holds the phases of the rows"
-        assert all(number in prepared for number in self._phases), "who has a phase has prepared"
+        """Raise AssertionError if memory differs from the rows."""
+        assert self._phases == self._load(), "the phases differ from the rows"
+        assert all(number in prepared for number in self._phases), "a phase has no prepared row"
 
 
-def _nothing(_: Result) -> None:
-    """What this group told itself has been done when it is answered."""
+def _ignore_response(_: Result) -> None:
+    """Ignore the response to a command that this group sent to itself."""

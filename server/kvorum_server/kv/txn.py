@@ -1,8 +1,8 @@
-"""One atomic step of many operations: compares decide, then one branch runs.
+"""The txn command: compares select a branch, whose operations run atomically.
 
-The semantics are those of etcd's ``Txn``. All writes share one revision. The first refusal (a value
-that is no integer, a revision that was compacted...) refuses the whole transaction and nothing has
-changed; that is decided from replicated state alone, so every replica refuses alike.
+The semantics are those of etcd's ``Txn``. All writes share one revision. Any error, such as a
+non-integer value or a compacted revision, rejects the whole txn without changes. Errors depend only
+on replicated state, so all replicas agree.
 """
 
 import operator
@@ -36,18 +36,19 @@ _HEADER_FIELDS = {"create_revision": 0, "mod_revision": 1, "version": 2, "lease"
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """Which branch of a transaction runs, and those of the transactions inside that branch."""
+    """The branch that a txn takes, and the branches of the txns nested in it."""
 
     succeeded: bool
     nested: tuple["Path", ...]
 
 
 class TxnExecution:
-    """One run of one Txn command.
+    """One execution of a Txn command.
 
-    The work is bounded for it as a whole: keys compared and keys deleted by ``range_keys_max``,
-    items and bytes returned by one page's limits. A plain range that exceeds what is left says
-    where to go on, as it does outside; what cannot be cut is refused.
+    Limits apply to the txn as a whole: ``range_keys_max`` bounds the keys compared and deleted, and
+    the page limits bound the items and bytes returned. A range that exceeds the remaining budget
+    returns a continuation key, as it does outside a txn. An operation that cannot be paginated is
+    rejected.
     """
 
     __slots__ = ("_budget", "_has_unnamed_keys", "_level", "_operations", "_versions")
@@ -62,7 +63,7 @@ class TxnExecution:
         self._budget = budget
 
     def run(self, txn: Txn, result: Result) -> None:
-        """Applies the transaction as a whole, or raises Refusal and has changed nothing."""
+        """Apply the whole txn, or raise Refusal and change nothing."""
         path = self._choose(txn)
         self._versions.begin_transaction()
         try:
@@ -72,10 +73,7 @@ class TxnExecution:
             raise
 
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """The operations of the chosen branch, in order.
-
-        Each sees the writes of those before it.
-        """
+        """Run the chosen branch in order. Each operation sees the writes of earlier ones."""
         answer = result.txn
         answer.succeeded = path.succeeded
         answer.SetInParent()
@@ -89,10 +87,10 @@ class TxnExecution:
         answer.revision = self._versions.revision_so_far
 
     def _run_one(self, operation: Operation, result: Result) -> None:
-        """Anything but a transaction.
+        """Run an operation other than a nested txn.
 
-        A range of the *past* is not offered here, one key at a time is: the past does not change,
-        so a query gives the same answer, in slices.
+        Only single keys can be read at a past revision. A sliced query can read such a range
+        instead, with the same result, because past revisions are immutable.
         """
         operations, budget = self._operations, self._budget
         match operation.WhichOneof("operation"):
@@ -130,22 +128,18 @@ class TxnExecution:
                 raise Refusal(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Refuses to put a key that this transaction has written without naming it.
+        """Reject a put of `key` if this txn has already written it implicitly.
 
-        Admission has seen to it for all keys that the transaction names; the keys of a lease that
-        it revokes and of a sequential put are known only here. From then on every key that is put
-        is checked.
+        Admission checks the keys that the txn names. The keys of a revoked lease or a sequential
+        put are known only now, so every put after such an operation is checked here.
         """
         if self._has_unnamed_keys:
             self._operations.check_written(key)
 
-    # --- Which branch ---
+    # --- Branch selection ---
 
     def _choose(self, txn: Txn) -> Path:
-        """Judges all compares of the path before anything is written.
-
-        Those of nested transactions too: they pick one *path* through the tree of branches.
-        """
+        """Evaluate the compares, including nested ones on the chosen path, before any write."""
         succeeded = all(self._holds(compare) for compare in txn.compares)
         nested = tuple(
             self._choose(operation.txn)
@@ -176,13 +170,13 @@ def _branch(txn: Txn, succeeded: bool) -> Sequence[Operation]:
 
 
 def _compare(compare: Compare, version: bytes | None) -> bool:
-    """Whether the relation holds for a key's version; an absent key has zeros and no value."""
+    """Return whether `compare` holds for `version`. An absent key has zeros and no value."""
     target = compare.WhichOneof("target")
     if target == "value":
         if version is None:
             return False
         return _VALUE_RELATIONS[compare.relation](value_of(version), compare.value)
-    assert target is not None, "a compare has a target"
+    assert target is not None, "the compare has no target"
     present: int = 0
     if version is not None:
         present = VERSION.unpack_from(version)[_HEADER_FIELDS[target]]

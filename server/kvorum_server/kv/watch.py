@@ -1,11 +1,10 @@
-"""The watches of a group: each is told every change of its range, once, in order.
+"""The watches of a group. Each receives every change in its range, once and in order.
 
-A watch has a *position* in the history of its group: the first event that it has not had. Watches
-at the same position are a *watch group*: they share an index and read together, and where one
-arrives at the position of another the two become one. So a watch that began long ago, came back, or
-was paused goes on at its position until it is where everybody is. Nothing is handed over between
-"old" and "new" events, so nothing can be lost or repeated there. Only where the events come from
-differs (see ``changes``).
+A watch has a *position* in the group's history: the first event that it has not received. Watches
+at the same position form a *watch group*, which shares an index and reads events once. When a watch
+group reaches the position of another, the two merge. A watch that starts in the past, reconnects or
+was paused simply advances until it merges with the others. There is no handover between historical
+and live events, so none can be lost or duplicated; only their source differs (see ``changes``).
 """
 
 from bisect import bisect_left, insort
@@ -21,15 +20,15 @@ from kvorum_server.kv.watch_index import WatchIndex
 NOWHERE: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
-"""To deliver so many bytes is as much work as to look at an event."""
+"""Delivering this many bytes counts as one unit of effort, like examining one event."""
 
 JOINED_BYTES_MAX = 512 * 1024
-"""Events for one watch that travel together."""
+"""Maximum size of a batch of events for one watch."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchFilter:
-    """What a watch wants to be told: of a range, as commands name it, and how."""
+    """The range of a watch, given as in commands, and its options."""
 
     key: bytes
     range_end: bytes
@@ -46,54 +45,54 @@ class GroupWatch:
     number: int
     watch_filter: WatchFilter
     position: Position
-    """Where it goes on while it is parked; in a watch group, the watch group knows."""
+    """The position to resume from while parked. Otherwise the watch group holds the position."""
     began_at: Position = (0, 0)
-    """Where now was, if it was to begin now: its client learns that from a progress mark."""
+    """Log position at creation, for a watch without a start revision. The client learns it from a
+    progress notification.
+    """
     watch_group: "WatchGroup | None" = None
 
 
 @dataclass(slots=True, eq=False)
 class Subscribers:
-    """The watches of a watch group that have the same filter, and what they have not been handed
-    yet.
+    """The watches in a watch group that have the same filter, and their pending events.
 
-    An event is encoded once for each form of it, and what a turn has for them is joined once;
-    members only add their ids. So it costs little more to tell ten thousand watches of one range
-    than to tell one.
+    Each event is encoded once per form, and a turn's events are batched once. Each watch adds only
+    its id, so ten thousand watches on one range cost little more than one.
     """
 
     watch_filter: WatchFilter
     watches: dict[GroupWatch, None] = field(default_factory=dict)
-    told: list[bytes] = field(default_factory=list)
+    queued: list[bytes] = field(default_factory=list)
 
     @property
     def key(self) -> bytes:
-        """For the index."""
+        """The first key of the range, for ``WatchIndex``."""
         return self.watch_filter.key
 
     @property
     def range_end(self) -> bytes:
-        """For the index."""
+        """The end of the range, for ``WatchIndex``."""
         return self.watch_filter.range_end
 
 
 class WatchGroup:
-    """Watches that have had the same events: all before ``position``.
+    """Watches that have received all events before ``position``.
 
-    The position may be in the future: then the group waits until history gets there.
+    If the position is in the future, the group waits until the history reaches it.
     """
 
-    __slots__ = ("_index", "_subscribers", "_told", "count", "position")
+    __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
 
     def __init__(self, position: Position) -> None:
         self.position = position
         self.count = 0
         self._subscribers: dict[WatchFilter, Subscribers] = {}
         self._index: WatchIndex[Subscribers] = WatchIndex()
-        self._told: list[Subscribers] = []
+        self._queued: list[Subscribers] = []
 
     def add(self, watch: GroupWatch) -> None:
-        """A watch that is at the position of the watch group."""
+        """Add a watch that is at this watch group's position."""
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
         if subscribers is None:
@@ -104,7 +103,7 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """A watch leaves, with the position."""
+        """Remove a watch and store the current position in it."""
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
         if not subscribers.watches:
@@ -114,13 +113,13 @@ class WatchGroup:
         self.count -= 1
 
     def watches(self) -> list[GroupWatch]:
-        """All of them."""
+        """Return all watches in this watch group."""
         return [
             watch for subscribers in self._subscribers.values() for watch in subscribers.watches
         ]
 
-    def tell(self, change: Change, changes: Changes) -> int:
-        """Tells an event to all who want it, encoded once for each form; the effort of it."""
+    def deliver(self, change: Change, changes: Changes) -> int:
+        """Queue `change` for the matching watches, and return the effort spent."""
         _, key, version, _ = change
         found = self._index.find(key)
         if not found:
@@ -140,25 +139,25 @@ class WatchGroup:
                 if old is not None:
                     fill_item(event.previous, key, old)
                 encoded = forms[watch_filter.previous] = event.SerializeToString()
-            if not subscribers.told:
-                self._told.append(subscribers)
-            subscribers.told.append(encoded)
+            if not subscribers.queued:
+                self._queued.append(subscribers)
+            subscribers.queued.append(encoded)
             effort += 1 + len(subscribers.watches) * len(encoded) // EFFORT_BYTES
         return effort
 
     def take_told(self) -> list[tuple[GroupWatch, bytes]]:
-        """What the members were told since the last call: encoded WatchEvents without an id."""
-        told = []
-        for subscribers in self._told:
-            for joined in _join(subscribers.told):
-                told += [(watch, joined) for watch in subscribers.watches]
-            subscribers.told = []
-        self._told = []
-        return told
+        """Return and clear the queued events, as encoded WatchEvents without a watch id."""
+        queued = []
+        for subscribers in self._queued:
+            for joined in _join(subscribers.queued):
+                queued += [(watch, joined) for watch in subscribers.watches]
+            subscribers.queued = []
+        self._queued = []
+        return queued
 
 
 def _join(events: list[bytes]) -> Iterator[bytes]:
-    """Encoded events as WatchEvents that fit into a frame, or hold a single one."""
+    """Batch encoded events into WatchEvents that fit in a frame or hold a single event."""
     begin = size = 0
     for end, event in enumerate(events):
         size += len(event)
@@ -169,31 +168,31 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
 
 
 class GroupWatches:
-    """All watches of a group; ``members`` has the parked ones as well."""
+    """All watches of a group. ``members`` includes the parked (paused) ones."""
 
-    __slots__ = ("_positions", "_told", "_watch_groups", "members")
+    __slots__ = ("_positions", "_queued", "_watch_groups", "members")
 
     def __init__(self) -> None:
         self.members: dict[GroupWatch, None] = {}
         self._watch_groups: dict[Position, WatchGroup] = {}
         self._positions: list[Position] = []
-        """Those of the watch groups, ascending."""
-        self._told: list[tuple[GroupWatch, bytes]] = []
+        """The positions of the watch groups, in ascending order."""
+        self._queued: list[tuple[GroupWatch, bytes]] = []
 
-    # --- Coming and going ---
+    # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """A new watch, parked at its position."""
+        """Register a new watch, parked at its position."""
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
-        """A watch is over."""
+        """Remove a watch."""
         self.park(watch)
         del self.members[watch]
 
     def join(self, watch: GroupWatch) -> None:
-        """A parked watch goes on from its position."""
-        assert watch.watch_group is None, "a watch is in one watch group"
+        """Resume a parked watch from its position."""
+        assert watch.watch_group is None, "the watch is already in a watch group"
         watch_group = self._watch_groups.get(watch.position)
         if watch_group is None:
             watch_group = WatchGroup(watch.position)
@@ -201,7 +200,7 @@ class GroupWatches:
         watch_group.add(watch)
 
     def park(self, watch: GroupWatch) -> None:
-        """A watch is told nothing more until it joins again. Idempotent."""
+        """Pause a watch until ``join`` is called. Idempotent."""
         watch_group = watch.watch_group
         if watch_group is not None:
             watch_group.remove(watch)
@@ -210,7 +209,7 @@ class GroupWatches:
 
     def _add(self, watch_group: WatchGroup) -> None:
         assert watch_group.position not in self._watch_groups, (
-            "watch groups have different positions"
+            "a watch group already has this position"
         )
         self._watch_groups[watch_group.position] = watch_group
         insort(self._positions, watch_group.position)
@@ -219,14 +218,14 @@ class GroupWatches:
         del self._watch_groups[watch_group.position]
         del self._positions[bisect_left(self._positions, watch_group.position)]
 
-    # --- Being told ---
+    # --- Delivery ---
 
     def has_work(self, changes: Changes) -> bool:
-        """Whether anybody has not been told all that has happened."""
+        """Return whether any active watch is behind the latest event."""
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Parks the watches whose next events were compacted; they cannot go on."""
+        """Park and return the watches whose next events are compacted. They cannot resume."""
         ended: list[GroupWatch] = []
         while self._positions and self._positions[0][0] < changes.oldest_revision:
             watches = self._watch_groups[self._positions[0]].watches()
@@ -236,17 +235,15 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Tells the watches what they have not had, as far as the effort goes; what is left of it.
+        """Queue applied events for the watches, within `effort`. Return the unused effort.
 
-        What was told is in ``take_told``.
+        Collect the events with ``take_told``. A watch group can stop between any two events and
+        continue in the next turn.
 
-        A watch group stops between two events and goes on in the next turn. One half of the effort
-        goes to those who are nearly there, so that nobody who is up to date waits for somebody's
-        ancient history; the other half to those who are farthest behind, who take along whom they
-        meet. So ten thousand watches that come back at ten thousand positions read the history
-        once.
-
-        Only what has been applied in this turn or before is told.
+        Half of the effort goes to the watch groups that are furthest ahead, so that current watches
+        never wait for a long catch-up. The other half goes to those furthest behind, which merge
+        with the groups that they reach. Ten thousand watches that resume at different positions
+        therefore read the history only once.
         """
         for foremost, floor in ((True, effort - effort // 2), (False, 0)):
             while effort > floor:
@@ -258,7 +255,7 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, floor: int) -> int:
-        """One watch group goes on, until it is up to date or the effort is down at the floor."""
+        """Advance one watch group until it is up to date or `effort` drops to `floor`."""
         self._remove(watch_group)
         position = changes.next_position
         meeting = self._next_position(watch_group)
@@ -269,23 +266,23 @@ class GroupWatches:
             if effort <= floor:
                 position = change[0]
                 break
-            effort -= 1 + watch_group.tell(change, changes)
+            effort -= 1 + watch_group.deliver(change, changes)
         watch_group = self._gather(watch_group, position)
-        self._told += watch_group.take_told()
+        self._queued += watch_group.take_told()
         self._add(watch_group)
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Where a running watch group would meet the next one."""
+        """Return the position of the next watch group ahead of the running `watch_group`."""
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """A running watch group arrives at a position, with all whom it has met on its way."""
+        """Move a running watch group to `position`, merging it with those on the way."""
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]
             self._remove(other)
-            self._told += watch_group.take_told()
+            self._queued += watch_group.take_told()
             if other.count > watch_group.count:
                 watch_group, other = other, watch_group
             for watch in other.watches():
@@ -294,24 +291,24 @@ class GroupWatches:
         return watch_group
 
     def take_told(self) -> list[tuple[GroupWatch, bytes]]:
-        """What watches were told since the last call, in order: WatchEvents without an id."""
-        told, self._told = self._told, []
-        return told
+        """Return and clear the queued events, in order, as WatchEvents without a watch id."""
+        queued, self._queued = self._queued, []
+        return queued
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when a watch is not where it should be.
+        """Raise AssertionError if the watch groups are inconsistent.
 
-        Watch groups are not empty and have different positions; a watch is in one watch group or is
-        *parked* with its position.
+        Watch groups are non-empty and have distinct positions. A watch is either in one watch group
+        or *parked*.
         """
         assert self._positions == sorted(self._watch_groups), (
-            "positions are those of the watch groups"
+            "the positions differ from the watch groups"
         )
         for position, watch_group in self._watch_groups.items():
-            assert watch_group.position == position, "a watch group is found where it is"
-            assert watch_group.count == len(watch_group.watches()) > 0, "a watch group has watches"
+            assert watch_group.position == position, "a watch group has the wrong position"
+            assert watch_group.count == len(watch_group.watches()) > 0, "wrong or zero watch count"
             assert all(watch.watch_group is watch_group for watch in watch_group.watches()), (
-                "and they know it"
+                "a watch refers to another watch group"
             )
         joined = sum(watch_group.count for watch_group in self._watch_groups.values())
         assert joined == sum(watch.watch_group is not None for watch in self.members)

@@ -1,8 +1,8 @@
-"""Who watches a key: found in the time that it takes to tell them.
+"""An index that finds the watches on a key in time proportional to the number of matches.
 
-Watches of a single key are in a dictionary. Watches of a range share a *span* with all others of
-the same range, and the spans stand in a centred interval tree (Edelsbrunner, 1980). The order in
-which watches are found depends on nothing but the order in which they came and went.
+Single-key watches are in a dictionary. Watches on the same range share a *span*, and the spans are
+stored in a centered interval tree (Edelsbrunner, 1980). The order of results depends only on the
+order in which watches were added and removed.
 """
 
 from collections.abc import Iterator
@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 KEY_SPACE_END = b"\x00"
-"""As the end of a range: everything from its key on."""
+"""The range end that means the end of the key space."""
 
 
 class WatchedRange(Protocol):
-    """What the index needs to know of a watch: its range, as commands name it."""
+    """The range of a watch, given as in commands."""
 
     @property
     def key(self) -> bytes:
@@ -23,7 +23,7 @@ class WatchedRange(Protocol):
 
     @property
     def range_end(self) -> bytes:
-        """Empty for a single key."""
+        """The end of the range; empty for a single key."""
         ...
 
 
@@ -32,40 +32,40 @@ AnyWatcher = TypeVar("AnyWatcher", bound=WatchedRange)
 
 @dataclass(slots=True, eq=False)
 class Span(Generic[AnyWatcher]):
-    """A range [start, end) and who watches it; no end is the end of the key space."""
+    """A range [start, end) and its watchers. An empty ``end`` means the end of the key space."""
 
     start: bytes
     end: bytes
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Whether it ends after a key."""
+        """Return whether the span ends after `key`."""
         return not self.end or key < self.end
 
 
 @dataclass(slots=True)
 class IntervalNode(Generic[AnyWatcher]):
-    """The spans that contain ``centre``, and the trees of those below and above it.
+    """The spans that contain ``centre``, and the subtrees of the spans below and above it.
 
-    They are here once by where they start and once by where they end. A key walks down one path and
-    meets on it only spans that it is in, and one more for each node.
+    The spans are sorted both by start and by end. A lookup follows one path down the tree and
+    examines only matching spans, plus one per node.
     """
 
     centre: bytes
     by_start: list[Span[AnyWatcher]]
     by_end: list[Span[AnyWatcher]]
-    """Those that reach furthest first."""
+    """Sorted by end, in descending order."""
     below: "IntervalNode[AnyWatcher] | None"
     above: "IntervalNode[AnyWatcher] | None"
 
 
 class WatchIndex(Generic[AnyWatcher]):
-    """Watches by what they watch.
+    """Watches, indexed by key range.
 
-    The tree does not change. Spans that came since it was built wait beside it and are looked at
-    one by one; it is built anew, by whoever looks for a key next, when they and the spans that
-    nobody watches any more have become too many. Coming and going so costs little, and nothing at
-    all where the range is watched already, which is how a watch is paused and resumed.
+    The tree is immutable. Spans added since it was built are kept separately and scanned linearly.
+    ``find`` rebuilds the tree when there are too many new or unused spans. Adding and removing a
+    watch is therefore cheap, especially if its span already exists, as when a watch is paused and
+    resumed.
 
     >>> from collections import namedtuple
     >>> Range = namedtuple("Range", "key range_end")
@@ -76,7 +76,7 @@ class WatchIndex(Generic[AnyWatcher]):
     [2, 2, 1]
     """
 
-    __slots__ = ("_count", "_deserted", "_fresh", "_points", "_spans", "_tree")
+    __slots__ = ("_count", "_fresh", "_points", "_spans", "_tree", "_unused")
 
     def __init__(self) -> None:
         self._count = 0
@@ -85,8 +85,8 @@ class WatchIndex(Generic[AnyWatcher]):
         self._tree: IntervalNode[AnyWatcher] | None = None
         self._fresh: dict[Span[AnyWatcher], None] = {}
         """Spans that are not in the tree."""
-        self._deserted = 0
-        """Spans of the tree that nobody watches any more."""
+        self._unused = 0
+        """The number of spans in the tree that have no watchers."""
 
     def __len__(self) -> int:
         return self._count
@@ -98,24 +98,24 @@ class WatchIndex(Generic[AnyWatcher]):
             yield from span.watchers
 
     def add(self, watcher: AnyWatcher) -> None:
-        """A watch that is not here."""
+        """Add a watcher that is not yet in the index."""
         self._count += 1
         if not watcher.range_end:
             self._points.setdefault(watcher.key, {})[watcher] = None
             return
-        place = watcher.key, watcher.range_end
-        span = self._spans.get(place)
+        bounds = watcher.key, watcher.range_end
+        span = self._spans.get(bounds)
         if span is None:
             end = b"" if watcher.range_end == KEY_SPACE_END else watcher.range_end
-            assert not end or watcher.key < end, "a range that is watched has room for a key"
-            span = self._spans[place] = Span(watcher.key, end)
+            assert not end or watcher.key < end, "a watched range must not be empty"
+            span = self._spans[bounds] = Span(watcher.key, end)
             self._fresh[span] = None
         elif not span.watchers:
-            self._deserted -= 1
+            self._unused -= 1
         span.watchers[watcher] = None
 
     def remove(self, watcher: AnyWatcher) -> None:
-        """A watch that is here."""
+        """Remove a watcher that is in the index."""
         self._count -= 1
         if not watcher.range_end:
             watchers = self._points[watcher.key]
@@ -123,20 +123,20 @@ class WatchIndex(Generic[AnyWatcher]):
             if not watchers:
                 del self._points[watcher.key]
             return
-        place = watcher.key, watcher.range_end
-        span = self._spans[place]
+        bounds = watcher.key, watcher.range_end
+        span = self._spans[bounds]
         del span.watchers[watcher]
         if span in self._fresh and not span.watchers:
-            del self._fresh[span], self._spans[place]
+            del self._fresh[span], self._spans[bounds]
         elif not span.watchers:
-            self._deserted += 1
+            self._unused += 1
 
     def find(self, key: bytes) -> list[AnyWatcher]:
-        """All who watch a key."""
+        """Return the watchers whose range contains `key`."""
         found = list(self._points.get(key, ()))
         if not self._spans:
             return found
-        loose = len(self._fresh) + self._deserted
+        loose = len(self._fresh) + self._unused
         if loose * loose > len(self._spans):
             self._build()
         for span in self._fresh:
@@ -159,14 +159,14 @@ class WatchIndex(Generic[AnyWatcher]):
         return found
 
     def _build(self) -> None:
-        self._spans = {place: span for place, span in self._spans.items() if span.watchers}
+        self._spans = {bounds: span for bounds, span in self._spans.items() if span.watchers}
         self._fresh = {}
-        self._deserted = 0
+        self._unused = 0
         self._tree = _tree(sorted(self._spans.values(), key=lambda span: span.start))
 
 
 def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
-    """The tree of spans that are sorted by start; each subtree has at most half of them."""
+    """Build a tree from spans sorted by start. Each subtree gets at most half of them."""
     if not spans:
         return None
     centre = spans[len(spans) // 2].start
