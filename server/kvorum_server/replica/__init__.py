@@ -1,1 +1,1 @@
-"""One replica of a group: consensus, state machine and the clients that wait for both."""
+"""One replica of a group: its consensus core, state machine and pending client requests."""

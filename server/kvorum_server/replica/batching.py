@@ -1,10 +1,10 @@
-"""Admission: what a leader does with the commands of a client before they may enter the log.
+"""Admission and batching of client commands on the leader, before they enter the log.
 
-Each command is parsed once, here. The leader keeps the object for its own apply and puts the
-client's bytes into the entry as they are: encoded batches concatenate (see ``command.proto``).
-What does not parse, what has fields that its feature level does not define, and what breaks a
-limit is refused here with a typed error and never reaches the log, where it would have to be
-dealt with on every replica for ever.
+Each command is parsed once, here. The leader keeps the parsed object for its own apply and copies
+the client's bytes into the entry, because encoded batches can be concatenated (see
+``command.proto``). A command that is malformed, has fields unknown at the feature level or exceeds
+a limit is rejected with a typed error. It never reaches the log, where every replica would have to
+handle it.
 """
 
 from collections.abc import Callable, Iterable
@@ -52,26 +52,26 @@ FREEING_COMMANDS = frozenset(
         "forget",
     }
 )
-"""What a node with a full disk still admits: commands that free space, the session of a new client
-that wants to, keep-alives, because nobody shall lose a lease for want of space, and what ends
-transactions."""
+"""Commands that a node accepts even with a full disk: those that free space, sessions for the
+clients that send them, keep-alives (so that no lease is lost) and commands that end transactions.
+"""
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key"})
-"""What nodes ask of each other's groups and no client may."""
+"""Internal commands that only other nodes may send."""
 
 DRAIN_MS = 250
-"""About how long a node takes to serve all that it holds when it holds as much as it may."""
+"""Approximate time that a node needs to work through a full request queue."""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
 
 @dataclass(slots=True)
 class Batch:
-    """The commands that become one entry, and who waits for which of them."""
+    """The commands of one entry, and the clients that wait for their results."""
 
     submissions: list[Submission] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
-    """What each of them is, as the schema names it."""
+    """The command name of each submission, as in the schema."""
     takers: list[tuple[int, list[int]]] = field(default_factory=list)
     """(connection, ids) in the order of the submissions."""
     encoded: list[bytes] = field(default_factory=list)
@@ -79,16 +79,16 @@ class Batch:
     weight: int = 0
     arrived_at: float = 0.0
     taken_at: float = 0.0
-    """Moment of the turn that made the entry, see ``Outbox``."""
+    """Time of the turn that created the entry; see ``Outbox``."""
 
     def payload(self) -> bytes:
-        """The payload of the entry."""
+        """Return the payload of the entry."""
         return b"".join(self.encoded)
 
 
 @dataclass(slots=True)
 class Admitted:
-    """The outcome of admission: what may be proposed, and a typed refusal for each of the rest."""
+    """The outcome of admission: the accepted commands, and an encoded error for each other one."""
 
     submissions: list[Submission]
     ids: list[int]
@@ -98,15 +98,15 @@ class Admitted:
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
-    """An encoded Result that says why a request was refused."""
+    """Return an encoded Result with the given error."""
     error = Error(code=code, message=message, **details)  # type: ignore[arg-type]
     return Result(error=error).SerializeToString()
 
 
 def retry_after_ms(backlog: float) -> int:
-    """When who is refused should come back: about when the backlog is worked off.
+    """Return the retry delay for a rejected client: about the time to clear the backlog.
 
-    ``backlog`` is what has to be done first, in units of what a node holds at most.
+    `backlog` is the queued work as a multiple of the node's queue limit.
 
     >>> [retry_after_ms(backlog) for backlog in (0.0, 0.5, 1.0, 3.0, 1000.0)]
     [20, 125, 250, 750, 2000]
@@ -115,7 +115,7 @@ def retry_after_ms(backlog: float) -> int:
 
 
 def busy_result(pause_ms: int) -> bytes:
-    """An encoded Result: nothing was done, try again after a while."""
+    """Return an encoded BUSY Result that asks the client to retry after `pause_ms`."""
     return error_result(
         BUSY, "the node has too much to do; try again shortly", retry_after_ms=pause_ms
     )
@@ -132,16 +132,18 @@ def admit(
     of_node: bool = False,
     judge: Authorizer | None = None,
 ) -> Admitted:
-    """Parses and judges an encoded CommandBatch with one id per submission.
+    """Parse and validate an encoded CommandBatch that has one id per submission.
 
-    ``level``: the feature level of the entry that they may become. ``shortage``: why only what
-    frees disk space is taken. ``of_node``: another node asks, not a client. ``judge`` knows the
-    rights of the user who asks, if they count.
+    Args:
+        shortage: If not empty, describes a full disk; only ``FREEING_COMMANDS`` are accepted.
+        level: The feature level of the entry that will contain the commands.
+        of_node: Whether the sender is another node instead of a client.
+        judge: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
         batch = CommandBatch.FromString(commands)
     except DecodeError:
-        return _all_malformed(ids, "the commands are no encoded CommandBatch")
+        return _all_malformed(ids, "the commands are not a valid encoded CommandBatch")
     submissions = batch.submissions[:]
     if len(submissions) != len(ids):
         return _all_malformed(ids, f"{len(submissions)} commands came with {len(ids)} ids")
@@ -149,9 +151,10 @@ def admit(
         commands = CommandBatch(submissions=submissions).SerializeToString()
     refusals: dict[int, bytes] = {}
     batch.DiscardUnknownFields()
-    # The same as what came: nothing was dropped. Else it was, or somebody encodes otherwise.
-    is_ours = batch.SerializeToString() == commands
-    if not is_ours and _has_unknown_fields(CommandBatch.FromString(commands)):
+    # Identical bytes prove that there were no unknown fields. Otherwise there may have been some,
+    # or the client merely encodes differently.
+    is_unchanged = batch.SerializeToString() == commands
+    if not is_unchanged and _has_unknown_fields(CommandBatch.FromString(commands)):
         for position, submission in enumerate(CommandBatch.FromString(commands).submissions):
             if _has_unknown_fields(submission):
                 refusals[position] = error_result(
@@ -173,7 +176,7 @@ def admit(
         if error is not None:
             refusals.setdefault(position, Result(error=error).SerializeToString())
         elif judge is not None and (opened := judge.unstored_session(submission)):
-            refusals.setdefault(position, opened)  # answered here, without a log entry
+            refusals.setdefault(position, opened)  # the result is returned without a log entry
         elif shortage and submission.WhichOneof("command") not in FREEING_COMMANDS:
             remedy = "delete keys or compact, or add disk space"
             refusals.setdefault(position, error_result(DISK_FULL, f"{shortage}; {remedy}"))
@@ -200,8 +203,9 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _sign(submissions: Iterable[Submission], judge: Authorizer | None, level: int) -> bool:
-    """Give each command its user and that user's limits, and remove the leases that the user must
-    not renew. Return whether any command was changed.
+    """Add the user and the user's limits to each command. Return whether any command changed.
+
+    Leases that the user must not renew are removed from keep-alives.
     """
     has_changed = False
     for submission in submissions:
@@ -230,7 +234,9 @@ def _refuse_request_id(submission: Submission, level: int) -> Error | None:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """What is left of commands that came as urgent: nobody else may jump the line."""
+    """Reject an urgent batch unless it contains only keep-alives, which alone may skip
+    the queue.
+    """
     if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
         return admitted
     refusal = error_result(INVALID_REQUEST, "only LeaseKeepAlive may be urgent")
@@ -240,7 +246,7 @@ def only_renewals(admitted: Admitted) -> Admitted:
 
 
 def _has_unknown_fields(message: CommandBatch | Submission) -> bool:
-    """Whether anything in the message, however deep, is not in our schema; drops it if so."""
+    """Discard unknown fields at any depth of `message`, and return whether there were any."""
     size = message.ByteSize()
     message.DiscardUnknownFields()
     return bool(message.ByteSize() != size)
@@ -267,11 +273,11 @@ def _without(
 
 
 class Batcher:
-    """Packs the admitted commands of a turn into as few entries as the limits allow.
+    """Packs a turn's admitted commands into as few entries as the limits allow.
 
-    An entry is applied in one piece, on every replica, while heartbeats wait. So it is not only
-    the number of commands and bytes that has a limit but also their *weight*: a command that may
-    touch a thousand keys counts as a thousand. ``lease_keys`` tells how many keys a lease has.
+    An entry is applied in one step on every replica, which delays heartbeats. Entries are therefore
+    limited by *weight* as well as size: a command that may touch a thousand keys counts as a
+    thousand commands. ``lease_keys`` returns the number of keys of a lease.
     """
 
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
@@ -282,7 +288,7 @@ class Batcher:
         self.batches: list[Batch] = []
 
     def add(self, connection: int, admitted: Admitted) -> None:
-        """Queues admitted commands behind those that came before."""
+        """Append admitted commands to the queue."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
@@ -297,7 +303,7 @@ class Batcher:
         if is_large and len(admitted.submissions) > 1:
             self._add_in_parts(connection, admitted)
             return
-        batch = self._batch_with_room(weight, len(admitted.encoded))
+        batch = self._batch_that_fits(weight, len(admitted.encoded))
         batch.submissions += admitted.submissions
         batch.operations += operations
         batch.takers.append((connection, admitted.ids))
@@ -305,11 +311,11 @@ class Batcher:
         batch.size += len(admitted.encoded)
         batch.weight += weight
 
-    def _batch_with_room(self, weight: int, size: int) -> Batch:
+    def _batch_that_fits(self, weight: int, size: int) -> Batch:
         if self.batches:
             batch = self.batches[-1]
-            has_room = batch.weight + weight <= self._commands_max
-            if has_room and batch.size + size <= self._bytes_max:
+            fits = batch.weight + weight <= self._commands_max
+            if fits and batch.size + size <= self._bytes_max:
                 return batch
         self.batches.append(Batch())
         return self.batches[-1]
@@ -320,7 +326,7 @@ class Batcher:
             self.add(connection, Admitted([submission], [request], encoded))
 
     def _weight(self, operation: str, submission: Submission) -> int:
-        """About how many keys a command touches at most, in units of a put."""
+        """Estimate the maximum number of keys that a command touches. A put weighs 1."""
         match operation:
             case "put":
                 return 1
@@ -336,9 +342,7 @@ class Batcher:
                 return 1
 
     def _weight_of_txn(self, txn: Txn) -> int:
-        """The operations of both branches, and what they touch beyond a key each: all ranges share
-        what one may touch.
-        """
+        """Estimate the weight of both branches. All ranges share one ``range_keys_max`` budget."""
         weight = 1 + len(txn.compares) + len(txn.success) + len(txn.failure)
         touched = sum(self._range_weight for compare in txn.compares if compare.range_end)
         for branch in (txn.success, txn.failure):
@@ -358,6 +362,6 @@ class Batcher:
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:
-        """The batches of this turn; the next turn starts empty."""
+        """Return and clear this turn's batches."""
         batches, self.batches = self.batches, []
         return batches

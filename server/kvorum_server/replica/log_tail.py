@@ -1,9 +1,9 @@
-"""What was committed while a snapshot was on its way, for the replica that gets it.
+"""Entries committed during a snapshot transfer, kept on disk for the receiving replica.
 
-The log in memory is cut when it gets long, and a large snapshot takes longer than that. So from the
-moment of the first snapshot on, its leader keeps every entry that it applies as a row as well, in a
-space of its own: after the snapshot the replica gets these, and then goes on from the log. No
-record names the space, so that a restart deletes it.
+The in-memory log may be compacted before a large snapshot has arrived. From the start of the first
+transfer, the leader therefore also stores each applied entry as a row in a separate space. After
+its snapshot, the replica receives these entries and then continues from the log. No record refers
+to the space, so a restart deletes it.
 """
 
 from kvorum_server.consensus.log import entry_bytes
@@ -16,7 +16,7 @@ INDEX_BYTES = 8
 
 
 class LogTail:
-    """The entries after ``start``, the index and term of the last one that a snapshot covers."""
+    """The entries after ``start``, which is the (index, term) of a snapshot's last entry."""
 
     def __init__(self, overlay: Overlay, space: int, start: tuple[int, int]) -> None:
         self.space = space
@@ -25,17 +25,17 @@ class LogTail:
         self._last_index = start[0]
 
     def add(self, entry: Entry) -> None:
-        """The next entry was applied."""
-        assert entry.index == self._last_index + 1, "the tail has no gaps"
+        """Store the next applied entry."""
+        assert entry.index == self._last_index + 1, "the tail must be contiguous"
         self._overlay.put(self._key(entry.index), encode_entries((entry,)))
         self._last_index = entry.index
 
     def reaches_on_from(self, index: int) -> bool:
-        """Whether the entry after ``index`` is here."""
+        """Return whether the tail contains the entry after `index`."""
         return self._start[0] <= index < self._last_index
 
     def after(self, index: int, bytes_max: int) -> tuple[int, tuple[Entry, ...]]:
-        """The term at ``index``, and the entries that follow: as many as fit, one at least."""
+        """Return the term at `index` and the next entries that fit `bytes_max` (at least one)."""
         assert self.reaches_on_from(index)
         term = self._start[1] if index == self._start[0] else self._read(index).term
         entries: list[Entry] = []
@@ -54,6 +54,6 @@ class LogTail:
 
     def _read(self, index: int) -> Entry:
         data = self._overlay.get(self._key(index))
-        assert data is not None, "what was added is there"
+        assert data is not None, "a tail entry is missing"
         (entry,) = decode_entries(data)
         return entry

@@ -1,7 +1,7 @@
-"""The effects of a turn while it lasts: where the replicas of a Host put what is to be done.
+"""Collects the effects that the replicas of a node produce during one turn.
 
-One per turn. It gathers by destination (one list per peer, one Reply per client and group) so
-that the shell sends one frame each, whatever the number of groups and requests.
+Effects are grouped by destination: one list per peer, and one Reply per client and group. The shell
+can then send one frame to each, regardless of the number of groups and requests.
 """
 
 from collections.abc import Callable
@@ -36,19 +36,21 @@ URGENT = (
     HeartbeatRequest,
     HeartbeatResponse,
 )
-"""Messages that go first in a frame: late ones cost an election."""
+"""Messages that are placed first in a frame, because delaying them can cause an election."""
 
 SLICES_PER_TURN = 4
-"""Full slices of ``scan_slice_rows`` that a turn reads."""
+"""The number of full ``scan_slice_rows`` slices that one turn may read."""
 
 
 WATCHING_PER_TURN = 4
-"""Events that a turn tells for each command that it may apply: else nobody would ever catch up."""
+"""Watch events that a turn may deliver per command that it may apply. It exceeds 1 so that watches
+can catch up.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SendAfterSync:
-    """Messages of one replica that promise what a write makes durable, and what that is."""
+    """A replica's pending write, and the messages to send once it is durable."""
 
     group: GroupId
     replica: ReplicaId
@@ -60,25 +62,25 @@ class SendAfterSync:
 
 @dataclass(slots=True)
 class TurnBudget:
-    """The work that is left for a turn: one that does more keeps heartbeats waiting.
+    """The work that a turn may still do without delaying heartbeats.
 
-    Shared by all groups of the node; what finds nothing left goes on in the next turn.
+    All groups of the node share the budget. Work that does not fit continues in the next turn.
     """
 
     commands: int
-    """To apply; keys that range operations meet count as well."""
+    """Commands to apply. Keys visited by range operations also count."""
     points: int
     """Single keys to read."""
     rows: int
-    """To read by ranges."""
+    """Rows to read for ranges."""
     reply_bytes: int
-    """To answer queries with."""
+    """Bytes of query results."""
     watch_effort: int
-    """Events to look at for watches, and to tell them."""
+    """Events to examine and deliver for watches."""
 
     @classmethod
     def of(cls, config: Config) -> "TurnBudget":
-        """What a turn begins with."""
+        """Return the full budget for a new turn."""
         return cls(
             commands=config.apply_commands_max,
             points=config.apply_commands_max,
@@ -90,7 +92,7 @@ class TurnBudget:
 
 @dataclass(slots=True)
 class Outbox:
-    """What one turn has produced so far, and what it may do yet."""
+    """The output of one turn so far, and its remaining budget."""
 
     urgent: dict[NodeId, list[Envelope]] = field(default_factory=dict)
     messages: dict[NodeId, list[Envelope]] = field(default_factory=dict)
@@ -100,25 +102,25 @@ class Outbox:
     watchers: dict[int, Watched] = field(default_factory=dict)
     transitions: list[Transition] = field(default_factory=list)
     when_durable: list[Callable[[], None]] = field(default_factory=list)
-    """What may be done once this turn's write is durable, and not before."""
+    """Callbacks to run once this turn's write is durable."""
     budget: TurnBudget = field(default_factory=lambda: TurnBudget.of(Config()))
     moment: float = 0.0
-    """Of the turn, see ``Host.turn``."""
+    """The time of the turn; see ``ReplicaManager.turn``."""
     arrived_at: float = 0.0
-    """When the first event of the turn came."""
+    """The arrival time of the turn's first event."""
     served: ServedRequests = field(default_factory=ServedRequests)
     refusals: dict[int, int] = field(default_factory=dict)
     auditor: Auditor = field(default_factory=lambda: Auditor((), is_on=False))
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
-        """A message that may leave at once."""
+        """Queue an envelope that can be sent immediately."""
         lane = self.urgent if isinstance(envelope.message, URGENT) else self.messages
         lane.setdefault(peer, []).append(envelope)
 
     def send_message(
         self, peer: NodeId, group: GroupId, source: ReplicaId, target: ReplicaId, message: Message
     ) -> None:
-        """A message that may leave at once, from one replica of a group to another."""
+        """Queue a message between two replicas of a group that can be sent immediately."""
         self.send(peer, Envelope(group, source, target, message))
 
     def reply(
@@ -131,7 +133,7 @@ class Outbox:
         log_time: int,
         revision: int,
     ) -> None:
-        """Answers for a client; those of a turn for one client and group become one Reply."""
+        """Queue results for a client. A turn has one Reply per client and group."""
         assert len(ids) == len(results)
         if connection > 0 and errors_in(results):
             self._count_refusals(results)
@@ -150,14 +152,14 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Where to put what this turn has for the watches of a connection."""
+        """Return this turn's watch output for `connection`, creating it if necessary."""
         watched = self.watchers.get(connection)
         if watched is None:
             watched = self.watchers[connection] = Watched(connection)
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Moves everything but the records, which become a numbered Write, into the effects."""
+        """Move the output into `effects`, except for the records, which become a Write."""
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes
         for peer, envelopes in self.messages.items():

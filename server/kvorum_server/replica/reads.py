@@ -1,11 +1,11 @@
-"""Queries on their way: from arrival over the read round to the answer.
+"""Pending queries, from their arrival through the read-index round to the response.
 
-All linearizable queries of a turn share one token of the core's read index (Ongaro's thesis, 6.4),
-so that a round of heartbeats serves hundreds of them. A token comes back with the index that must
-be applied before its queries may look at the state; until then they wait here.
+All linearizable queries of a turn share one read-index token (Ongaro's thesis, 6.4), so one round
+of heartbeats serves hundreds of them. The core returns each token with an index, and its queries
+wait here until that index is applied.
 
-On the leader a query that has met the lock of a transaction waits here as well: it looks again
-after the next entry, which is sooner than its client could come again.
+On the leader, a query that is blocked by a transaction's lock also waits here. It is retried after
+the next entry, which is faster than a retry by the client.
 """
 
 from collections import OrderedDict, deque
@@ -23,20 +23,20 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 SCANS_OPEN_MAX = 8
-"""Scans of one connection that are under way at once: each keeps old rows of the engine alive."""
+"""Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
 
 LOCKED_MS_MAX = 300
-"""So long a query waits here for transactions to end; then its client is told, and comes again."""
+"""Maximum time that a query waits here for a lock. Then the client gets LOCKED and retries."""
 
 RANGE_ROWS_MIN = 64
-"""What even a short range costs, in rows."""
+"""The minimum cost of a range read, in rows."""
 
 Waiting = tuple[int, int, Query, float]
-"""Connection, request id, query, and the moment at which it came."""
+"""Connection, request id, query and arrival time."""
 
 
 class PendingRead:
-    """A query that may look at the state, and its scan once that is under way."""
+    """A query that may read the state, and its scan once that has started."""
 
     __slots__ = ("allowed_at", "arrived_at", "locked_since", "query", "scan")
 
@@ -46,17 +46,16 @@ class PendingRead:
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
         self.locked_since: int | None = None
-        """Log time at which it has met the first lock."""
+        """The log time at which a lock first blocked the query."""
 
 
 Item = TypeVar("Item")
 
 
 class RoundRobin(Generic[Item]):
-    """What waits for each connection in order, taken from one connection after the other.
+    """One FIFO queue per connection, served in rotation.
 
-    Whoever asked for thousands of scans is served one after the other with everybody else, and a
-    single get passes them all.
+    A client that queues thousands of scans therefore cannot starve other clients.
 
     >>> rotation = RoundRobin[str]()
     >>> for connection, item in ((1, "a"), (1, "b"), (1, "c"), (2, "d")):
@@ -73,16 +72,16 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether there is anything to take."""
+        """Whether ``take`` has an item to return."""
         return bool(self._ready)
 
     @property
     def is_in_use(self) -> bool:
-        """Whether anything waits, or a connection is paused."""
+        """Whether any item is queued or any connection is paused."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
-        """Queues an item behind those of its connection, or before them."""
+        """Add `item` to the end of its connection's queue, or to the front if `first` is set."""
         queue = self._paused.get(connection)
         if queue is None:
             queue = self._ready.get(connection)
@@ -94,7 +93,7 @@ class RoundRobin(Generic[Item]):
             queue.append((request, item))
 
     def take(self) -> tuple[int, int, Item]:
-        """The next item of the connection whose turn it is, with connection and request id."""
+        """Remove and return the next (connection, request id, item)."""
         connection, queue = next(iter(self._ready.items()))
         request, item = queue.popleft()
         if queue:
@@ -104,23 +103,23 @@ class RoundRobin(Generic[Item]):
         return connection, request, item
 
     def pause(self, connection: int) -> None:
-        """Nothing of this connection is taken until it is resumed."""
+        """Skip `connection` until it is resumed."""
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
-        """The connection takes part again."""
+        """Resume a paused connection."""
         queue = self._paused.pop(connection, None)
         if queue:
             self._ready[connection] = queue
 
     def forget(self, connection: int) -> list[Item]:
-        """The connection is gone; what waited for it."""
+        """Remove a closed connection and return its queued items."""
         queue = self._ready.pop(connection, None) or self._paused.get(connection) or ()
         self._paused.pop(connection, None)
         return [item for _, item in queue]
 
     def empty(self) -> Iterator[tuple[int, int, Item]]:
-        """Takes out everything, paused or not; no connection is known any more."""
+        """Remove and yield all items, including paused ones, and reset all connections."""
         ready, paused = self._ready, self._paused
         self._ready, self._paused = OrderedDict(), {}
         for queues in (ready, paused):
@@ -141,56 +140,56 @@ class ReadQueue:
         self._points: RoundRobin[PendingRead] = RoundRobin()
         self._ranges: RoundRobin[PendingRead] = RoundRobin()
         self._open: dict[int, int] = {}
-        """Scans under way, by connection."""
+        """The number of scans in progress, by connection."""
         self._locked: list[tuple[int, int, PendingRead]] = []
-        """What has met locks, with connection and request id, in the order of arrival."""
+        """(connection, request id, read) of the queries blocked by locks, in arrival order."""
         self._locked_at = 0
-        """The last entry that was applied then."""
+        """The applied index at which a query was last blocked."""
         self._last_token = 0
         self.waiting = 0
 
-    # --- Before the state may be looked at ---
+    # --- Waiting for the read index ---
 
     def add(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """A linearizable query: joins the next round."""
+        """Queue a linearizable query for the next read round."""
         self._new.append((connection, request, query, moment))
         self.waiting += 1
 
     def add_stale(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """A query that the applied state of this replica may answer."""
+        """Queue a query that may read this replica's applied state without a read round."""
         self._stale.append((connection, request, query, moment))
         self.waiting += 1
 
     @property
     def has_new(self) -> bool:
-        """Whether queries arrived in this turn that need a round."""
+        """Whether queries that need a read round arrived in this turn."""
         return bool(self._new)
 
     def seal(self) -> int:
-        """Puts the new queries under one token of the consensus object."""
+        """Assign one read-index token to the new queries and return it."""
         self._last_token += 1
         self._sealed[self._last_token] = self._new
         self._new = []
         return self._last_token
 
     def allow(self, token: int, index: int) -> None:
-        """The queries of a token may look at the state once ``index`` is applied."""
+        """Allow the queries of `token` to run once `index` is applied."""
         self._allowed.append((index, self._sealed.pop(token, [])))
 
     def refuse(self, token: int) -> list[tuple[int, int]]:
-        """Who asked under a token that will not be allowed: (connection, request id)."""
+        """Remove the queries of a rejected token and return their (connection, request id)."""
         refused = self._sealed.pop(token, [])
         self.waiting -= len(refused)
         return [(connection, request) for connection, request, _, _ in refused]
 
-    # --- Looking ---
+    # --- Running queries ---
 
     def serve(self, replica: "Replica", outbox: Outbox) -> None:
-        """Answers what may be answered now, as much as a turn may read.
+        """Run the queries that are ready, within the turn's budget.
 
-        So many keys, so many rows, so many bytes (``TurnBudget``): no crowd of queries can hold up
-        the node's heartbeats. What is left over goes on in the next turn, which follows at once.
-        Long scans advance one slice a turn.
+        ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
+        Remaining queries continue in the next turn, which starts immediately. A long scan advances
+        by one slice per turn.
         """
         applied = replica.applied[0]
         ready: list[Waiting] = []
@@ -203,7 +202,7 @@ class ReadQueue:
             self.look_again()
         if ready or self.has_work:
             answers = ReadResponses(outbox, replica.group)
-            self._take_in(ready, replica, answers)
+            self._enqueue(ready, replica, answers)
             self._answer_points(replica, answers)
             self._advance_ranges(replica, answers)
             self.waiting -= answers.count
@@ -212,26 +211,26 @@ class ReadQueue:
 
     @property
     def has_work(self) -> bool:
-        """Whether there is something to read, now or in the next turn."""
+        """Whether any query is ready to run."""
         return self._points.is_ready or self._ranges.is_ready
 
-    def _take_in(
+    def _enqueue(
         self, queries: list[Waiting], replica: "Replica", answers: "ReadResponses"
     ) -> None:
-        """Queues what may look at the state; single keys are answered at once if nobody waits."""
+        """Queue ready queries. Run single-key reads immediately if none are queued before them."""
         budget, points = answers.budget, self._points
-        nobody_waits = not points.is_in_use and len(queries) <= budget.points
+        is_queue_empty = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
             reading = PendingRead(query, arrived_at, answers.moment)
             if not query.HasField("get"):
                 self._ranges.put(connection, request, reading)
-            elif nobody_waits and budget.reply_bytes > 0:
+            elif is_queue_empty and budget.reply_bytes > 0:
                 self._answer_point(connection, request, reading, replica, answers)
             else:
                 points.put(connection, request, reading)
 
     def _answer_points(self, replica: "Replica", answers: "ReadResponses") -> None:
-        """Answers what takes one look, up to a limit."""
+        """Run queued single-key reads, within the budget."""
         budget = answers.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
             connection, request, reading = self._points.take()
@@ -256,14 +255,14 @@ class ReadQueue:
             self._ranges.put(connection, request, reading)
 
     def _advance_ranges(self, replica: "Replica", answers: "ReadResponses") -> None:
-        """Reads a slice of one range after the other, each once, up to so many rows in all."""
+        """Read at most one slice of each queued range, within the row budget."""
         budget = answers.budget
         unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
             connection, request, reading = self._ranges.take()
             scan = reading.scan
             if scan is None:
-                budget.rows -= self._rows_at_first(reading.query)
+                budget.rows -= self._first_slice_rows(reading.query)
                 last_index, _ = replica.consensus.last
                 outcome = replica.machine.read(reading.query, replica.log_time, last_index)
             else:
@@ -281,8 +280,8 @@ class ReadQueue:
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, reading, first=is_at_limit)
 
-    def _rows_at_first(self, query: Query) -> int:
-        """About how many rows the first slice of a range reads."""
+    def _first_slice_rows(self, query: Query) -> int:
+        """Estimate the rows that the first slice of a range reads."""
         slice_rows = self._config.scan_slice_rows
         if query.HasField("reserve"):
             return RANGE_ROWS_MIN
@@ -294,7 +293,7 @@ class ReadQueue:
         return min(slice_rows, max(RANGE_ROWS_MIN, items))
 
     def _close(self, connection: int) -> None:
-        """One scan less is under way for a connection."""
+        """Decrement the number of scans in progress for `connection`."""
         self._open[connection] -= 1
         if self._open[connection] == 0:
             del self._open[connection]
@@ -303,11 +302,11 @@ class ReadQueue:
 
     @property
     def meet_locks(self) -> bool:
-        """Whether any query waits for a transaction to end."""
+        """Whether any query is blocked by a transaction's lock."""
         return bool(self._locked)
 
     def look_again(self) -> None:
-        """Those locks may be gone."""
+        """Requeue the blocked queries, because their locks may have been released."""
         locked, self._locked = self._locked, []
         for connection, request, reading in locked:
             queue = self._points if reading.query.HasField("get") else self._ranges
@@ -321,10 +320,11 @@ class ReadQueue:
         result: Result,
         replica: "Replica",
     ) -> bool:
-        """Whether a query has met a lock and stays here.
+        """Hold back a query that hit a lock, and return whether it was held back.
 
-        When it looks again it does so as its client would: what has been prepared since it came
-        first does not concern it. A transaction wants to know what will be there after them.
+        A linearizable read is retried as its client would retry it, ignoring locks acquired after
+        its first attempt. A transaction's optimistic read waits for those too, because it needs the
+        state after them.
         """
         query, log_time = reading.query, replica.log_time
         if result.error.code != LOCKED or query.consistency == Query.STALE:
@@ -343,21 +343,20 @@ class ReadQueue:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Too many replies wait for this client: nothing more is read for it.
+        """Stop running the queries of a slow client that has too many queued replies.
 
-        It or its network is slow. Its queries stay here, where they are small, until it has taken
-        what was read for it.
+        Queries use less memory than their results, so they wait here until the client catches up.
         """
         self._points.pause(connection)
         self._ranges.pause(connection)
 
     def resume(self, connection: int) -> None:
-        """The client has taken its replies."""
+        """Resume the queries of a client whose replies have drained."""
         self._points.resume(connection)
         self._ranges.resume(connection)
 
     def forget(self, connection: int) -> None:
-        """The client is gone: its scans give their views back, its queries are not run."""
+        """Drop the queries of a disconnected client and close its scans."""
         for reading in self._ranges.forget(connection):
             self.waiting -= 1
             if reading.scan is not None:
@@ -379,7 +378,7 @@ class ReadQueue:
         assert self.waiting >= 0
 
     def close(self) -> list[tuple[int, int]]:
-        """Nothing is read here any more: who waits for an answer, (connection, request id)."""
+        """Drop all queries and return the (connection, request id) of each."""
         waiting = [*self._new, *self._stale]
         for sealed in (*self._sealed.values(), *(queries for _, queries in self._allowed)):
             waiting += sealed
@@ -398,7 +397,7 @@ class ReadQueue:
 
 
 class ReadResponses:
-    """The answers of one turn, by connection; their bytes are taken from its budget."""
+    """One turn's query results, by connection. Their size is charged to the turn's budget."""
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")
 
@@ -411,7 +410,7 @@ class ReadResponses:
         self._group = group
 
     def add(self, connection: int, request: int, reading: PendingRead, result: Result) -> None:
-        """An answer to a request."""
+        """Add the result of a request."""
         encoded = result.SerializeToString()
         if connection > 0:
             self._served.count_query(

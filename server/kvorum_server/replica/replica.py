@@ -1,9 +1,9 @@
-"""One replica of one group: binds a consensus core, a state machine and the clients that wait.
+"""One replica of one group: it connects a consensus core, a state machine and pending requests.
 
-A replica lives inside a turn of its Host and never outside. In the course of a turn it is stepped
-with messages, ticks and confirmations; then it proposes what was admitted (one entry a turn,
-however many commands), drains its core into the turn's :class:`Outbox`, applies what is committed
-and durable, and answers. Who waits for what, and who is refused, is in ``requests.py``.
+A replica runs only inside a turn of its ReplicaManager. In a turn, it first receives messages,
+ticks and write confirmations. It then proposes the admitted commands as a batch, drains its core
+into the turn's :class:`Outbox`, applies the committed and durable entries, and replies to clients.
+Pending requests and rejections are handled in ``requests.py``.
 """
 
 from collections import deque
@@ -58,18 +58,19 @@ from kvorum_server.types import (
 UNKNOWN_SENDERS_MAX = 16
 
 REQUESTS = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
-"""What a replica that was removed may still send, because nobody has told it."""
+"""Messages that a removed replica may still send if it does not know of its removal."""
 
 BACKLOG_ENTRIES_MAX, BACKLOG_BYTES_MAX = 16, 4096
-"""More that is committed is applied at once; less can share a turn with what comes until the next
-tick."""
+"""A larger backlog of committed entries is applied immediately. A smaller one may wait until the
+next tick, to be applied together with later entries.
+"""
 
 BACKLOG_TURNS_MAX = 3
-"""How many turns in a row may put off applying: to append, to acknowledge, one in between."""
+"""Consecutive turns that may postpone applying: one to append, one to acknowledge, one between."""
 
 
 class Replica:
-    """A consensus core and a state machine; ``machine`` rests on the rows of ``space``."""
+    """A consensus core and a state machine. ``machine`` is stored in the rows of ``space``."""
 
     def __init__(
         self,
@@ -99,24 +100,24 @@ class Replica:
         self.log_moments = LogMoments()
         self.applied_configuration_index, self.applied_configuration = applied_configuration
         self.was_removed = False
-        """Whether a peer has said that this replica is a member no more."""
+        """Whether a peer reported that this replica is no longer a member."""
         self.gone: set[ReplicaId] = set()
-        """Replicas of which their nodes have said that they will never hold them."""
+        """Replicas whose nodes reported that they will never hold them."""
         self.waiting_for = ""
-        """What a change of members waits for, as its leader sees it."""
+        """On the leader: what a pending membership change is waiting for."""
         status = machine.status()
         self.applied = (status.applied_index, status.applied_term)
         self.checkpoint_index = status.applied_index
         self._config = config
         self._skipped = skipped
-        self._heard_from: dict[ReplicaId, NodeId] = {}
+        self._sender_nodes: dict[ReplicaId, NodeId] = {}
         self._committed: deque[Entry] = deque()
         self._backlog_is_due = False
         self._turns_waited = 0
         self._now = 0
         self._was_leader = False
-        self._told_role: dict[str, str | int] = {}
-        """The last change of role that was logged."""
+        self._logged_role: dict[str, str | int] = {}
+        """The last role change that was logged."""
         self.disk_full = False
         self.free_bytes = self.resume_bytes = 0
         self.commit_delay_ms = 0
@@ -125,14 +126,14 @@ class Replica:
     # --- Time ---
 
     def at(self, now: int) -> None:
-        """A turn begins at ``now`` (milliseconds of the node's monotonic clock)."""
+        """Start a turn at `now`, in milliseconds of the node's monotonic clock."""
         self._now = now
         self.consensus.at(now)
 
     def may_rest(self, ticks: int) -> bool:
-        """Whether this replica can do without so many ticks: nothing would come due in them.
+        """Return whether this replica can skip `ticks` ticks without missing any work.
 
-        Heartbeats are left out: all leaders of a node send them at the same ticks.
+        Heartbeats are not considered, because all leaders of a node send them in the same tick.
         """
         if self.consensus.rebuilding or self.transfers.are_under_way or self._committed:
             return False
@@ -144,10 +145,10 @@ class Replica:
         return not (status.leases or status.transactions or self.requests.await_ticks)
 
     def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
-        """A tick has passed; whether this replica has more to do in this turn."""
+        """Handle a tick. Return whether this replica has more work in this turn."""
         self.disk_full = self.consensus.disk_full = disk_full
         if self.is_leader:
-            self.at(now)  # what it says in a heartbeat is its time now
+            self.at(now)  # heartbeats must carry the current log time
         self._backlog_is_due = self.has_backlog
         is_due = self.consensus.tick()
         self.transfers.tick(self, outbox)
@@ -162,33 +163,31 @@ class Replica:
 
     @property
     def log_time(self) -> int:
-        """The time of the group as this replica knows it, milliseconds."""
+        """The group's log time on this replica, in milliseconds."""
         return self.consensus.log_time
 
     @property
     def is_leader(self) -> bool:
-        """Whether this replica leads its group, as far as it knows, and has a state to serve."""
+        """Whether this replica considers itself the leader and has a state to serve from."""
         return self.consensus.leader == self.replica and not self.consensus.rebuilding
 
     # --- Messages ---
 
     def step(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
-        """Takes in a message for this replica; one from a replica of another node than ``peer``
-        is dropped.
-        """
+        """Handle a message from `peer`. Drop it if its source replica is on another node."""
         source = envelope.source_replica
         identity = self.consensus.configuration.identity_of(source)
         if identity is not None and identity != peer:
             return
         if identity is None:
-            self._hear_from(source, peer)
+            self._remember_sender(source, peer)
         message = envelope.message
         if isinstance(message, REQUESTS) and self.applied_configuration.has_lost(source):
             self.send(source, ReplicaRemoved(source), outbox)
             return
         match message:
             case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
-                self.consensus.step(source, message)  # nearly all there are
+                self.consensus.step(source, message)  # the most common messages
             case SnapshotChunk():
                 self.transfers.receive(self, peer, source, message, outbox)
             case SnapshotResponse():
@@ -209,8 +208,9 @@ class Replica:
                 self.step_consensus(source, message, outbox)
 
     def absorbs(self, peer: NodeId, envelope: Envelope) -> bool:
-        """Takes in a member's answer to this leader, which needs no outbox; False if ``step`` has
-        to look at the message.
+        """Handle a member's response to this leader without an outbox.
+
+        Return False if the message must go through ``step`` instead.
         """
         message, source = envelope.message, envelope.source_replica
         if not self.is_leader or not isinstance(message, (AppendResponse, HeartbeatResponse)):
@@ -220,16 +220,14 @@ class Replica:
         self.consensus.step(source, message)
         return True
 
-    def _hear_from(self, source: ReplicaId, peer: NodeId) -> None:
-        """A replica that our log does not name: where to answer it."""
-        if len(self._heard_from) >= UNKNOWN_SENDERS_MAX:
-            self._heard_from.clear()
-        self._heard_from[source] = peer
+    def _remember_sender(self, source: ReplicaId, peer: NodeId) -> None:
+        """Remember the node of a sender that is not in the configuration, for responses."""
+        if len(self._sender_nodes) >= UNKNOWN_SENDERS_MAX:
+            self._sender_nodes.clear()
+        self._sender_nodes[source] = peer
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """A message of the protocol; being told that one was removed is worth a log line and no
-        more.
-        """
+        """Pass a consensus message to the core. Any other message is only logged as a removal."""
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
         else:
@@ -238,13 +236,14 @@ class Replica:
             )
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """The node of a replica of this group: as the configuration has it, else as it was heard
-        of. A leader may be a member that was added later than what this replica's log holds.
+        """Return the node of `replica`, from the configuration or else from its messages.
+
+        The fallback is needed because the leader may have joined after this replica's last entry.
         """
-        return self.consensus.configuration.identity_of(replica) or self._heard_from.get(replica)
+        return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
 
     def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Sends at once; to itself means stepping it in."""
+        """Send `message` immediately. A message to this replica is handled directly."""
         if target == self.replica:
             self.step_consensus(self.replica, message, outbox)
             return
@@ -252,18 +251,18 @@ class Replica:
         if identity is not None:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
-    # --- What the clients need ---
+    # --- Support for client requests ---
 
     def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRefusal:
-        """Appends an entry, stamped with the log time of the group, if this replica leads it."""
+        """Append an entry stamped with the group's log time, if this replica is the leader."""
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRefusal:
-        """Appends a configuration entry, if this replica leads and may do so now."""
+        """Append a configuration entry, if this replica is the leader and a change is allowed."""
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:
-        """On the leader: the learners that have a state, and all but the newest entries."""
+        """On the leader: return the learners that have a state and a nearly complete log."""
         status = self.consensus.status()
         enough = status.last_index - self._config.learner_lag_entries_max
         return {
@@ -273,29 +272,30 @@ class Replica:
         }
 
     def is_fresh(self, staleness_ms_max: int) -> bool:
-        """Whether what is applied here is at most so old, as far as this replica can tell."""
+        """Return whether the applied state is known to be at most `staleness_ms_max` old."""
         fresh_at = self.consensus.status().fresh_at
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """What the log time was so long ago, or a moment later: a follower adds the time for which
-        it may have heard nothing newer.
+        """Return an upper estimate of the log time `milliseconds` ago.
+
+        A follower adds the time since it was last known to be up to date.
         """
         fresh_at = self.consensus.status().fresh_at
         age = self._now - fresh_at if fresh_at else 0
         return max(0, self.log_time + age - milliseconds)
 
     def quorum_is_full(self) -> bool:
-        """Whether no quorum of nodes with disk space is left, or this node is without.
+        """Return whether this node's disk is full, or too few replicas have space for a quorum.
 
-        The catalog is small, and what changes the members is what may end the shortage.
+        Always False for the catalog: it is small, and a membership change may be the remedy.
         """
         if self.group == CATALOG_GROUP:
             return False
         return self.disk_full or not self.consensus.quorum_has_room()
 
     def shortage(self) -> str:
-        """Why writes are refused for want of disk space; empty when they are not."""
+        """Return why writes are rejected for lack of disk space, or an empty string."""
         if not self.quorum_is_full():
             return ""
         needed = f"writes go on when {self.resume_bytes:,} bytes are free"
@@ -306,7 +306,7 @@ class Replica:
         return f"the disks of {full} of its {count} replicas are full; {needed}"
 
     def answer(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
-        """Answers of this turn for one client."""
+        """Queue results for one client."""
         if ids:
             term, revision = self.consensus.term, self.machine.status().revision
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
@@ -314,8 +314,9 @@ class Replica:
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Sends what a message has brought, if that is all that it has brought: most of them change
-        nothing but times, and then there is nothing left to do in this turn.
+        """Send queued messages if they are the only output. Return whether the turn's work is done.
+
+        This is a fast path, because most incoming messages only update timestamps.
         """
         consensus = self.consensus
         if (
@@ -330,7 +331,7 @@ class Replica:
         return not self.requests.has_new
 
     def drain(self, outbox: Outbox) -> None:
-        """Takes everything out of the consensus object; called until it has nothing left."""
+        """Process one Ready of the consensus core. Call repeatedly until it has no output."""
         ready = self.consensus.ready()
         for change in ready.transitions:
             details: dict[str, str | int] = {
@@ -339,8 +340,8 @@ class Replica:
                 "leader": change.leader or 0,
                 "reason": change.reason,
             }
-            if details != self._told_role:  # one who finds no quorum campaigns again and again
-                self._told_role = details
+            if details != self._logged_role:  # a replica without a quorum campaigns repeatedly
+                self._logged_role = details
                 outbox.transitions.append(self.transition("role", details))
         if self._was_leader and not self.is_leader:
             self.requests.lose_leadership(self, outbox)
@@ -383,14 +384,14 @@ class Replica:
         )
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
-        """A write of this replica is durable: confirm its entries, let go what waited for it."""
+        """Handle a durable write: confirm its entries and send the messages that waited for it."""
         self.confirm(held, outbox.moment)
         if held.term == self.consensus.term:
             for target, message in held.messages:
                 self.send(target, message, outbox)
 
     def confirm(self, held: SendAfterSync, moment: float) -> None:
-        """The entries of a write are durable."""
+        """Record that the entries of a write are durable."""
         index, term = held.last
         if index:
             self.consensus.appended(index, term)
@@ -398,7 +399,7 @@ class Replica:
                 self.log_moments.durable(index, moment)
 
     def apply(self, outbox: Outbox) -> None:
-        """Applies committed entries, as far as the turn's budget goes; answers who waits."""
+        """Apply committed entries within the turn's budget, and reply to their clients."""
         self._turns_waited = 0
         budget = outbox.budget
         while self._committed and budget.commands > 0 and not self.comparison.needs_view:
@@ -408,7 +409,7 @@ class Replica:
         self._backlog_is_due = self.has_backlog
 
     def _apply_entry(self, entry: Entry, outbox: Outbox) -> int:
-        assert entry.index == self.applied[0] + 1, "entries are applied one after the other"
+        assert entry.index == self.applied[0] + 1, "entries must be applied in order"
         if entry.level > FEATURE_LEVEL:
             raise UnknownLevel(self.group, entry)
         batch = self.requests.take(entry)
@@ -423,15 +424,16 @@ class Replica:
             self.applied_configuration_index = entry.index
         self.applied = (entry.index, entry.term)
         if entry.index in self._skipped:
-            self.transfers.forget_tail()  # who does not know what is skipped would apply it
+            self.transfers.forget_tail()  # a follower unaware of the skip would apply the entry
         self.transfers.keep(entry)
         self.comparison.applied(entry, hash_due=self.machine.hash_due)
         self.consensus.applied(entry.index)
         return len(results)
 
     def _unless_skipped(self, entry: Entry, outbox: Outbox) -> Entry:
-        """The entry; or an empty one, where an operator has decided so on every node: it is an
-        entry that stopped them all (``kvorum-server recover --skip-entry``).
+        """Return `entry`, or a no-op if an operator has marked it to be skipped.
+
+        ``kvorum-server recover --skip-entry`` marks, on every node, an entry that crashed them all.
         """
         checksum = self._skipped.get(entry.index)
         if checksum is None or checksum != entry_checksum(entry):
@@ -441,25 +443,25 @@ class Replica:
 
     @property
     def holds_skipped_entry(self) -> bool:
-        """Whether the uncut log has an entry that was applied as an empty one."""
+        """Whether the uncompacted log contains an entry that was skipped."""
         return any(self.log_start < skipped <= self.applied[0] for skipped in self._skipped)
 
     @property
     def has_work(self) -> bool:
-        """Whether a next turn would get on with queries or snapshots, even without events."""
+        """Whether queries or snapshots need another turn, even without new events."""
         requests = self.requests
         return requests.readers.has_work or requests.has_new or self.transfers.has_work
 
     @property
     def has_backlog(self) -> bool:
-        """Whether committed entries wait to be applied."""
+        """Whether there are committed entries to apply."""
         return bool(self._committed)
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether committed entries wait to be applied, and somebody for them, or there are many.
+        """Whether committed entries should be applied now, because they are many or awaited.
 
-        Nobody waits for what a follower applies, unless clients read or watch there.
+        A follower can postpone applying unless clients read or watch on it.
         """
         return bool(self._committed) and (
             self._backlog_is_due
@@ -467,35 +469,36 @@ class Replica:
             or self.is_leader
             or self.consensus.watched
             or self.requests.readers.waiting > 0
-            or self.consensus.log_bytes > self._config.log_bytes_max  # a checkpoint will cut it
+            or self.consensus.log_bytes > self._config.log_bytes_max  # to be compacted
         )
 
     def wait_with_backlog(self) -> bool:
-        """Puts applying off for a turn; False when it was put off often enough."""
+        """Postpone applying by one turn. Return False if it was postponed too often."""
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
 
     # --- Checkpoints and snapshots ---
 
     def meta(self) -> SnapshotMeta:
-        """What a snapshot of the applied state stands for."""
+        """Return the snapshot metadata for the applied state."""
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
     def cut(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
-        """A checkpoint is durable: cuts the log below it, with a tail left for slow followers, and
-        with all that one needs who is being sent a snapshot, unless the log gets too long.
-        ``log_bytes_max`` is this replica's share of the node's limit.
+        """Compact the log after the checkpoint at `checkpoint_index` has become durable.
 
-        What the checkpoint before covered goes in any case: the few entries of a quiet group would
-        otherwise keep every later segment of the write-ahead log on disk.
+        Keep a tail for slow followers and the entries that snapshot receivers need, unless the log
+        is too long. `log_bytes_max` is this replica's share of the node's limit.
+
+        Entries covered by the previous checkpoint are not kept as a tail. Otherwise the few entries
+        of an idle group would keep all later write-ahead log segments on disk.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
         if self.consensus.log_bytes > log_bytes_max // 2:
             tail = 0
         if any(self.log_start < skipped <= checkpoint_index for skipped in self._skipped):
-            # Who gets the log and does not know what is skipped would apply it.
+            # A follower unaware of the skip would apply the entry if it received the log.
             tail, needed_from = 0, None
         index = max(self.checkpoint_index, checkpoint_index - tail)
         if needed_from is not None and self.consensus.log_bytes <= log_bytes_max:
@@ -512,7 +515,7 @@ class Replica:
         )
 
     def lose_state(self, outbox: Outbox) -> None:
-        """The rows are lost or wrong: nobody is served from them until a snapshot has come."""
+        """Mark the state as lost or corrupt, and stop serving from it until a snapshot arrives."""
         if self.consensus.rebuilding:
             return
         self.consensus.lose_state()
@@ -525,10 +528,10 @@ class Replica:
     def install(
         self, space: int, machine: StateMachine, meta: SnapshotMeta, *, keeps_log: bool
     ) -> None:
-        """Goes over to the rows of a snapshot that the consensus object has accepted.
+        """Switch to the rows of a snapshot that the consensus core has accepted.
 
-        They are in a new space, flushed; one record in the write-ahead log switches the replica
-        over. The old space is deleted when that record is durable.
+        The rows are in a new, flushed space. One write-ahead log record makes the switch, and the
+        old space is deleted once that record is durable.
         """
         self.comparison.reset()
         self.space = space
@@ -541,12 +544,10 @@ class Replica:
             self.log_start = meta.index
         self._committed.clear()
         status = machine.status()
-        assert status.applied_index == meta.index, "the rows of a snapshot are those of its index"
+        assert status.applied_index == meta.index, "the rows do not match the snapshot's index"
 
     def close(self, outbox: Outbox) -> None:
-        """The replica is gone for good: whoever waits for it is told to look elsewhere, and what
-        it has asked of other groups as a leader comes to nothing.
-        """
+        """Shut down a removed replica: reject its pending requests and cancel its other work."""
         self.consensus.step_down()
         self.requests.close(self, outbox)
         self.comparison.reset()
@@ -554,11 +555,11 @@ class Replica:
         self.transfers.abandon()
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Something worth a log line."""
+        """Return a Transition of this replica for the operator log."""
         return Transition(name, self.group, self.replica, details)
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the parts contradict each other."""
+        """Raise AssertionError if the replica's components are inconsistent."""
         self.consensus.check_invariants()
         if not self.consensus.rebuilding:
             self.machine.check_invariants()

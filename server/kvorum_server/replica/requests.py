@@ -1,9 +1,9 @@
-"""The clients of one replica: what is admitted, who waits for which entry, what is refused.
+"""The client requests of one replica: admission, pending entries and rejections.
 
-A replica's commands of a turn become one log entry (see ``batching.py``). Its leader remembers, per
-entry that it appended, whose commands are in it, and they get the results when it is applied.
-Queries wait in ``reads.Readers`` for their read round, or, when they may be stale, for the end of
-the turn. Every request is answered once, or its leader is gone.
+The commands of a turn become one log entry (see ``batching.py``). The leader records which clients
+have commands in each entry, and replies to them when it is applied. Queries wait in
+``reads.ReadQueue`` for their read round or, if they may be stale, for the end of the turn. Every
+request gets exactly one reply, unless the node fails.
 """
 
 from collections import Counter
@@ -47,26 +47,26 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 REBUILDING = error_result(
-    TOO_STALE, "this replica has lost its state and waits for a snapshot; ask another one"
+    TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
 )
 
 NOBODY = 0
-"""The connection of commands that the node itself proposes; real ones count from 1."""
+"""The connection id of the node's own commands. Client connections start at 1."""
 
 NODES = -1
-"""The connection of all nodes that ask for something (``multigroup/group_requests.py``)."""
+"""The connection id of requests from other nodes (see ``multigroup/group_requests.py``)."""
 
 
 @dataclass(slots=True)
 class Pending:
-    """An entry that this leader appended, and who waits for it."""
+    """An entry that this leader appended, and the clients that wait for it."""
 
     term: int
     batch: Batch
 
 
 class Requests:
-    """What the clients of one replica want from it."""
+    """The pending commands and queries of one replica."""
 
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
         self.readers = ReadQueue(config)
@@ -80,20 +80,22 @@ class Requests:
         """The number of the node's own commands in flight, by kind (see ``_own_command``)."""
         self._own_new: list[Admitted] = []
         self.conclusions: dict[bytes, Admitted] = {}
-        """Own commands that wait for a log entry, by name: the results of deferred requests, and
-        upkeep that found the log full."""
+        """The node's own commands that wait for a log entry, by name: the results of deferred
+        requests, and maintenance commands that found the log full.
+        """
         self._conclusions_are_due = False
         self._log_was_full = False
         self._postponed: list[tuple[int, Admitted]] = []
-        """What ends transactions that nobody waits for here: it shares the next entry, and has one
-        of its own only if there is none until the next tick."""
+        """Finish commands that nothing is waiting for. They share the next entry, or get their own
+        at the next tick.
+        """
 
     @property
     def pending_commands(self) -> int:
-        """Commands that were admitted and not answered yet, those of the node itself included."""
+        """The number of admitted commands without a reply, including the node's own."""
         return self._pending_commands
 
-    # --- Arriving ---
+    # --- Admission ---
 
     def submit(
         self,
@@ -103,13 +105,13 @@ class Requests:
         judge: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Commands of a client: refused here, or part of this turn's entries, of this level.
+        """Reject a client's commands, or queue them for this turn's entries at feature `level`.
 
-        ``judge`` knows the client's rights; an error is for each of the commands.
+        `judge` checks the client's permissions. If it is an Error, every command gets that error.
         """
         connection, ids = proposed.connection, proposed.ids
         of_node = connection == NODES
-        # What nodes ask for ends something: locks that are kept make a crowd larger.
+        # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
         waiting = 0 if proposed.urgent or of_node else self._pending_commands + len(ids)
         refusal = self._refuse_request(replica, waiting)
         if refusal is None and isinstance(judge, Error):
@@ -117,7 +119,7 @@ class Requests:
         if refusal is not None:
             replica.answer(connection, list(ids), [refusal] * len(ids), outbox)
             return
-        assert not isinstance(judge, Error), "it was a refusal"
+        assert not isinstance(judge, Error), "an Error was handled above"
         admitted = admit(
             proposed.commands,
             ids,
@@ -148,8 +150,8 @@ class Requests:
         judge: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Queries of a client. Linearizable ones wait for a read round, others for the end of this
-        turn.
+        """Queue a client's queries for a read round or, if they need none, for the end of
+        the turn.
         """
         connection = asked.connection
         for request, query in zip(asked.ids, asked.queries, strict=True):
@@ -163,8 +165,8 @@ class Requests:
             if stale and query.staleness_ms_max:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
             if stale and query.staleness_ms_max and replica.is_leader:
-                # It may have been deposed, or not know yet what was committed before it: only a
-                # read round tells how fresh it is.
+                # A leader may have been deposed, or may not know the earlier commits yet. Only a
+                # read round proves that it is up to date.
                 stale = False
             if stale:
                 refusal = self._refuse_stale(replica, query.staleness_ms_max)
@@ -183,7 +185,7 @@ class Requests:
                 replica.answer(connection, [request], [unknown], outbox)
 
     def submit_own(self, submission: Submission) -> None:
-        """Queue an upkeep command, unless one of the same kind is in flight.
+        """Queue a maintenance command, unless one of the same kind is in flight.
 
         Each kind has its own slot, so that no kind can starve another. The caller submits the
         command again at a later tick if it is still due.
@@ -209,20 +211,18 @@ class Requests:
             self._conclusions_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Transactions end with the next entry, before all else that is in it: it may be that
-        somebody waits for their locks.
-        """
+        """Queue the postponed Finish commands now, ahead of commands that may need their locks."""
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
         self._postponed.clear()
 
     @property
     def await_ticks(self) -> bool:
-        """Whether a tick would bring anything on here."""
+        """Whether any work is waiting for the next tick."""
         return bool(self.conclusions or self._postponed or self.readers.meet_locks)
 
     def tick(self) -> None:
-        """What has waited for others to share an entry with waits no longer."""
+        """Release the commands that were waiting to share an entry."""
         self._conclusions_are_due = bool(self.conclusions)
         self.flush_postponed()
 
@@ -234,21 +234,21 @@ class Requests:
         results: list[bytes],
         outbox: Outbox,
     ) -> None:
-        """Answers commands; those of the node itself are over, and nobody waits."""
+        """Reply to a client, or mark the node's own commands as complete."""
         if connection == NOBODY:
             self._own.subtract(ids)
-            assert min(self._own.values()) >= 0, "nothing is answered twice"
+            assert min(self._own.values()) >= 0, "a command was completed twice"
         else:
             replica.answer(connection, ids, results, outbox)
 
     def _refuse_request(self, replica: "Replica", waiting: int) -> bytes | None:
         if self.stopping:
-            return error_result(UNAVAILABLE, "the node is stopping; ask another one")
+            return error_result(UNAVAILABLE, "the node is stopping; try another node")
         if not replica.is_leader:
             return _not_leader(replica)
-        return self._refuse_crowd(waiting)
+        return self._reject_if_overloaded(waiting)
 
-    def _refuse_crowd(self, waiting: int) -> bytes | None:
+    def _reject_if_overloaded(self, waiting: int) -> bytes | None:
         limit = self._config.pending_commands_max
         return busy_result(retry_after_ms(waiting / limit)) if waiting > limit else None
 
@@ -256,19 +256,19 @@ class Requests:
         if replica.consensus.rebuilding:
             return REBUILDING
         if staleness_ms_max == 0 or replica.is_fresh(staleness_ms_max):
-            return self._refuse_crowd(self.readers.waiting + 1)
+            return self._reject_if_overloaded(self.readers.waiting + 1)
         return error_result(
             TOO_STALE,
-            f"this replica may be over {staleness_ms_max} ms behind its leader; ask another one",
+            f"this replica may be over {staleness_ms_max} ms behind its leader; try another node",
         )
 
     def forget(self, connection: int) -> None:
-        """The client is gone: nobody takes the answers of its queries."""
+        """Drop the queries of a disconnected client."""
         self.readers.forget(connection)
 
     @property
     def has_new(self) -> bool:
-        """Whether this turn has anything to propose or to begin a read round for."""
+        """Whether this turn has commands to propose or queries that need a read round."""
         return bool(
             self._own_new
             or self._conclusions_are_due
@@ -277,14 +277,14 @@ class Requests:
             or self.readers.has_new
         )
 
-    # --- Being appended ---
+    # --- Proposing ---
 
     def propose(self, replica: "Replica", level: int, outbox: Outbox) -> None:
-        """Appends what was admitted in this turn and starts a read round for what was asked.
+        """Append this turn's admitted commands and start a read round for its queries.
 
-        What the node itself has to propose goes last: a lease that is renewed in the turn that
-        finds it due lives on. Only what deferred requests have found out goes before new work, and
-        waits while the log is full.
+        The node's own maintenance commands go last, so that a lease survives if it is renewed in
+        the turn in which it is due. Results of deferred requests go before ordinary client
+        commands, and wait while the log is full.
         """
         for admitted in self._own_new:
             self._batcher.add(NOBODY, admitted)
@@ -315,7 +315,7 @@ class Requests:
         return None
 
     def _propose_conclusions(self, replica: "Replica", level: int) -> None:
-        """As many as the log has room for, before new work; the rest waits."""
+        """Append as many results of deferred requests as the log accepts. The rest stay queued."""
         self._log_was_full = False
         for admitted in self.conclusions.values():
             self._urgent.add(NOBODY, admitted)
@@ -346,21 +346,21 @@ class Requests:
                 self._answer(replica, connection, ids, [result] * len(ids), outbox)
             position += len(ids)
 
-    # --- Being answered ---
+    # --- Replying ---
 
     def take(self, entry: Entry) -> Batch | None:
-        """Whose commands an entry holds that is about to be applied; None: not ours."""
+        """Remove and return the batch of `entry`, or None if this leader did not append it."""
         pending = self._pending.pop(entry.index, None)
         if pending is None:
             return None
-        assert pending.term == entry.term, "an entry of ours was replaced while we lead"
+        assert pending.term == entry.term, "a leader's own entry was replaced"
         self._pending_commands -= len(pending.batch.submissions)
         return pending.batch
 
     def answer_batch(
         self, replica: "Replica", batch: Batch, results: list[bytes], outbox: Outbox
     ) -> None:
-        """The commands of an entry have their results: each client gets its own."""
+        """Send each client of `batch` its results."""
         position = 0
         moments = (
             batch.arrived_at,
@@ -380,16 +380,17 @@ class Requests:
                     outbox.auditor.answered(connection, replica.group, submissions, answers)
             self._answer(replica, connection, ids, answers, outbox)
             position = end
-        assert position == len(results), "one result for each command"
+        assert position == len(results), "each command must have one result"
 
     def lose_leadership(self, replica: "Replica", outbox: Outbox) -> None:
-        """What was appended may or may not be committed by the next leader.
+        """Fail all pending commands.
 
-        So each of them is told ``UNCERTAIN``. What was never appended is refused as ``NOT_LEADER``,
-        ``BUSY`` or ``UNAVAILABLE``: the client may try elsewhere.
+        Appended commands get ``UNCERTAIN``, because the next leader may or may not commit them.
+        Commands that were never appended get ``NOT_LEADER`` and can be retried safely.
         """
         result = error_result(
-            UNCERTAIN, "leadership was lost before the command was committed; ask again"
+            UNCERTAIN,
+            "leadership was lost before the command was committed; its outcome is unknown",
         )
         for pending in self._pending.values():
             results = [result] * len(pending.batch.submissions)
@@ -406,28 +407,25 @@ class Requests:
         replica.log_moments.forget()
 
     def close(self, replica: "Replica", outbox: Outbox) -> None:
-        """The replica is removed: nothing that waits here will be answered by it."""
+        """Fail all pending commands and queries, because the replica was removed."""
         self.lose_leadership(replica, outbox)
-        result = error_result(WRONG_GROUP, "this node holds no replica of the group any more")
+        result = error_result(WRONG_GROUP, "this node no longer has a replica of the group")
         for connection, request in self.readers.close():
             replica.answer(connection, [request], [result], outbox)
 
     def refuse_all_reads(self, replica: "Replica", outbox: Outbox) -> None:
-        """There is no state to read from any more."""
+        """Reject all pending queries, because the state is lost."""
         for connection, request in self.readers.close():
             replica.answer(connection, [request], [REBUILDING], outbox)
 
     def refuse_reads(self, replica: "Replica", token: int, outbox: Outbox) -> None:
-        """No read round will confirm these queries."""
+        """Reject the queries of `token`, whose read round cannot be confirmed."""
         result = _not_leader(replica)
         for connection, request in self.readers.refuse(token):
             replica.answer(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
-        """Raises AssertionError when somebody waits who should not.
-
-        An entry that is pending was appended by this leader in its present term.
-        """
+        """Raise AssertionError if the count is negative or a non-leader has pending entries."""
         assert self._pending_commands >= 0
         assert not self._pending or is_leader
 

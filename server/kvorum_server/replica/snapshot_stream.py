@@ -1,9 +1,8 @@
-"""Snapshots on their way: the state of a group, streamed in slices to a replica that fell behind.
+"""Streaming of snapshots, in chunks, to a replica that has fallen behind.
 
-A snapshot is the rows of a replica's space, as an engine view saw them at one applied index. It
-travels as chunks inside the same stream as everything else between two nodes, so that the simulator
-delays, drops, doubles and interrupts them like any message. Installing is one record in the
-write-ahead log (``Replicas.install``).
+A snapshot consists of the rows of a replica's space at one applied index. Its chunks use the same
+peer stream as all other messages, so the simulator can delay, drop, duplicate and interrupt them.
+Installation is a single write-ahead log record (see ``multigroup/replica_registry.py``).
 """
 
 import itertools
@@ -25,9 +24,9 @@ Row = tuple[bytes, bytes]
 
 
 def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
-    """The checksum of all rows so far, these included; lengths count, so bytes cannot wander.
+    """Extend the running `checksum` with `rows`, including their key and value lengths.
 
-    It is a CRC-32C over all chunks, so rows lost between two of them cannot go unnoticed.
+    It is one CRC-32C over all chunks, so it also detects rows lost between two chunks.
 
     >>> chain_checksum(0, ((b"ab", b"c"),)) == chain_checksum(0, ((b"a", b"bc"),))
     False
@@ -41,9 +40,9 @@ def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
 class SnapshotSender:
     """The sending end of one transfer to one replica.
 
-    A chunk holds ``snapshot_chunk_bytes`` at most; a larger row goes alone. At most
-    ``snapshot_window`` chunks are unacknowledged, and only these in memory; the view costs nothing
-    but old rows that cannot be freed meanwhile.
+    A chunk holds at most ``snapshot_chunk_bytes``; a larger row gets its own chunk. Only
+    unacknowledged chunks are kept in memory, at most ``snapshot_window`` of them. The only cost of
+    the view is that the engine cannot free old rows while it is open.
     """
 
     def __init__(
@@ -55,7 +54,7 @@ class SnapshotSender:
         self._view = view
         self._rows: Iterator[Row] | None = view.scan(space_prefix(space), space_prefix(space + 1))
         self._next: tuple[Row, ...] = ()
-        """The row that had no room in the last chunk."""
+        """The row that did not fit in the previous chunk."""
         self._checksum = 0
         self._produced = 0
         self._unacknowledged: deque[SnapshotChunk] = deque()
@@ -64,26 +63,26 @@ class SnapshotSender:
 
     @property
     def finished(self) -> bool:
-        """Whether every chunk was produced and acknowledged: the receiver will install it."""
+        """Whether all chunks were sent and acknowledged."""
         return self._rows is None and not self._unacknowledged
 
     @property
     def chunks_under_way(self) -> int:
-        """Chunks in memory that the receiver has not acknowledged."""
+        """The number of unacknowledged chunks."""
         return len(self._unacknowledged)
 
     @property
     def can_produce(self) -> bool:
-        """Whether the window has room for another chunk, or one has to be sent again."""
+        """Whether the window allows a new chunk, or a chunk must be resent."""
         if self._resend_from is not None:
             return True
         return self._rows is not None and len(self._unacknowledged) < self._config.snapshot_window
 
     def next_chunk(self, term: int) -> SnapshotChunk:
-        """The chunk to send now; call only while ``can_produce``."""
+        """Return the next chunk to send. Call only if ``can_produce`` is true."""
         assert self.can_produce
         if self._resend_from is not None:
-            return self._again(self._resend_from)
+            return self._resend(self._resend_from)
         assert self._rows is not None
         rows: list[Row] = []
         size = 0
@@ -106,14 +105,16 @@ class SnapshotSender:
         self._unacknowledged.append(chunk)
         return chunk
 
-    def _again(self, number: int) -> SnapshotChunk:
+    def _resend(self, number: int) -> SnapshotChunk:
         first = self._unacknowledged[0].number
         assert first <= number < self._produced
         self._resend_from = number + 1 if number + 1 < self._produced else None
         return self._unacknowledged[number - first]
 
     def acknowledge(self, next_number: int) -> bool:
-        """The receiver wants ``next_number``; False when that is a chunk we no longer hold."""
+        """Record that the receiver expects chunk `next_number`. Return False if it cannot
+        be sent.
+        """
         first = self._unacknowledged[0].number if self._unacknowledged else self._produced
         if next_number < first or next_number > self._produced:
             return next_number != 0 or first == 0
@@ -126,14 +127,14 @@ class SnapshotSender:
         return True
 
     def tick(self) -> bool:
-        """A tick without progress; False when the transfer has to be given up."""
+        """Count a tick without progress. Return False if the transfer has timed out."""
         self._idle_ticks += 1
         if self._idle_ticks % RESEND_TICKS == 0 and self._unacknowledged:
             self._resend_from = self._unacknowledged[0].number
         return self._idle_ticks < self._config.snapshot_timeout_ticks
 
     def close(self) -> None:
-        """Gives the view back to the engine."""
+        """Release the engine snapshot."""
         self._rows = None
         self._unacknowledged.clear()
         self._resend_from = None
@@ -141,15 +142,15 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """The receiving end: takes chunks in order into ``space`` and knows when all have arrived.
+    """The receiving end of a transfer. It accepts chunks in order for ``space``.
 
-    It answers with the number that it wants next. A gap, a repeat or a lost answer makes the sender
-    go back to that number.
+    Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
+    sender resumes from that chunk.
 
-    No record names the space yet. An interrupted transfer leaves garbage that the next start, or
-    the next transfer, deletes. The meta row, which says at which index the state stands, is written
-    with the last rows: should the engine come back with files that are older than the installation,
-    half a snapshot does not look like a whole one.
+    No record refers to the space yet, so the next startup or transfer deletes the rows of an
+    interrupted transfer. The meta row, which holds the applied index, is written with the last
+    chunk. A partial snapshot therefore never appears complete, even if the engine restarts from
+    files older than the installation.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:
@@ -165,8 +166,9 @@ class SnapshotReceiver:
         self._idle_ticks = 0
 
     def accept(self, chunk: SnapshotChunk) -> tuple[Row, ...] | None:
-        """The rows to write (keys without space), () for a repeat or a gap, None for a damaged
-        chunk.
+        """Return the rows to write, without the space prefix.
+
+        Return () for a duplicate or out-of-order chunk, and None for a corrupt one.
         """
         assert chunk.transfer == self.transfer
         if chunk.number != self.next_number or self.complete:
@@ -183,6 +185,6 @@ class SnapshotReceiver:
         return rows + self._meta_rows if chunk.last else rows
 
     def tick(self, timeout_ticks: int) -> bool:
-        """A tick without a chunk; False when the sender is taken for gone."""
+        """Count a tick without a chunk. Return False if the sender has timed out."""
         self._idle_ticks += 1
         return self.complete or self._idle_ticks < timeout_ticks

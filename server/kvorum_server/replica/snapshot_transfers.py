@@ -1,7 +1,6 @@
-"""The snapshot transfers of one replica: those that it sends as leader and the one that it
-receives.
+"""The snapshot transfers of one replica: those it sends as leader and the one it receives.
 
-How chunks travel is told in ``snapshot_stream.py``.
+The chunk protocol is in ``snapshot_stream.py``.
 """
 
 from collections.abc import Callable
@@ -30,19 +29,20 @@ if TYPE_CHECKING:
 CHUNKS_PER_TURN = 4
 
 UNLIMITED = 1 << 62
-"""More bytes than leave within a tick."""
+"""A budget that is larger than anything that can be sent in one tick."""
 
 CHUNKS_PER_TIMEOUT = 4
-"""However many groups share the pace, each sends so much that nobody takes it for gone."""
+"""Minimum chunks per timeout period, so that a small share of the rate never causes a timeout."""
 
 WANT_TICKS = 8
-"""A replica without a state asks for a snapshot this often until one comes."""
+"""Interval at which a replica without a state requests a snapshot."""
 
 
 @dataclass(slots=True)
 class CatchUp:
-    """A follower that has its snapshot and gets what came after it from the disk, a request at a
-    time, until the log goes on from where it is. Who stands still is given up.
+    """A follower that has installed its snapshot and is catching up from the on-disk tail.
+
+    It gets one request at a time until it reaches the in-memory log or times out.
     """
 
     matched: int
@@ -50,19 +50,19 @@ class CatchUp:
     idle_ticks: int = 0
 
     def move_to(self, matched: int) -> None:
-        """It has acknowledged everything up to here."""
+        """Record that the follower has acknowledged all entries up to `matched`."""
         if matched > self.matched:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Asks again now and then, since messages get lost; False when it stands still."""
+        """Schedule periodic resends in case of loss. Return False if the follower has timed out."""
         self.idle_ticks += 1
         self.is_due |= self.idle_ticks % RESEND_TICKS == 0
         return self.idle_ticks < timeout_ticks
 
 
 class SnapshotTransfers:
-    """``new_transfer`` and ``new_space`` give numbers that are unique on this node."""
+    """Sends and receives snapshots. ``new_transfer`` and ``new_space`` return node-unique ids."""
 
     def __init__(
         self,
@@ -81,21 +81,21 @@ class SnapshotTransfers:
         self._catching_up: dict[ReplicaId, CatchUp] = {}
         self._tail: LogTail | None = None
         self.rebuilding: set[ReplicaId] = set()
-        """Targets whose log needs no snapshot: they have lost their state."""
+        """Targets that need a snapshot because they lost their state, not because of their log."""
         self._want_ticks = 0
         self.sharers = 1
-        """How many groups of this node are sending snapshots."""
+        """The number of groups on this node that are sending snapshots."""
         self._budget = 0
-        """Bytes that may leave before the next tick; less than nothing after a chunk was larger."""
+        """Bytes that may be sent before the next tick. Negative if a chunk exceeded the budget."""
         self.receiver: SnapshotReceiver | None = None
         self._abandoned_spaces: list[int] = []
 
     # --- Sending ---
 
     def begin(self, replica: "Replica", target: ReplicaId) -> None:
-        """A follower needs entries that the log no longer holds.
+        """Schedule a snapshot, or the on-disk tail, for a follower that needs compacted entries.
 
-        It may have installed the last snapshot in this very turn and need a newer one already.
+        The follower may have installed a snapshot in this same turn and already need a newer one.
         """
         self._end_arrived(replica)
         if target in self._senders:
@@ -107,12 +107,12 @@ class SnapshotTransfers:
             self._wanted.add(target)
 
     def begin_rebuild(self, replica: "Replica", target: ReplicaId, wanted: SnapshotWanted) -> None:
-        """A follower has lost its state; one that is being sent a snapshot gets no second one.
+        """Schedule a snapshot for a follower that lost its state, unless one is being sent.
 
-        It asks again and again, and goes on acknowledging entries meanwhile. What it has matched
-        tells nothing, so its transfer is over when the last chunk is acknowledged; if that did not
-        help, it asks again. It installs any snapshot from which its log leads on, be it older than
-        what is committed.
+        The follower repeats its request and keeps acknowledging entries. Its matched index is
+        therefore no sign of progress, and the transfer ends when the last chunk is acknowledged. If
+        that snapshot was unusable, the follower asks again. It installs any snapshot that its log
+        continues from, even one older than the commit index.
         """
         configuration = replica.consensus.configuration
         if not replica.is_leader or wanted.term != replica.consensus.term:
@@ -133,12 +133,10 @@ class SnapshotTransfers:
         self.rebuilding.discard(target)
 
     def produce(self, replica: "Replica", outbox: Outbox) -> None:
-        """Starts what was begun in this turn and sends a bounded number of chunks.
+        """Start the scheduled transfers and send a bounded number of chunks.
 
-        Comes after the turn's rows were written, so that a view holds exactly the applied state.
-
-        There is one transfer per follower; it takes its view once and gives it back with the last
-        chunk.
+        Call this after the turn's rows are written, so that a view contains exactly the applied
+        state. Each follower has at most one transfer, which holds one view until it ends.
         """
         assert len(self._overlay) == 0
         if replica.comparison.is_in_doubt:
@@ -170,8 +168,8 @@ class SnapshotTransfers:
     def _send_tail(
         self, replica: "Replica", target: ReplicaId, matched: int, outbox: Outbox
     ) -> None:
-        """What the leader would send if its log still reached so far back."""
-        assert self._tail is not None, "who catches up does so from the tail"
+        """Send an append request built from the on-disk tail instead of the log."""
+        assert self._tail is not None, "catching up requires the tail"
         term, entries = self._tail.after(matched, self._config.append_bytes_max)
         consensus = replica.consensus
         commit = consensus.status().commit
@@ -179,37 +177,35 @@ class SnapshotTransfers:
         replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """An entry was applied: a follower may need it after its snapshot."""
+        """Store an applied entry in the tail, if there is one."""
         if self._tail is not None:
             self._tail.add(entry)
 
     def needed_from(self) -> int | None:
-        """The first snapshot that is on its way, or follower behind one, needs the log after this
-        index; None when nobody does.
+        """Return the index after which snapshot receivers need the log, or None if there are none.
 
-        The log is not cut beyond that, unless it gets too long for the memory; then the follower
-        gets the rest from the disk (``log_tail.py``).
+        The log is not compacted past this index unless it exceeds its memory limit. In that case,
+        followers get the entries from disk (see ``log_tail.py``).
         """
         snapshots = [sender.meta.index for sender in self._senders.values()]
         return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
 
     def forget_tail(self) -> None:
-        """Nobody needs the entries on the disk any more, or their room is needed."""
+        """Discard the on-disk tail."""
         if self._tail is not None:
             self._abandoned_spaces.append(self._tail.space)
             self._tail = None
 
-    def _earn(self, replica: "Replica") -> None:
-        """A tick has passed.
+    def _refill_budget(self, replica: "Replica") -> None:
+        """Refill the send budget for one tick.
 
-        Chunks to newcomers would otherwise follow each other as fast as they are acknowledged, on a
-        machine that has to answer clients meanwhile. So a node earns ``snapshot_bytes_per_second``
-        tick by tick, and the groups that send a snapshot share it. Nothing is saved up: there are
-        no bursts, and a node that is too busy for its ticks sends less. A voter that has fallen
-        behind gets its snapshot as fast as it can take it: until then its group can lose fewer
-        others.
+        Without a limit, chunks for new replicas would compete with client requests. The groups that
+        send snapshots share the node's ``snapshot_bytes_per_second``. Unused budget does not
+        accumulate, so there are no bursts, and a node that misses ticks sends less.
         """
         config = self._config
+        # A lagging voter is not throttled, because the group tolerates fewer failures until it has
+        # caught up.
         if not replica.consensus.configuration.all_voters().isdisjoint(self._senders):
             self._budget = UNLIMITED
             return
@@ -219,30 +215,30 @@ class SnapshotTransfers:
 
     @property
     def is_sending(self) -> bool:
-        """Whether anybody is being sent a snapshot."""
+        """Whether a snapshot is being sent."""
         return bool(self._senders)
 
     @property
     def chunks_under_way(self) -> int:
-        """Unacknowledged chunks of the transfer that has the most of them."""
+        """The largest number of unacknowledged chunks in any transfer."""
         return max((sender.chunks_under_way for sender in self._senders.values()), default=0)
 
     @property
     def has_work(self) -> bool:
-        """Whether chunks could leave next turn."""
+        """Whether the next turn could send chunks."""
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
     def acknowledged(
         self, replica: "Replica", source: ReplicaId, message: SnapshotResponse
     ) -> None:
-        """The receiver says which chunk it wants next."""
+        """Handle the receiver's response to a chunk."""
         sender = self._senders.get(source)
         if sender is None or sender.transfer != message.transfer:
             return
         if message.refused or not sender.acknowledge(message.next_number):
             self._give_up(replica, source)
         elif source in self.rebuilding and sender.finished:
-            # Its log may have fallen behind meanwhile: if it waits for a snapshot, look again.
+            # Probe the follower again, because its log may have fallen behind meanwhile.
             self._give_up(replica, source)
 
     def _give_up(self, replica: "Replica", target: ReplicaId) -> None:
@@ -250,7 +246,7 @@ class SnapshotTransfers:
         replica.consensus.snapshot_failed(target)
 
     def stop_sending(self) -> None:
-        """Leadership is over; the next leader sends what is needed."""
+        """Cancel all outgoing transfers after losing leadership. The next leader restarts them."""
         for sender in self._senders.values():
             sender.close()
         self._senders.clear()
@@ -261,8 +257,8 @@ class SnapshotTransfers:
 
     # --- Receiving ---
 
-    def _want(self, replica: "Replica", outbox: Outbox) -> None:
-        """A tick of a replica without a state: asks its leader, unless a snapshot is coming."""
+    def _request_snapshot(self, replica: "Replica", outbox: Outbox) -> None:
+        """Periodically request a snapshot from the leader, unless one is being received."""
         self._want_ticks += 1
         leader = replica.consensus.leader
         is_due = self.receiver is None and self._want_ticks % WANT_TICKS == 0
@@ -277,15 +273,15 @@ class SnapshotTransfers:
         chunk: SnapshotChunk,
         outbox: Outbox,
     ) -> None:
-        """A chunk of a snapshot; only the leader of the present term may send one.
+        """Handle a snapshot chunk. Only the leader of the current term may send one.
 
-        A node whose disk is full lets it go by: the sender repeats it, and gives up after a while.
+        A node with a full disk ignores the chunk; the sender resends it and eventually times out.
 
-        The first chunk of a transfer claims a new space; rows go there through the turn's overlay.
-        After the last one the Host flushes the engine, and only then is the consensus core asked to
-        install: its log and the record ``SnapshotInstalled`` change in the same write. A transfer
-        that is overtaken (by commit, by another leader, by silence) is dropped together with its
-        rows.
+        The first chunk allocates a new space, and rows are written to it through the turn's
+        overlay. After the last chunk, the ReplicaManager flushes the engine and only then asks the
+        consensus core to install the snapshot. The log change and the ``SnapshotInstalled`` record
+        are in the same write. A transfer is dropped with its rows if the commit index passes it,
+        the leader changes or it times out.
         """
         if replica.disk_full:
             return
@@ -334,7 +330,7 @@ class SnapshotTransfers:
         replica.send(source, response, outbox)
 
     def arrived(self) -> SnapshotReceiver | None:
-        """The transfer whose last chunk has come; said once."""
+        """Return the receiver of a completed transfer, exactly once; otherwise None."""
         receiver = self.receiver
         if receiver is None or not receiver.complete or receiver.reported:
             return None
@@ -342,19 +338,19 @@ class SnapshotTransfers:
         return receiver
 
     def abandon(self) -> None:
-        """Forgets the transfer under way; its rows are garbage."""
+        """Cancel the incoming transfer and mark its space for deletion."""
         if self.receiver is not None:
             self._abandoned_spaces.append(self.receiver.space)
             self.receiver = None
 
     def take_abandoned(self) -> list[int]:
-        """Spaces with rows that nobody needs, for the Host to delete."""
+        """Return and clear the unused spaces that the ReplicaManager should delete."""
         spaces, self._abandoned_spaces = self._abandoned_spaces, []
         return spaces
 
     @property
     def are_under_way(self) -> bool:
-        """Whether a turn has to look here at all."""
+        """Whether any transfer or cleanup is pending."""
         return bool(
             self._senders
             or self._wanted
@@ -366,15 +362,16 @@ class SnapshotTransfers:
     # --- Time ---
 
     def tick(self, replica: "Replica", outbox: Outbox) -> None:
-        """Ends transfers that arrived or stand still; asks for one that is needed.
+        """End completed and stalled transfers, and request a snapshot if this replica needs one.
 
-        One has arrived when the follower acknowledges its index. When nothing has moved for
-        ``snapshot_timeout_ticks``, the follower is probed again and, if need be, gets a new one.
+        A transfer is complete when the follower acknowledges its index. After
+        ``snapshot_timeout_ticks`` without progress, the follower is probed again and gets a new
+        snapshot if necessary.
         """
         if replica.consensus.rebuilding:
-            self._want(replica, outbox)
+            self._request_snapshot(replica, outbox)
         if self._senders:
-            self._earn(replica)
+            self._refill_budget(replica)
             self._end_arrived(replica)
             for target, sender in list(self._senders.items()):
                 if not sender.tick():
@@ -386,8 +383,9 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self, replica: "Replica") -> None:
-        """Lets go who has reached the log in memory, who stands still, and the tail after the last
-        of them; all of it on a full disk.
+        """End the catch-up of followers that reached the in-memory log or stalled.
+
+        The tail is discarded when no follower needs it, or when the disk is full.
         """
         for target, catch_up in list(self._catching_up.items()):
             has_arrived = catch_up.matched >= replica.log_start

@@ -1,9 +1,8 @@
-"""Do the replicas of a group hold the same state? One replica's part in finding out.
+"""One replica's part in checking that all replicas of a group have the same state.
 
-Nothing here is durable and nothing needs to be: the next round finds what this one missed. A new
-leader begins with nothing; a round that its predecessor began ends with it all the same, because
-its members answer whoever leads. Left out: which row it is that differs; the replica is replaced as
-a whole.
+Nothing here is durable, because the next round detects whatever this one misses. A new leader
+starts without results but can finish its predecessor's round, since followers report to the current
+leader. The check does not find the differing row; a corrupt replica is replaced as a whole.
 """
 
 from collections import defaultdict
@@ -32,36 +31,36 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 RESEND_TICKS = 40
-"""A follower repeats its hash this often, and a leader its proposal that came to nothing."""
+"""Interval at which a follower resends its hash and a leader repeats a lost proposal."""
 
 RESENDS = 10
-"""How often at most."""
+"""Maximum number of times that a follower sends its hash."""
 
 WAIT_TICKS_MIN = 40
-"""The leader waits so long for the hashes of others, and twice as long as its own took."""
+"""The leader waits this long for the other hashes, plus twice the time that its own took."""
 
 SOON = 10
-"""After a round that found a difference the next one comes in a tenth of the interval."""
+"""After a mismatch, the interval until the next round is divided by this factor."""
 
 
 @dataclass(frozen=True, slots=True)
 class StateCheckResult:
-    """What the leader makes of the hashes at ``index``. ``agreed``: what a quorum has, if any."""
+    """The leader's comparison of the hashes at ``index``. ``agreed`` is the majority's hash."""
 
     index: int
     log_time: int
     agreed: int | None
     differing: tuple[ReplicaId, ...]
-    """Who has another hash than the quorum; everybody who answered if there is no quorum."""
+    """Replicas that differ from the majority, or all that responded if no majority agrees."""
     missing: tuple[ReplicaId, ...]
 
     @property
     def differs(self) -> bool:
-        """Whether the replicas do not have the same state, as far as they answered."""
+        """Whether the replicas that responded have different states."""
         return bool(self.differing)
 
     def describe(self) -> str:
-        """One line for people.
+        """Return a one-line summary for operators.
 
         >>> StateCheckResult(7, 0, 0xAB, (3,), ()).describe()
         'entry 7: the state of replica 3 is not that of the quorum (00000000000000ab)'
@@ -83,7 +82,7 @@ class StateCheckResult:
 def judge(
     configuration: Configuration, index: int, log_time: int, answers: dict[ReplicaId, int]
 ) -> StateCheckResult:
-    """Compares the hashes that replicas have at an index.
+    """Compare the replicas' hashes at `index`.
 
     >>> trio = Configuration.initial((11, 22, 33))
     >>> judge(trio, 7, 0, {1: 5, 2: 5, 3: 5}).differs
@@ -114,48 +113,48 @@ def _names(replicas: tuple[ReplicaId, ...]) -> str:
 
 
 class StateCheck:
-    """The rounds of one replica, the one under way and what became of the last.
+    """The current consistency check round of one replica, and the result of the last.
 
-    There is one round at a time in a group:
+    A group runs one round at a time:
 
-    1.  The leader proposes ``hash_state``: every ``state_hash_interval_ms`` of log time if there
-        were commands since the round before, and when an operator asks.
-    2.  Each replica that applies it stops applying for the rest of that turn. At the turn's end,
-        its rows written, it takes a view: exactly the state after that entry, on every replica.
-    3.  It folds the view into a hash, a slice a tick (see ``state_hash.py``), and tells the leader,
-        again every ``RESEND_TICKS`` for a while, since messages get lost.
-    4.  The leader, once it has its own and all connected members have answered or had ample time,
-        compares. What a quorum of the voters has is right. A replica that has something else is
-        told ``StateDamage`` and rebuilds its state; a leader among those gives up its leadership.
+    1. The leader proposes ``hash_state`` on an operator's request, and every
+       ``state_hash_interval_ms`` of log time if there were commands since the last round.
+    2. Each replica stops applying for the rest of the turn after that entry. Once the turn's rows
+       are written, it takes a view, which is at the same index on every replica.
+    3. It hashes the view, one slice per tick (see ``state_hash.py``), and sends the hash to the
+       leader. It resends every ``RESEND_TICKS`` for a while in case of loss.
+    4. The leader compares once it has its own hash and all connected members have responded or
+       timed out. The hash of a majority of voters is correct. A replica with a different hash
+       receives ``StateDamage`` and rebuilds its state; if that is the leader, it steps down.
     """
 
     def __init__(self, config: Config) -> None:
         self._config = config
         self._asked: int | None = None
-        """The entry after which a view is to be taken at the end of this turn."""
+        """The index of the entry after which to take a view at the end of this turn."""
         self._hasher: StateHasher | None = None
         self._own: StateHash | None = None
         self._own_ticks = 0
-        """Since the own hash was there."""
+        """Ticks since this replica's hash was completed."""
         self._hash_ticks = 0
-        """How long it took."""
+        """Ticks spent on computing the hash."""
         self._entry = (0, 0)
-        """Index and stamp of the last entry that began a round here."""
+        """Index and stamp of the last applied entry that started a round."""
         self._answers: dict[ReplicaId, int] = {}
-        """On the leader: the hashes of others at the newest round that anybody has ended."""
+        """On the leader: the followers' hashes for the latest round that any has reported."""
         self._answers_index = 0
         self._has_changed = False
         self._wanted = False
         self._proposed_ticks = 0
         self.verdict: StateCheckResult | None = None
-        """On the leader: of the newest round that is over."""
+        """On the leader: the result of the latest completed round."""
         self.agreed_at = (0, 0)
-        """Index and log time of the newest round in which a quorum agreed, as this leader knows."""
+        """Index and log time of the latest round in which this leader saw a majority agree."""
 
     # --- On every replica ---
 
     def applied(self, entry: Entry, *, hash_due: bool) -> None:
-        """An entry was applied; ``hash_due``: it begins a round."""
+        """Record an applied entry. `hash_due` means that it starts a round."""
         if hash_due:
             self._asked = entry.index
             self._entry = (entry.index, entry.stamp)
@@ -166,11 +165,11 @@ class StateCheck:
 
     @property
     def needs_view(self) -> bool:
-        """Whether nothing more may be applied in this turn."""
+        """Whether applying must stop for the rest of this turn."""
         return self._asked is not None
 
     def take_view(self, engine: Engine, space: int) -> None:
-        """At the turn's end: the engine holds exactly what was applied."""
+        """Start hashing if due. Call at the end of the turn, after its rows are written."""
         if self._asked is not None:
             self._stop_hashing()
             self._hasher = StateHasher(index=self._asked, view=engine.snapshot(), space=space)
@@ -178,7 +177,7 @@ class StateCheck:
             self._hash_ticks = 0
 
     def tick(self, replica: "Replica", connected: Collection[NodeId], outbox: Outbox) -> None:
-        """A slice of the hash; then whatever is due."""
+        """Hash one slice, report the result when ready, and propose a round if one is due."""
         if self._hasher is not None:
             self._hash_ticks += 1
             state_hash = self._hasher.advance(self._config.state_hash_slice_rows)
@@ -187,19 +186,17 @@ class StateCheck:
                 self._own_ticks = 0
                 self._hasher = None
         if self._own is not None:
-            self._tell(replica, self._own, connected, outbox)
+            self._report(replica, self._own, connected, outbox)
             self._own_ticks += 1
         self._propose_when_due(replica)
 
     @property
     def may_rest(self) -> bool:
-        """Whether ticks bring nothing on: no round is under way, and its hash was told for long
-        enough.
-        """
-        is_told = self._own is None or self._own_ticks >= RESENDS * RESEND_TICKS
-        return is_told and self._hasher is None and self._proposed_ticks == 0
+        """Whether ticks can be skipped: no round is in progress and no resends are left."""
+        is_reported = self._own is None or self._own_ticks >= RESENDS * RESEND_TICKS
+        return is_reported and self._hasher is None and self._proposed_ticks == 0
 
-    def _tell(
+    def _report(
         self,
         replica: "Replica",
         own: StateHash,
@@ -208,8 +205,8 @@ class StateCheck:
     ) -> None:
         leader = replica.consensus.leader
         if leader == replica.replica:
-            if self._is_under_way:
-                self._judge_when_due(replica, own, connected, outbox)
+            if self._is_in_progress:
+                self._compare_when_due(replica, own, connected, outbox)
         elif (
             leader is not None
             and self._own_ticks % RESEND_TICKS == 0
@@ -218,10 +215,10 @@ class StateCheck:
             replica.send(leader, own, outbox)
 
     def is_damaged(self, replica: "Replica", source: ReplicaId, told: StateDamage) -> bool:
-        """Whether the leader is right that this replica's state differs from the quorum's.
+        """Return whether `told` proves that this replica's state differs from the majority's.
 
-        It checks what it is told against its own hash at that index, so a late or repeated message
-        harms nobody.
+        The message is checked against the replica's own hash at that index, so a late or duplicate
+        message is harmless.
         """
         consensus = replica.consensus
         if told.term != consensus.term or consensus.leader != source:
@@ -230,7 +227,7 @@ class StateCheck:
         return own is not None and own.index == told.index and own.hash != told.hash
 
     def reset(self) -> None:
-        """The state is another one now, or none: what was found out about the old one is void."""
+        """Discard the current hash, because the state was replaced or lost."""
         self._stop_hashing()
         self._asked = self._own = None
 
@@ -242,7 +239,7 @@ class StateCheck:
     # --- On the leader ---
 
     def lose_leadership(self) -> None:
-        """The next leader compares."""
+        """Discard the leader's state for the round."""
         self._answers.clear()
         self._answers_index = 0
         self._wanted = False
@@ -251,22 +248,21 @@ class StateCheck:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether replicas differ and the leader's state may be the wrong one.
+        """Whether replicas differ with no majority, so the leader's state may be corrupt.
 
-        If no quorum agrees, nobody knows who is right: that is an alarm, and nothing is done by
-        itself. In particular the leader gives its state to nobody, so that a lagging replica cannot
-        make the wrong state that of a quorum.
+        This raises an alarm, but nothing is repaired automatically. The leader sends no snapshots,
+        so that a lagging replica cannot turn a corrupt state into the majority.
         """
         return self.verdict is not None and self.verdict.differs and self.verdict.agreed is None
 
     def ask(self) -> None:
-        """An operator wants a round now."""
+        """Request a round now, on behalf of an operator."""
         self._wanted = True
 
     def receive(
         self, replica: "Replica", source: ReplicaId, message: StateHash, outbox: Outbox
     ) -> None:
-        """The hash of another replica; one of an older round says nothing any more."""
+        """Record another replica's hash. Hashes of older rounds are ignored."""
         if not replica.is_leader or message.index < self._answers_index:
             return
         if message.index > self._answers_index:
@@ -275,10 +271,10 @@ class StateCheck:
         self._answers[source] = message.hash
         own = self._own
         if self.verdict is not None and own is not None and self.verdict.index == own.index:
-            # The round is over already: this one was late, or has not understood yet.
-            self._judge(replica, own, outbox)
+            # The round is complete, but this hash is late or its sender missed the StateDamage.
+            self._compare(replica, own, outbox)
 
-    def _judge_when_due(
+    def _compare_when_due(
         self, replica: "Replica", own: StateHash, connected: Collection[NodeId], outbox: Outbox
     ) -> None:
         configuration = replica.consensus.configuration
@@ -289,9 +285,9 @@ class StateCheck:
             if other != replica.replica and other not in answered
         )
         if not waits or self._own_ticks >= WAIT_TICKS_MIN + 2 * self._hash_ticks:
-            self._judge(replica, own, outbox)
+            self._compare(replica, own, outbox)
 
-    def _judge(self, replica: "Replica", own: StateHash, outbox: Outbox) -> None:
+    def _compare(self, replica: "Replica", own: StateHash, outbox: Outbox) -> None:
         before = self.verdict
         answers = {**self._answers_of(own.index), replica.replica: own.hash}
         verdict = judge(replica.consensus.configuration, own.index, self._entry[1], answers)
@@ -320,14 +316,14 @@ class StateCheck:
             self._proposed_ticks -= 1
             return
         is_due = self._wanted or self._is_due(replica.log_time)
-        # A full disk has no room for entries that change nothing.
-        if is_due and not self._is_under_way and not replica.quorum_is_full():
+        # Do not use scarce disk space for an entry that changes nothing.
+        if is_due and not self._is_in_progress and not replica.quorum_is_full():
             self._proposed_ticks = RESEND_TICKS
             replica.requests.submit_own(Submission(hash_state=HashState(format=HASH_FORMAT)))
 
     @property
-    def _is_under_way(self) -> bool:
-        """Whether a round that began here is not judged yet."""
+    def _is_in_progress(self) -> bool:
+        """Whether a round has started here and has no result yet."""
         if self._asked is not None or self._hasher is not None:
             return True
         own, verdict = self._own, self.verdict
@@ -340,6 +336,6 @@ class StateCheck:
         if self.verdict is not None and self.verdict.differs:
             return log_time - self._entry[1] >= interval_ms // SOON
         if not self._entry[0]:
-            # The first round after a start comes an interval later, not at once.
+            # The first round after startup waits for one interval.
             self._entry = (0, self._entry[1] or log_time)
         return self._has_changed and log_time - self._entry[1] >= interval_ms

@@ -1,9 +1,8 @@
-"""One number for the whole state of a replica, so that replicas can be compared.
+"""A hash of a replica's whole state, for comparing replicas.
 
-The hash of a state is the sum, modulo 2^64, of a 64-bit BLAKE2b of each *shared* row: table, key
-and value, lengths included, without the space, which is a number of the node's own. A sum does not
-care in which order the rows come, and a row added, lost or changed moves it to a random place: two
-states that differ agree by chance once in 2^64.
+The hash is the sum, modulo 2^64, of a 64-bit BLAKE2b hash of each *shared* row. A row's hash covers
+its table, key, key length and value, but not the node-specific space number. The sum is independent
+of row order. Two different states have the same hash with probability 2^-64.
 """
 
 from collections.abc import Iterator
@@ -19,7 +18,7 @@ Row = tuple[bytes, bytes]
 HASH_BYTES = 8
 
 ROW_BYTES = 1024
-"""To hash so many bytes more costs about as much as another row."""
+"""Hashing this many bytes costs about as much as hashing one more row."""
 
 MODULUS = 1 << 8 * HASH_BYTES
 
@@ -27,7 +26,7 @@ _ROW = blake2b(digest_size=HASH_BYTES, key=b"kvorum state row")
 
 
 def row_hash(key: bytes, value: bytes) -> int:
-    """The hash of one row; ``key`` begins with the table.
+    """Return the hash of one row. `key` starts with the table.
 
     >>> row_hash(b"ab", b"c") == row_hash(b"a", b"bc")
     False
@@ -38,9 +37,9 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 
 def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
-    """The shared rows of a space, and None for each row read that is not shared.
+    """Yield the shared rows of `space`, and None for each row that is read but not shared.
 
-    Raises NewerFormat or DamagedRows when the meta row cannot be read.
+    Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """
     meta_key = MetaRow.key(space)
     meta_row = view.get(meta_key)
@@ -48,7 +47,7 @@ def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
     for table in Table:
         start, end = table_prefix(space, table), table_end(space, table)
         if table is Table.EVENT:
-            # In the order of revisions: what lies below need not even be read.
+            # Event rows are ordered by revision, so the compacted ones can be skipped.
             start += EVENT_KEY.pack(compacted + 1, 0)
         for key, value in view.scan(start, end):
             is_old = (
@@ -59,19 +58,17 @@ def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
-    """The rows that all replicas share at equal applied indexes, keys without the space.
+    """Yield the rows that are equal on all replicas at the same applied index.
 
-    Shared is a row that is a function of the log, present and equal on all replicas that have
-    applied the same entries. That is every row but these:
+    Keys are returned without the space prefix. All rows are shared except these:
 
-    *   the place that a replica's clean-up has reached (``CLEARED``), its own business;
-    *   history and event rows at or below the compacted revision C. They are cleared away by each
-        replica at its own pace (see ``kv/compaction.py``), and what a readable version still needs
-        of them moves from the event row into the history row meanwhile. Above C nothing is ever
-        cleared or moved, and C itself is in the meta row.
+    * The cleanup cursor (``CLEARED``), which is specific to each replica.
+    * History and event rows at or below the compacted revision C. Each replica deletes them at its
+      own pace (see ``kv/compaction.py``) and moves still-readable versions from event rows to
+      history rows. Nothing above C is deleted or moved, and C is in the meta row.
 
-    So one kind of visible row goes unseen: a version older than C, superseded after C, which reads
-    at C and shortly above still find. Its bytes lie in another row on one replica than on the next.
+    One kind of readable data is therefore not covered: a version written at or before C and
+    superseded after C. Replicas may store it in different rows.
     """
     for row in _rows_and_gaps(view, space):
         if row is not None:
@@ -79,10 +76,10 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
 
 
 class StateHasher:
-    """The hash of the state that a view shows in a space, in the making.
+    """Computes the hash of a space incrementally.
 
-    It is taken of an engine view, in slices, while the state itself moves on; the work costs what a
-    scan of all rows costs.
+    It reads an engine view in slices while the state keeps changing. The total cost is that of a
+    scan of all rows.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> engine = MemoryEngine()
@@ -95,16 +92,14 @@ class StateHasher:
     __slots__ = ("_rows", "_sum", "_view", "index")
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
-        """``index`` is the entry after which the view was taken."""
+        """Start hashing `view`, which was taken after the entry at `index`."""
         self.index = index
         self._view = view
         self._rows = _rows_and_gaps(view, space)
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
-        """Reads the next rows, large ones counted several times; the hash when there are no more,
-        else None.
-        """
+        """Hash about `rows_max` rows; large rows count as several. Return the hash when done."""
         total = self._sum
         budget = rows_max
         for row in self._rows:
@@ -120,5 +115,5 @@ class StateHasher:
         return total % MODULUS
 
     def close(self) -> None:
-        """Gives the view back to the engine. Idempotent."""
+        """Release the engine snapshot. Idempotent."""
         self._view.close()

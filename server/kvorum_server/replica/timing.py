@@ -1,6 +1,6 @@
-"""How long the requests of clients take, and where the time goes: for figures, never for decisions.
+"""Timing of client requests by phase. It is used only for metrics, never for decisions.
 
-Moments are seconds of whatever clock the shell has; a turn happens at one moment.
+A *moment* is a time in seconds on the shell's clock. Each turn has a single moment.
 """
 
 from collections import deque
@@ -10,19 +10,19 @@ from kvorum_server.events import Served
 from kvorum_server.types import GroupId
 
 Moments = tuple[float, float, float, float]
-"""Those of a request as ``Served`` has them: arrived, taken, durable, agreed."""
+"""The times of a request, as in ``Served``: arrived, taken, durable, agreed."""
 
 ERROR = b"\n"
-"""How an encoded Result begins that is an error."""
+"""The first byte of an encoded Result that is an error."""
 
 
 def errors_in(results: list[bytes]) -> int:
-    """How many encoded results are errors."""
+    """Return how many of the encoded `results` are errors."""
     return [result[:1] for result in results].count(ERROR)
 
 
 class LogMoments:
-    """When a leader's log was durable and committed, and up to which entry."""
+    """The times at which a leader's entries became durable and committed."""
 
     __slots__ = ("_committed", "_durable")
 
@@ -31,21 +31,22 @@ class LogMoments:
         self._committed: deque[tuple[int, float]] = deque()
 
     def durable(self, index: int, moment: float) -> None:
-        """The leader's own disk has the log up to an entry."""
+        """Record that the log is durable on the leader up to `index`."""
         self._durable.append((index, moment))
 
     def committed(self, index: int, moment: float) -> None:
-        """A quorum has the log up to an entry."""
+        """Record that the log is committed up to `index`."""
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
-        """When an entry was durable and committed; entries are asked for in their order. 0 = not
-        yet, or nobody knows.
+        """Return when the entry at `index` became durable and committed; 0 if not yet or unknown.
+
+        Must be called in index order.
         """
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
     def forget(self) -> None:
-        """The replica leads no more."""
+        """Discard all times after losing leadership."""
         self._durable.clear()
         self._committed.clear()
 
@@ -57,7 +58,7 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """What a turn has answered, by operation and the moment at which it came."""
+    """Counts a turn's completed requests by group, operation and arrival time."""
 
     __slots__ = ("_of",)
 
@@ -72,8 +73,8 @@ class ServedRequests:
         results: list[bytes],
         moments: Moments,
     ) -> None:
-        """Commands of one entry, and their results."""
-        if operations.count(operations[0]) == len(operations):  # as nearly always
+        """Count the commands of one entry and their errors."""
+        if operations.count(operations[0]) == len(operations):  # the usual case
             served = self._served(group, operations[0], submissions[0], moments)
             served.count += len(operations)
             served.refused += errors_in(results)
@@ -86,7 +87,7 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """A query, which could look at the state from ``allowed_at`` on."""
+        """Count a query that could read the state from `allowed_at`."""
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))
         served.count += 1
@@ -107,5 +108,5 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Everything, in the order of the first answers."""
+        """Return all counts, in the order in which they were created."""
         return list(self._of.values())

@@ -30,12 +30,12 @@ def test_entries_given_at_birth_are_durable() -> None:
 
 
 def test_a_gap_is_a_bug() -> None:
-    with pytest.raises(AssertionError, match="no gaps"):
+    with pytest.raises(AssertionError, match="contiguous"):
         log_of(1).append(entry(3, 1))
 
 
 def test_a_falling_term_is_a_bug() -> None:
-    with pytest.raises(AssertionError, match="terms never fall"):
+    with pytest.raises(AssertionError, match="terms must not decrease"):
         log_of(2).append(entry(2, 1))
 
 

@@ -164,5 +164,5 @@ def test_a_voter_that_has_cut_its_log_since_it_voted_is_not_asked_without_a_paus
 
 
 def test_a_replica_id_beyond_the_last_owner_is_a_bug() -> None:
-    with pytest.raises(AssertionError, match="owners"):
+    with pytest.raises(AssertionError, match="does not fit"):
         Paxos().next_term(1, REPLICAS_MAX)

@@ -232,7 +232,7 @@ def test_an_installed_snapshot_is_acknowledged_behind_its_write() -> None:
 def test_only_what_is_applied_is_cut() -> None:
     raft = replica(1, 1, hard_state=HardState(1, 0, commit=2))
     drain(raft)
-    with pytest.raises(AssertionError, match="needed"):
+    with pytest.raises(AssertionError, match="unapplied"):
         raft.compact(2)
     raft.applied(2)
     assert raft.compact(2) == SnapshotMeta(2, 1, 0, THREE)

@@ -89,7 +89,7 @@ def test_keys_of_a_lease_that_is_not_there_are_damage() -> None:
     table.begin(60).move(escape(b"a"), 0, 1)
     table.finish()
     table.engine.write({table_prefix(1, Rows.LEASE) + LEASE_ID.pack(1): None})
-    with pytest.raises(DamagedRows, match=r"keys of leases that are not: \[1\]"):
+    with pytest.raises(DamagedRows, match=r"attached to missing leases: \[1\]"):
         table.restart()
 
 

@@ -506,7 +506,7 @@ def test_log_time_follows_the_clock_but_a_stall_adds_one_election_timeout_at_mos
     elapsed = machine.replica.machine.status().log_time - before
     assert elapsed <= CONFIG.election_timeout_ms + CONFIG.tick_ms * (CONFIG.election_ticks_max + 2)
     machine.turn(Ticked(PLENTY), Appended(0))
-    with pytest.raises(AssertionError, match="clock is monotonic"):
+    with pytest.raises(AssertionError, match="went backwards"):
         machine.manager.turn(0, [Ticked(PLENTY)])
 
 
