@@ -1,9 +1,8 @@
-"""Whether a request may be served, by the rights of who makes it.
+"""Authentication and authorization of requests.
 
-Rights stand in the catalog, of which every node has a copy. So a leader judges what it admits, and
-whoever serves a query or a watch judges that, by what this copy says at the moment. A copy that
-hears nothing from its leader may miss that a right was taken away: after BLIND_MS the node refuses
-rather than trusts it.
+Users and permissions are stored in the catalog, of which every node has a replica. The node that
+admits a command or serves a query or watch checks it against its local copy. A copy without contact
+to its leader may miss a revocation, so after ``BLIND_MS`` the node rejects requests.
 """
 
 from collections.abc import Mapping
@@ -41,7 +40,7 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 BLIND_MS = 10_000
-"""How long a node goes by what it knew of users when it hears nothing new."""
+"""How long a node trusts its copy of the users after that copy was last known to be current."""
 FRESH_MS = 1000
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 
@@ -54,8 +53,10 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
-    """Of one Host, whose replicas these are. ``is_guarded``: whether the node lets nobody in but by
-    TLS; only there can rights count, so that others need not wait until they know whether they do.
+    """Checks requests on one node against its catalog replica.
+
+    ``is_guarded`` means that the node accepts only TLS connections. Auth can be enabled only on
+    such nodes, so other nodes need not wait to learn whether it is.
     """
 
     def __init__(
@@ -67,40 +68,41 @@ class Access:
         is_guarded: bool,
     ) -> None:
         self.config = Config()
-        """The node's options with its cluster's settings; the Host sets it before any replica."""
+        """The node's options with the cluster's settings. Set before any replica is created."""
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory
         self._is_guarded = is_guarded
-        self._heard_at: int | None = None
+        self._fresh_at: int | None = None
         self._now = 0
         self._compiled: dict[int, Permissions] = {}
         self._compiled_of: AccountTable | None = None
         self._compiled_version = 0
 
     def tick(self, now: int) -> None:
-        """Looks whether the copy of the catalog is one to go by."""
+        """Record whether the local catalog replica is up to date."""
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is not None and (replica.is_leader or replica.is_fresh(FRESH_MS)):
-            self._heard_at = now
+            self._fresh_at = now
 
     @property
     def version(self) -> tuple[int, bool]:
-        """Another one when somebody may have lost a right."""
+        """A value that changes whenever a user may have lost a permission."""
         accounts = self._accounts
-        return (0 if accounts is None else accounts.version), self._is_blind
+        return (0 if accounts is None else accounts.version), self._is_stale
 
     @property
     def counts(self) -> bool:
-        """Whether rights count in this cluster, or may do: a node that has just begun, or joined,
-        does not know before it has heard from the leader of the catalog, and one whose copy of the
-        catalog is lost does not know any more.
+        """Whether auth is enabled, or might be.
+
+        The node cannot know before its first contact with the catalog leader, or while its catalog
+        state is lost.
         """
         accounts = self._accounts
         if accounts is not None and accounts.enabled:
             return True
-        return self._is_guarded and (accounts is None or self._heard_at is None)
+        return self._is_guarded and (accounts is None or self._fresh_at is None)
 
     @property
     def _accounts(self) -> AccountTable | None:
@@ -108,23 +110,23 @@ class Access:
         return None if catalog is None else catalog.accounts
 
     @property
-    def _is_blind(self) -> bool:
-        if self._accounts is None or self._heard_at is None:
+    def _is_stale(self) -> bool:
+        if self._accounts is None or self._fresh_at is None:
             return True
-        return self._now - self._heard_at > BLIND_MS
+        return self._now - self._fresh_at > BLIND_MS
 
     @property
     def log_time(self) -> int:
-        """Of the catalog, milliseconds."""
+        """The catalog's log time in milliseconds."""
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.log_time
 
-    # --- Who it is ---
+    # --- Authentication ---
 
     def identify(self, name: str, token: str) -> Identity | Error | None:
-        """Who shows this token, or the certificate of this user; None where nobody is asked.
+        """Authenticate by `token`, or by the certificate's user `name`. None if auth is disabled.
 
-        Who has both is whom the token names: programs of several users may share a machine.
+        The token takes precedence, because programs of several users may share a machine.
         """
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
@@ -186,39 +188,40 @@ class Access:
             return Error(code=UNAUTHENTICATED, message=str(refusal))
 
     def roles_of(self, name: str) -> list[Role]:
-        """Return the roles of a user; none if there is no such user."""
+        """Return the roles of a user, or an empty list if the user does not exist."""
         accounts, user = self._accounts, self.user(name)
         return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
-        """The name of the user of a number; empty when there is none any more."""
+        """Return the name of user `number`: ``#number`` if it was removed, empty for 0."""
         accounts = self._accounts
         return "" if accounts is None or not number else accounts.name_of(number) or f"#{number}"
 
     def user(self, name: str) -> User | None:
-        """The user of a name."""
+        """Return the user called `name`, or None."""
         accounts = self._accounts
         return None if accounts is None else accounts.users.get(name)
 
     @property
     def can_issue(self) -> bool:
-        """Whether there is a key to sign tokens with: a moment after rights begin to count."""
+        """Whether the token signing key exists. It is generated shortly after the first user."""
         accounts = self._accounts
         return accounts is not None and bool(accounts.state.token_key)
 
     def issue(self, identity: Identity, seconds: int) -> str:
-        """A token for somebody who has proved who it is."""
+        """Return a token that is valid for `seconds`, for an authenticated `identity`."""
         accounts = self._accounts
         assert accounts is not None
         return make_token(accounts, identity, self.log_time + seconds * 1000)
 
     def rights(self, identity: Identity | None, *, as_known: bool = False) -> Permissions | Error:
-        """What somebody may do now; the error says why there is nothing. ``as_known``: also by what
-        may be old.
+        """Return the current permissions of `identity`, or the error that denies all access.
+
+        With `as_known`, use the local catalog even if it may be stale.
         """
         accounts = self._accounts
-        has_forgotten = accounts is None and self._heard_at is not None
-        if has_forgotten or (self._is_blind and not as_known):
+        has_forgotten = accounts is None and self._fresh_at is not None
+        if has_forgotten or (self._is_stale and not as_known):
             return Error(
                 code=UNAVAILABLE,
                 message="this node has not heard lately who may do what; ask another one",
@@ -235,15 +238,15 @@ class Access:
         if identity.password_version and identity.password_version != user.password_version:
             reason = f"{identity.name!r} has another password: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
-        return self._rights_of(accounts, identity)
+        return self._permissions_of(accounts, identity)
 
     def known_rights(self, identity: Identity | None) -> Permissions | None:
-        """Return a user's permissions as last known, for its limits; None if there is no user."""
+        """Return a user's last known permissions, for its limits, or None if there is no user."""
         rights = None if identity is None else self.rights(identity, as_known=True)
         return rights if isinstance(rights, Permissions) else None
 
-    def _rights_of(self, accounts: AccountTable, identity: Identity) -> Permissions:
-        """Compiled once, and again when anything about users has changed."""
+    def _permissions_of(self, accounts: AccountTable, identity: Identity) -> Permissions:
+        """Return the user's compiled permissions, cached until the accounts change."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
             self._compiled_of, self._compiled_version = accounts, accounts.version
             self._compiled.clear()
@@ -253,10 +256,13 @@ class Access:
             rights = self._compiled[identity.number] = Permissions.of(roles)
         return rights
 
-    # --- What it may do ---
+    # --- Authorization ---
 
     def judge(self, asked: Proposed | Asked, replica: Replica) -> Authorizer | Error | None:
-        """For requests to a replica; None: nobody is asked. An error is for each of them."""
+        """Return the Authorizer for requests to `replica`, or None if auth is disabled.
+
+        A returned Error applies to every request in `asked`.
+        """
         if not self.counts:
             return None
         identity = asked.identity
@@ -278,7 +284,7 @@ class Access:
     def refuse_watch(
         self, connection: int, identity: Identity | None, created: WatchCreate
     ) -> Error | None:
-        """Why somebody may not watch a range, or not any more."""
+        """Return the error if `identity` may not watch the range of `created`, else None."""
         if not self.counts:
             return None
         rights = self.rights(identity)
@@ -292,8 +298,9 @@ class Access:
         return error
 
     def refuse(self, identity: Identity | None, capability: Capability | None) -> Error | None:
-        """Why somebody may not do what takes a capability; None: any user may. The status is there
-        also when the catalog has no leader, for those who had the right to it.
+        """Return the error if `identity` lacks `capability`, else None. None admits any user.
+
+        Status checks use the last known permissions, so they work while the catalog has no leader.
         """
         if not self.counts:
             return None

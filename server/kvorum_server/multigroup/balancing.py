@@ -1,9 +1,9 @@
-"""Keeps replicas and leaders where they should be.
+"""Balancing of replicas and leaders across nodes.
 
-With several partitions they are spread evenly over the nodes: the leader of the **catalog** runs
-the planner (``placement/planner.py``) every so many ticks, and that of a **partition** hands over
-to the *preferred* leader, the first voting seat of the placement. Who leads an only partition
-should lead the catalog, too: then an idle cluster sends one row of heartbeats and not two.
+With several partitions, the **catalog** leader runs the planner (``placement/planner.py``) every
+few ticks to spread replicas evenly. Each **partition** leader transfers leadership to the
+*preferred* leader, which is the first voting seat of the placement. With a single partition, its
+leader should also lead the catalog, so that only one node of an idle cluster sends heartbeats.
 """
 
 from collections.abc import Collection
@@ -19,48 +19,47 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 HAND_OVER_TICKS = 8
-"""Between two groups that a node hands over."""
+"""Minimum interval between two leader transfers from one node."""
 
 DOUBLINGS_MAX = 6
-"""So often the wait doubles for a preferred leader that did not take over."""
+"""Maximum number of times that the wait doubles after failed transfers to a preferred leader."""
 
 
 class Balancing:
-    """The part of one Host; ``peers`` is the Host's own set of connected nodes."""
+    """One node's part in balancing. ``peers`` is the ReplicaManager's set of connected nodes."""
 
     def __init__(self, *, config: Config, peers: Collection[NodeId]) -> None:
         self._config = config
         self._peers = peers
         self._ticks = 0
         self._away: dict[NodeId, int] = {}
-        """Since which tick members are away, as the leader of the catalog has seen it."""
+        """On the catalog leader: the tick since which each absent member has been unreachable."""
         self._fit: dict[GroupId, int] = {}
-        """Since which tick the node that should lead a group could take over from this one."""
+        """The tick since which each group's preferred leader has been able to take over."""
         self._refusals: dict[GroupId, int] = {}
-        """How often it was handed the lead and did not take it."""
+        """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
         self._nodes: tuple[RingNode, ...] = ()
         self._aims: Aims = {}
         self._settled: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
-        """What the planner saw when it had nothing to say: it is asked when that has changed."""
+        """The inputs for which the planner last had no changes. It runs again when they differ."""
         self.waiting_for = ""
-        """Why members that shall hold nothing keep what they have; empty when they do not."""
+        """Why leaving or draining members still hold replicas; empty if they are not blocked."""
 
     def tick(self, ticks: int = 1) -> None:
-        """So many ticks have passed."""
+        """Advance by `ticks` ticks."""
         self._ticks += ticks
 
-    # --- The leader of the catalog ---
+    # --- Catalog leader ---
 
     def plan(
         self, replica: Replica, catalog: CatalogMachine, bootstrap: Bootstrap
     ) -> list[Submission]:
-        """What to propose now. Asked every few ticks while this node leads the catalog, of which
-        ``replica`` is its own: all nodes answer it, and tell it how their disks are.
+        """Return the placement changes to propose. The catalog leader calls this every few ticks.
 
-        It sees who is connected and for how long others have been away: after
-        ``node_absence_ms_max`` their replicas move to other nodes. A new leader counts anew, so
-        data may move late and never early.
+        `replica` is the catalog replica, which knows the connectivity and disk state of all nodes.
+        Replicas move off a node that has been absent for ``node_absence_ms_max``. A new leader
+        restarts that timer, so data may move late but never early.
         """
         roster = catalog.roster
         connected = set(reachable(replica, self._peers).values())
@@ -100,21 +99,21 @@ class Balancing:
         return [Submission(place_group=change) for change in changes]
 
     def stop_planning(self) -> None:
-        """This node does not lead the catalog: who does counts for itself."""
+        """Reset the planning state, because this node is not the catalog leader."""
         self._away.clear()
         self._nodes = ()
         self._settled = None
         self.waiting_for = ""
 
-    # --- The leader of any group ---
+    # --- Leader of any group ---
 
     def transfer(self, replica: Replica, catalog: CatalogMachine, successor: NodeId) -> None:
-        """Hands the lead of a group to whom it should belong, when it is time for that.
+        """Transfer leadership to `successor` once it has been healthy for long enough.
 
-        The successor has to be fit for a while: connected, caught up, with room on its disk, and
-        neither draining nor leaving. Otherwise a node that comes and goes would take the lead with
-        it each time. A node hands over one group after the other, since each of them takes no
-        commands meanwhile. Who could not take over is asked less and less often.
+        Healthy means connected, caught up, with free disk space, and neither draining nor leaving.
+        The wait keeps a flapping node from taking over each time it returns, and it doubles after
+        each failed transfer. A node transfers one group at a time, because a group rejects commands
+        during its transfer.
         """
         if not self._is_fit(successor, replica, catalog):
             self._fit.pop(replica.group, None)
@@ -131,7 +130,7 @@ class Balancing:
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
-        """Nobody else should lead a group, or this node does not lead it."""
+        """Reset the transfer state of `group`, because this node has no transfer to make."""
         self._fit.pop(group, None)
         self._refusals.pop(group, None)
 
@@ -143,7 +142,7 @@ class Balancing:
         if member is None or member.draining or member.leaving_since:
             return False
         status = replica.consensus.status()
-        # By an old copy of the catalog two nodes would hand the lead to each other for ever.
+        # With a stale catalog, two nodes could transfer leadership back and forth forever.
         if catalog.placement(replica.group).version < status.configuration.version:
             return False
         target = status.configuration.replica_of(successor)

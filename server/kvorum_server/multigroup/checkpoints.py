@@ -1,9 +1,9 @@
-"""When the engine is flushed, and what a finished flush allows.
+"""Scheduling of engine flushes, and the actions that wait for them.
 
-Two things need a flush: a *checkpoint*, which says in the log that the state holds at least some
-applied indexes and then cuts the log below them, and a *snapshot* that has arrived and wants to be
-installed. One flush runs at a time, in a thread of the shell; what was asked for before it began
-shares it.
+Two things need a flush. A *checkpoint* records in the write-ahead log that the state is durable up
+to certain applied indexes, and then compacts the log. A received *snapshot* must be durable before
+it is installed. One flush runs at a time, in a thread of the shell, and it serves all requests made
+before it started.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 FULL_DISK_MS = 1000
-"""Time between two checkpoints on a full disk."""
+"""Interval between checkpoints while the disk is full."""
 
 Action = Callable[[Outbox], None]
-"""What to do in the turn that learns of a finished flush."""
+"""A callback for the turn in which a flush completes."""
 
 
 def fair_share(sizes: Sequence[int], budget: int) -> int:
@@ -40,13 +40,13 @@ def fair_share(sizes: Sequence[int], budget: int) -> int:
 
 
 class Checkpoints:
-    """The flushes of one Host; ``replicas`` is the Host's own table."""
+    """The flushes and checkpoints of one node. ``replicas`` is the ReplicaManager's table."""
 
     def __init__(self, config: Config, replicas: Mapping[GroupId, "Replica"]) -> None:
         self._config = config
         self._replicas = replicas
         self._last_flush = 0
-        self._under_way: list[Action] | None = None
+        self._in_flight: list[Action] | None = None
         self._waiting: list[Action] = []
         self._wanted = False
         self._log_bytes = 0
@@ -57,12 +57,14 @@ class Checkpoints:
         self._is_disk_full = False
 
     def watch(self, *, disk_full: bool) -> None:
-        """Once a tick: whether a log is too long that a checkpoint would let be cut, or holds an
-        entry that an operator has skipped: a newcomer gets the log without that decision.
+        """Check, once per tick, whether any log needs a checkpoint so that it can be compacted.
 
-        What was appended since the last checkpoint does not tell: a log also holds what was not
-        applied by then, or what a state had at its start, and one that is much too long takes
-        nothing more in until it is cut.
+        That applies to a log that is too long, and to one with a skipped entry, which a new replica
+        would otherwise apply.
+
+        Counting appended bytes is not enough. A log also holds entries that were unapplied at the
+        last checkpoint or present at startup, and an overlong log accepts no appends until it is
+        compacted.
         """
         self._is_disk_full = disk_full
         self._is_overdue = any(
@@ -76,27 +78,26 @@ class Checkpoints:
         )
 
     def count(self, records: list[Record]) -> None:
-        """Records that go into the write-ahead log bring the next checkpoint nearer."""
+        """Count new write-ahead log records towards the next checkpoint."""
         for record in records:
             if isinstance(record, EntriesAppended):
                 self._log_entries += len(record.entries)
                 self._log_bytes += sum(len(entry.payload) for entry in record.entries)
 
     def rows_changed(self) -> None:
-        """Rows were written that no checkpoint holds yet."""
+        """Record that rows were written since the last checkpoint."""
         self._has_rows = True
 
     def after_flush(self, action: Action) -> None:
-        """Asks for a flush of everything written so far, and for ``action`` when it is done."""
+        """Request a flush of all rows written so far, and run `action` when it completes."""
         self._waiting.append(action)
 
     def ask_when_due(self, now: int) -> None:
-        """At the end of a turn, its rows written: notes the applied indexes if it is time.
+        """Start a checkpoint if one is due. Call at the end of a turn, after its rows are written.
 
-        A checkpoint is due by bytes, by entries, by age while there are writes, or when the log is
-        too long; on a full disk also after each second with a change, for until then what was
-        deleted takes its space. Its indexes are noted when the engine has the rows of the turn; the
-        ``CheckpointTaken`` record and the cuts behind it are one write.
+        A checkpoint is due by bytes, by entries, by age if there were writes, or when a log is too
+        long. On a full disk it is also due every second with changes, because deleted data uses
+        space until then. The ``CheckpointTaken`` record and the log compactions are one write.
         """
         if self._begun_at is None:
             self._begun_at = now
@@ -122,10 +123,9 @@ class Checkpoints:
         self.after_flush(lambda outbox: self._saved(noted, outbox))
 
     def _saved(self, noted: Mapping[GroupId, tuple[int, int]], outbox: Outbox) -> None:
-        """The engine holds the noted state durably: say so in the log, then cut it.
+        """Record the completed checkpoint in the write-ahead log, then compact the logs.
 
-        A replica may have gone meanwhile; one that went over to a snapshot has a later state in
-        another space.
+        Skip replicas that were removed meanwhile or that switched to a snapshot in another space.
         """
         self._wanted = False
         saved = [
@@ -143,17 +143,19 @@ class Checkpoints:
             replica.cut(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
-        """The number of a flush for the shell to start now, if one is wanted and none runs."""
-        if self._under_way is not None or not self._waiting:
+        """Return the number of a flush to start now, or None if none is needed or one
+        is running.
+        """
+        if self._in_flight is not None or not self._waiting:
             return None
         self._last_flush += 1
-        self._under_way, self._waiting = self._waiting, []
+        self._in_flight, self._waiting = self._waiting, []
         return self._last_flush
 
     def done(self, flush: int, outbox: Outbox) -> None:
-        """The shell has finished a flush."""
-        assert flush == self._last_flush, "one flush runs at a time"
-        assert self._under_way is not None, "a flush is finished once"
-        actions, self._under_way = self._under_way, None
+        """Run the actions that waited for `flush`."""
+        assert flush == self._last_flush, "only one flush may run at a time"
+        assert self._in_flight is not None, "no flush is running"
+        actions, self._in_flight = self._in_flight, None
         for action in actions:
             action(outbox)

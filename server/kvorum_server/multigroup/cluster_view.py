@@ -1,9 +1,8 @@
-"""What a node can say about its cluster: members, levels, leaders, and where to find them.
+"""One node's view of the cluster: members, feature level, leaders and their addresses.
 
-Everything is read from the replicas of this node at the moment of asking: the members from its
-copy of the catalog, leaders from what its consensus objects believe. Nothing is kept here and
-nothing is decided, so two nodes may well answer differently for a moment; what must be true
-everywhere goes through a log.
+Everything is read on demand from the node's replicas: members from its catalog, and leaders from
+its consensus cores. Nothing is cached or decided here, so two nodes may briefly disagree. Anything
+that must be consistent across nodes goes through a log.
 """
 
 from collections.abc import Mapping
@@ -15,21 +14,22 @@ from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, Replica
 
 
 class ClusterView:
-    """A view of the cluster from one node; ``replicas`` is the Host's own table."""
+    """A view of the cluster from one node. ``replicas`` is the ReplicaManager's table."""
 
     def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:
         self._replicas = replicas
 
     @property
     def catalog(self) -> CatalogMachine | None:
-        """This node's copy of the catalog; None while it has none, or none to rely on because it
-        is being rebuilt.
-        """
+        """This node's catalog, or None if it has none or it is being rebuilt."""
         replica = self._replicas.get(CATALOG_GROUP)
         return None if replica is None or replica.consensus.rebuilding else self._last_known()
 
     def _last_known(self) -> CatalogMachine | None:
-        """Old addresses are better than none, and an old level is understood by everybody."""
+        """Return the catalog even while it is being rebuilt.
+
+        Stale addresses are better than none, and every node supports an older level.
+        """
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is None:
             return None
@@ -38,27 +38,27 @@ class ClusterView:
 
     @property
     def catalog_index(self) -> int:
-        """How much of the catalog's log is applied here; 0 = nothing."""
+        """The catalog's applied index on this node; 0 = nothing applied."""
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.applied[0]
 
     @property
     def level(self) -> int:
-        """The feature level under which this node's leaders propose."""
+        """The feature level at which this node's leaders propose entries."""
         catalog = self._last_known()
         return INITIAL_LEVEL if catalog is None else catalog.level
 
     def addresses(self) -> dict[NodeId, tuple[str, str]]:
-        """Name and address of every member, as the catalog has them."""
+        """Return the name and address of every member, according to the catalog."""
         catalog = self._last_known()
         if catalog is None:
             return {}
         return {member.identity: (member.name, member.address) for member in catalog.members()}
 
     def holders(self, group: GroupId) -> list[NodeId]:
-        """The nodes that hold a replica of a group, the one that should lead it first.
+        """Return the nodes that hold a replica of `group`, with the preferred leader first.
 
-        They are those that its leader has reported last, and before that those that shall.
+        This uses the group's latest report, or its placement if there is no report yet.
         """
         catalog = self._last_known()
         placement = None if catalog is None else catalog.roster.placements.get(group)
@@ -73,8 +73,9 @@ class ClusterView:
         return [identity for identity in seats if identity in present] + leaving
 
     def contacts(self) -> tuple[Contact, ...]:
-        """All members, this node included; none while it has no catalog. Those who leave come
-        first: another one may have their name and address already.
+        """Return all members including this node, or nothing if it has no catalog.
+
+        Leaving members come first, because a replacement may already use their name and address.
         """
         catalog = self.catalog
         if catalog is None:
@@ -83,12 +84,13 @@ class ClusterView:
         return tuple(Contact(one.address, one.name, one.identity) for one in members)
 
     def name_of(self, identity: NodeId | None) -> str:
-        """The name of a member; empty when there is none."""
+        """Return the name of a member, or an empty string if it is unknown."""
         return self.addresses().get(identity or 0, ("", ""))[0]
 
     def leader_of(self, group: GroupId) -> NodeId | None:
-        """The node that leads a group, as far as this one knows; nobody while it is a replica here
-        that has no state and hands over.
+        """Return the node that is believed to lead `group`, or None.
+
+        The result is also None while the local replica leads without a state, only to hand over.
         """
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.leader is None:
@@ -98,22 +100,20 @@ class ClusterView:
         return replica.identity_of(replica.consensus.leader)
 
     def leaders(self) -> dict[GroupId, ReplicaId | None]:
-        """The replicas that lead the groups held here. Looked at every tick: nothing else tells as
-        cheaply whether a leader has changed.
-        """
+        """Return the leader of each local group. Polled every tick to detect leader changes."""
         return {group: replica.consensus.leader for group, replica in self._replicas.items()}
 
     def at(self, address: str) -> NodeId | None:
-        """The member that listens at an address."""
+        """Return the member that listens at `address`, or None."""
         known = self.addresses().items()
         return next((identity for identity, (_, other) in known if other == address), None)
 
     def leader_address(self, group: GroupId) -> str:
-        """Where the leader of a group listens; empty when unknown."""
+        """Return the address of the leader of `group`, or an empty string if it is unknown."""
         return self._address_of(self.leader_of(group))
 
     def holder_address(self, group: GroupId) -> str:
-        """Where to ask for a group that is not held here; empty when unknown."""
+        """Return the address of a node that holds `group`, or an empty string if none is known."""
         return self._address_of(next(iter(self.holders(group)), None))
 
     def _address_of(self, identity: NodeId | None) -> str:

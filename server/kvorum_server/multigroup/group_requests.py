@@ -1,9 +1,9 @@
-"""Commands of this node for the leader of any group, wherever that is, and their answers.
+"""Internal commands from this node to the leader of any group, and their responses.
 
-Groups need each other: the catalog wants to know what their members are, and a transaction has to
-end in all of them. Such a command is a request like a client's. It goes to the node that is
-believed to lead, is admitted there or refused with a hint, and is answered when its entry has been
-applied. To itself a node sends as to others, one turn later.
+Groups depend on each other: the catalog tracks their members, and a transaction must finish in all
+of its groups. Such a *call* is handled like a client request. It is sent to the presumed leader,
+which admits it or rejects it with a leader hint, and it is answered when its entry is applied. A
+call to the node itself is delivered in the next turn.
 """
 
 from collections.abc import Callable, Collection
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 HOPS_MAX = 3
-"""Nodes that one call asks."""
+"""Maximum number of nodes that one call is sent to."""
 
 RETRY_TICKS_MIN = 20
 """The shortest interval at which a deferred request is repeated. Where responses are slow, the
@@ -42,32 +42,31 @@ CALL_TIMEOUT_TICKS = 120
 crosses a slow network and waits for a commit takes four one-way delays."""
 
 CONCLUSIONS_MAX = 1024
-"""Unapplied commands of one kind that the deferred requests of one group may propose."""
+"""Maximum unapplied commands of one kind that a group's deferred requests may propose."""
 
 Conclude = Callable[[Result], None]
 
 
 @dataclass(slots=True)
 class GroupRequest:
-    """A command on its way."""
+    """A call in flight."""
 
     group: GroupId
     commands: bytes
     conclude: Conclude | None
     begun_at: int
-    """Tick."""
+    """The tick at which the call started."""
     deferred: bytes = b""
-    """Its name, if it is one."""
+    """The name of the deferred request, if this call is one."""
     hops: int = 0
     is_overdue: bool = False
 
 
 class GroupRequests:
-    """The calls of one Host, in both directions; ``peers`` is the Host's own set.
+    """A node's outgoing and incoming calls. ``peers`` is the set of connected nodes.
 
-    All calls are idempotent, and nobody relies on a single one: whoever wants the effect asks again
-    until it sees it. So a call that meets no leader follows a few hints and is let go then, and one
-    that meets a leader with too much to do at once.
+    All calls are idempotent, and a caller retries until it observes the effect. A call that finds
+    no leader is therefore dropped after a few hints, and one that gets BUSY is dropped immediately.
     """
 
     def __init__(
@@ -78,7 +77,7 @@ class GroupRequests:
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
-        """``activate`` makes a replica take part in the turn."""
+        """`activate` adds a replica to the current turn."""
         self._activate = activate
         self._identity = identity
         self._directory = directory
@@ -87,16 +86,16 @@ class GroupRequests:
         self._last_number = 0
         self._calls: dict[int, GroupRequest] = {}
         self._leaders: dict[GroupId, NodeId] = {}
-        """Who led a group when it was asked last."""
+        """The node that last responded as the leader of each group."""
         self._served: dict[int, tuple[NodeId, int]] = {}
-        """Whose calls are being answered here: node and its number, by ours."""
+        """Incoming calls in progress: (calling node, its call number) by local request id."""
         self._own: list[Envelope] = []
         self._deferred_requests: dict[bytes, int] = {}
-        """The tick at which each may be repeated."""
+        """The tick at which each deferred request may be retried."""
         self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:
-        """Forgets what was not answered: whoever wants it asks again."""
+        """Expire unanswered calls and retry timers. Callers retry on their own."""
         self._ticks += 1
         for number, call in list(self._calls.items()):
             age = self._ticks - call.begun_at
@@ -110,7 +109,7 @@ class GroupRequests:
         for name in [name for name, at in self._deferred_requests.items() if at <= self._ticks]:
             del self._deferred_requests[name]
 
-    # --- Asking ---
+    # --- Outgoing calls ---
 
     def ask(
         self,
@@ -120,7 +119,7 @@ class GroupRequests:
         conclude: Conclude | None = None,
         deferred: bytes = b"",
     ) -> None:
-        """Sends a command to the leader of a group; ``conclude`` gets its answer, if any comes."""
+        """Send `command` to the leader of `group`. `conclude` gets the result, if one arrives."""
         self._last_number += 1
         commands = CommandBatch(submissions=[command]).SerializeToString()
         call = self._calls[self._last_number] = GroupRequest(
@@ -129,19 +128,19 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Begins what the group of this leader wants of others.
+        """Send the requests that the group of the leader `replica` has for other groups.
 
-        Its state machine says what that is (``StateMachine.deferred_requests``). Each is a call,
-        and its answer says what to propose at home, where it waits for room in the log. What has
-        been done is wanted no more. The rest is asked again, at the next tick if the call was let
-        go, and after a few if nobody has answered: somebody may be waiting for a lock.
+        They come from ``StateMachine.deferred_requests``. Each response yields a command for the
+        local group, which is queued until the log accepts it. A request that is still needed is
+        retried at the next tick if its call was dropped, or after the retry interval if there was
+        no response, because a client may be waiting for a lock.
         """
 
         under_way, conclusions = self._deferred_requests, replica.requests.conclusions
         retry_at = self._ticks + self._retry_ticks
         if conclusions:
             under_way.update(dict.fromkeys(conclusions, retry_at))
-        # A client learns of its lock only when the entry is committed: count its silence from then.
+        # A client learns of its lock only at commit, so measure its inactivity from then.
         log_time = replica.log_time - replica.commit_delay_ms
         wanted = replica.machine.deferred_requests(log_time, under_way, self._directory.level)
         if not wanted:
@@ -167,12 +166,12 @@ class GroupRequests:
             )
 
     def _leader_of(self, group: GroupId) -> NodeId | None:
-        """Whom to ask first: who leads as far as is known, else anybody who holds the group."""
+        """Return the node to try first: the presumed leader, or else any holder of `group`."""
         leader = self._directory.leader_of(group) or self._leaders.get(group)
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Somebody else who holds a group and can be reached, another one each time."""
+        """Return a connected holder of `group` other than `tried`, rotating between calls."""
         holders = self._directory.holders(group)
         reachable = [one for one in holders if one != tried and one in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None
@@ -220,36 +219,36 @@ class GroupRequests:
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
         self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
 
-    # --- Being asked ---
+    # --- Incoming calls ---
 
     def receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Proposed | None:
-        """Takes in what a node sends; the request that it makes, if it asks for something."""
+        """Handle a call or a response. For a call, return it as a Proposed event."""
         message = envelope.message
         if isinstance(message, GroupAnswer):
             self._answered(message, peer, outbox)
             return None
-        assert isinstance(message, GroupCall), "calls and answers only"
+        assert isinstance(message, GroupCall), "expected a GroupCall or GroupAnswer"
         self._last_number += 1
         self._served[self._last_number] = (peer, message.number)
         return Proposed(NODES, envelope.group, (self._last_number,), message.commands)
 
     def take_own(self) -> list[Envelope]:
-        """What this node has sent to itself in the turn before."""
+        """Return and clear the messages that this node sent to itself in the previous turn."""
         own, self._own = self._own, []
         return own
 
     @property
     def are_under_way(self) -> bool:
-        """Whether ticks count for anything: calls and deferred requests have their time."""
+        """Whether any call or retry timer is pending, so that ticks must not be skipped."""
         return bool(self._calls or self._deferred_requests)
 
     @property
     def has_work(self) -> bool:
-        """Whether the next turn should come at once."""
+        """Whether the next turn should start immediately."""
         return bool(self._own)
 
     def answer(self, outbox: Outbox) -> None:
-        """Sends this turn's answers to the nodes that have asked."""
+        """Send this turn's replies to the calling nodes."""
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))
             for request, result in zip(reply.ids, reply.results, strict=True):

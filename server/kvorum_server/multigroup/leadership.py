@@ -1,7 +1,7 @@
-"""Leadership transfer (Raft thesis, 3.10): to which node a replica can hand the lead of its group.
+"""Leader transfer (Raft thesis, 3.10): choosing the node that takes over a group.
 
-A node hands over when it stops, when its disk is full, when it has no catalog, when an operator
-asks for it, and when another node should lead (``balancing.py``).
+A node transfers leadership when it shuts down, when its disk is full, when it has no catalog, on an
+operator's request, and when another node is the preferred leader (see ``balancing.py``).
 """
 
 from collections.abc import Collection
@@ -11,10 +11,10 @@ from kvorum_server.types import NodeId, ReplicaId
 
 
 def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId, NodeId]:
-    """On the leader: the replicas that could take part in a decision, its own included.
+    """On the leader: return the replicas that are connected and responsive, including itself.
 
-    They are connected, which ends at once when a process dies, and have answered lately, which ends
-    soon when a machine does.
+    The connection check detects a crashed process immediately; the response check detects a failed
+    machine after a timeout.
     """
     status = replica.consensus.status()
     return {
@@ -26,9 +26,9 @@ def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId
 
 
 def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | None) -> bool:
-    """Hands leadership to ``target``, or to the most caught-up connected voter that is up.
+    """Transfer leadership to `target`, or to the most up-to-date connected voter if it is None.
 
-    False: nobody can take over now. While a transfer is under way, no other one begins.
+    Return False if no node can take over now. A transfer in progress is not replaced.
     """
     if not replica.is_leader:
         return False
@@ -51,7 +51,7 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
 
 
 def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
-    """This node's disk is full: a voter that says it has room should lead."""
+    """Transfer leadership away from this node's full disk, to a voter with free space."""
     status = replica.consensus.status()
-    roomy = map(status.configuration.identity_of, status.roomy_replicas)
-    hand_over(replica, set(connected).intersection(roomy), None)
+    with_space = map(status.configuration.identity_of, status.roomy_replicas)
+    hand_over(replica, set(connected).intersection(with_space), None)

@@ -1,8 +1,8 @@
-"""What a node does about members: it lets leaders change them, reports them, and leaves when told.
+"""A node's membership work: reconfiguring the groups it leads, reporting and removing replicas.
 
-Everything is decided elsewhere, who shall be a member in the catalog, who is one in the log of each
-group. What the catalog should know is said to its leader by a call (``group_requests.py``), and
-again until its effect is seen.
+Decisions are made elsewhere. The catalog holds the desired members, and each group's log holds the
+actual ones. Updates for the catalog are sent to its leader as calls (see ``group_requests.py``) and
+retried until their effect is visible.
 """
 
 from collections.abc import Collection
@@ -48,13 +48,13 @@ from kvorum_server.types import (
 )
 
 FORGOTTEN_TIMEOUTS = 30
-"""A learner that has heard no leader for so many of the longest election timeouts may have been
-forgotten."""
+"""Maximum election timeouts without leader contact after which a learner may be orphaned."""
 
 REPORT_TICKS, QUIET_REPORT_TICKS = 8, 40
-"""All groups are looked at after so many ticks, those with a change under way at every one. A
-report that the catalog does not show yet is repeated as often. A node that leads nothing looks less
-often, unless the catalog has changed."""
+"""Interval for checking all groups and repeating reports that the catalog does not show yet. Groups
+with a change in progress are checked every tick. A node that leads no group uses the longer
+interval, unless the catalog has changed.
+"""
 
 TOKEN_KEY_BYTES = 32
 
@@ -63,15 +63,15 @@ ONLY_PARTITION: GroupId = 1
 
 
 class SecretSource(Protocol):
-    """A ``random.SystemRandom``; in the simulator a seeded ``random.Random``."""
+    """A ``random.SystemRandom``, or a seeded ``random.Random`` in the simulator."""
 
     def randbytes(self, count: int, /) -> bytes:
-        """So many bytes that nobody can guess."""
+        """Return `count` unpredictable bytes."""
         ...
 
 
 class MembershipManager:
-    """The part of one Host; ``peers`` is the Host's own set of connected nodes."""
+    """Manages membership on one node. ``peers`` is the set of connected nodes."""
 
     def __init__(
         self,
@@ -93,31 +93,29 @@ class MembershipManager:
         self._peers = peers
         self._balancing = Balancing(config=config, peers=peers)
         self.address = ""
-        """Where others reach this node; empty: as the catalog has it."""
-        self._ticks = self._looked_at = 0
+        """This node's advertised address; empty = the address in the catalog."""
+        self._ticks = self._checked_at = 0
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
-        """The configuration that each replica had applied when it was last looked at."""
+        """Each replica's applied configuration at the last check."""
         self._settled: set[GroupId] = set()
-        """Groups that nothing was to be done for then: they are looked at less often."""
+        """Groups that needed no action at the last check. They are checked less often."""
         self._fitting: dict[GroupId, tuple[Configuration, int]] = {}
-        """Configurations that are as the placement of this version wants them."""
+        """For each group, a configuration and the placement version that it is known to match."""
 
     # --- Every tick ---
 
     def tick(self, outbox: Outbox) -> list[Replica]:
-        """Takes the next step of every change that is this node's to make; returns the replicas
-        that it has looked at.
-        """
+        """Advance the changes that this node is responsible for. Return the replicas checked."""
         self._ticks += 1
-        is_for_all = self._ticks >= self._looks_at()
+        is_for_all = self._ticks >= self._next_check_at()
         self._balancing.tick()
         if is_for_all:
-            self._looked_at, self._seen_catalog = self._ticks, self._directory.catalog_index
+            self._checked_at, self._seen_catalog = self._ticks, self._directory.catalog_index
             self._balance(outbox)
             self._describe(outbox)
             self._reach_initial_level(outbox)
-            self._draw_token_key(outbox)
+            self._generate_token_key(outbox)
             catalog = self._directory.catalog
             if catalog is not None and catalog.level >= LIMITS_LEVEL:
                 release_removed_users(catalog.accounts, self._replicas.by_group.values())
@@ -142,29 +140,29 @@ class MembershipManager:
 
     @property
     def rest_ticks(self) -> int:
-        """In how many of the next ticks there is nothing to look at."""
+        """The number of upcoming ticks that need no check."""
         is_settled = self._settled.issuperset(self._replicas.by_group)
-        return max(0, self._looks_at() - self._ticks - 1) if is_settled else 0
+        return max(0, self._next_check_at() - self._ticks - 1) if is_settled else 0
 
-    def _looks_at(self) -> int:
-        """The tick of the next look at all groups; leaders send heartbeats in the same one."""
+    def _next_check_at(self) -> int:
+        """Return the tick of the next check of all groups, which coincides with a heartbeat."""
         is_quiet = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
         )
         every = QUIET_REPORT_TICKS if is_quiet else REPORT_TICKS
-        return (self._looked_at // every + 1) * every
+        return (self._checked_at // every + 1) * every
 
     def rest(self, ticks: int) -> None:
-        """So many ticks have passed without a look."""
+        """Skip `ticks` ticks."""
         self._ticks += ticks
         self._balancing.tick(ticks)
 
     def _reconcile(self, replica: Replica, outbox: Outbox) -> None:
-        """The leader takes the next step towards the placement of its group."""
+        """On the leader: take the next step towards the group's placement."""
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
         if catalog is None:
-            # Who has no catalog cannot know what its group needs: somebody else should lead.
+            # Without a catalog, this node cannot know the placement, so another should lead.
             hand_over(replica, self._peers, None)
             return
         placement = catalog.placement(replica.group)
@@ -179,7 +177,7 @@ class MembershipManager:
         step = next_step(
             configuration,
             placement,
-            replica.caught_up() & able,  # who had caught up and died would vote, and be missing
+            replica.caught_up() & able,  # do not promote a learner that has since failed
             able,
             self._directory.name_of,
             voters_min=sum(seat.voter for seat in placement.seats) if is_moving else 0,
@@ -200,7 +198,7 @@ class MembershipManager:
             outbox.transitions.append(replica.transition("members change", details))
 
     def _balance(self, outbox: Outbox) -> None:
-        """Partitions and leaders get to where they should be."""
+        """Move partitions and leaderships to their intended nodes."""
         catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
         if catalog is None or bootstrap is None:
             return
@@ -218,7 +216,7 @@ class MembershipManager:
                     self._balancing.stop_planning()
 
     def _successor(self, replica: Replica, catalog: CatalogMachine) -> NodeId | None:
-        """Another node that should lead a group which this one leads."""
+        """Return the node that should take over a group led by this node, or None."""
         roster = catalog.roster
         if not replica.is_leader or (replica.group == CATALOG_GROUP) == roster.is_spread:
             return None
@@ -230,8 +228,10 @@ class MembershipManager:
         return None if leader == self._identity else leader
 
     def _notify_removed(self, replica: Replica, before: Configuration, outbox: Outbox) -> None:
-        """Tells those whom committed entries have left out. A voter would ask for votes and learn
-        it then; a learner asks nobody, and would wait for ever for a leader that has forgotten it.
+        """Notify the replicas that a committed configuration has removed.
+
+        A voter would find out by requesting votes, but a learner sends no requests and would wait
+        for a leader forever.
         """
         for member in before.members:
             gone = member.replica
@@ -241,7 +241,7 @@ class MembershipManager:
                 )
 
     def _report(self, replica: Replica, outbox: Outbox) -> None:
-        """Tells the catalog what the members of a group are, unless it knows."""
+        """Report the group's members to the catalog, unless it is up to date."""
         catalog = self._directory.catalog
         index, configuration = replica.applied_configuration_index, replica.applied_configuration
         if catalog is None or configuration.is_joint:
@@ -260,10 +260,7 @@ class MembershipManager:
         self.call(Submission(report_group=ReportGroup(report=report)), outbox)
 
     def _describe(self, outbox: Outbox) -> None:
-        """Tells the catalog what this node was started as, unless it knows.
-
-        It may have another address, zone or weight than before, or be an upgraded one.
-        """
+        """Update this node's address, zone, weight and supported level in the catalog if needed."""
         catalog = self._directory.catalog
         known = None if catalog is None else catalog.roster.members.get(self._identity)
         if known is None or known.leaving_since:
@@ -276,9 +273,9 @@ class MembershipManager:
             zone=self._config.zone,
             weight=self._config.weight,
         )
-        told = (known.address, known.supported_level, known.zone, known.weight)
+        recorded = (known.address, known.supported_level, known.zone, known.weight)
         now = (described.address, described.supported_level, described.zone, described.weight)
-        if told != now:
+        if recorded != now:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
@@ -292,9 +289,10 @@ class MembershipManager:
         if all(member.supported_level >= bootstrap.level for member in catalog.members()):
             self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
-    def _draw_token_key(self, outbox: Outbox) -> None:
-        """The leader of the catalog draws what signs tokens as soon as there are users: they log in
-        from the moment on in which rights count.
+    def _generate_token_key(self, outbox: Outbox) -> None:
+        """On the catalog leader: generate the token signing key as soon as there are users.
+
+        Users need the key to log in as soon as auth is enabled.
         """
         catalog = self._directory.catalog
         if catalog is None or not catalog.needs_token_key:
@@ -304,13 +302,11 @@ class MembershipManager:
             self.call(Submission(set_token_key=SetTokenKey(key=key)), outbox)
 
     def _is_gone(self, replica: Replica) -> bool:
-        """Whether committed entries say that this replica is a member no more, or never was one.
+        """Return whether `replica` was removed from its group, or never became a member.
 
-        The latter is one to which a leader gave an id in a change that was not committed. The next
-        leader knows nothing of it; should it give a larger id to this node, that one takes over.
-
-        Its own say so, those of a peer that answers its messages with ``ReplicaRemoved``, or a
-        report in the catalog.
+        The evidence is its own applied configuration, a peer's ``ReplicaRemoved`` or a report in
+        the catalog. A replica never became a member if the change that assigned its id was not
+        committed. The next leader does not know it, and may replace it with a higher id.
         """
         applied, index = replica.applied_configuration, replica.applied_configuration_index
         if replica.was_removed or applied.has_lost(replica.replica):
@@ -324,12 +320,11 @@ class MembershipManager:
         return not is_member and (is_known or self._is_forgotten(replica))
 
     def _is_forgotten(self, replica: Replica) -> bool:
-        """Whether no leader has spoken to a learner for so long that there may be none that knows
-        it.
+        """Return whether a learner has had no leader contact for so long that it may be orphaned.
 
-        Not in the catalog: every member has a replica of it, and who is none hears that from its
-        peers. A node without one takes itself for removed, for good; and there may just be no
-        leader.
+        The catalog is exempt. Every member has a catalog replica, and peers notify a removed node.
+        A node without that replica considers itself permanently removed, although the catalog may
+        merely have no leader.
         """
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
         timeout = FORGOTTEN_TIMEOUTS * self._config.election_ticks_max
@@ -339,7 +334,7 @@ class MembershipManager:
     # --- Calls ---
 
     def join_requested(self, event: JoinRequested, outbox: Outbox) -> None:
-        """A node without a cluster has said hello; if it is expected, it becomes a member."""
+        """Propose to add a joining node as a member, if the catalog expects it."""
         catalog = self._directory.catalog
         if catalog is None or event.name not in catalog.roster.expected:
             return
@@ -354,18 +349,17 @@ class MembershipManager:
         self.call(Submission(join_member=join), outbox)
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
-        """A command for the leader of the catalog, wherever that is."""
+        """Send a command to the catalog leader."""
         self._calls.ask(CATALOG_GROUP, submission, outbox)
 
-    # --- Beginning and ending ---
+    # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """The replica that a leader's message is for, when it has to be made; None when it is not a
-        leader's message.
+        """Create the replica that a leader's message addresses. Return None for other messages.
 
-        A smaller id on this node was removed before a larger one was given out.
-
-        It begins empty, as a learner. Nothing else but the bootstrap record makes a replica.
+        The replica starts as an empty learner. Only this method and the bootstrap record create
+        replicas. An existing replica with a lower id is removed first, because a higher id is
+        assigned only after that removal.
         """
         if self._replicas.bootstrap is None:
             return None
@@ -377,7 +371,7 @@ class MembershipManager:
         if present is not None:
             self.end(present, outbox)
         source = Member(envelope.source_replica, peer)
-        # Who it is, and who spoke; it knows of no voters and takes nobody for removed.
+        # The replica knows only itself and the sender: no voters and no removed replicas.
         configuration = Configuration(
             voters=(),
             outgoing=(),
@@ -390,17 +384,16 @@ class MembershipManager:
         return replica
 
     def end(self, replica: Replica, outbox: Outbox) -> None:
-        """A replica that is a member no more goes, with its log and its rows."""
+        """Remove a replica that is no longer a member, with its log and rows."""
         outbox.transitions.append(replica.transition("replica removed", {}))
         self._replicas.retire(replica, outbox)
 
-    # --- Looking ---
+    # --- Admission checks ---
 
     def unguarded(self) -> str:
-        """Why rights would not keep anybody out now; empty when they would.
+        """On the catalog leader: return why auth could not be enforced now, or an empty string.
 
-        For the leader of the catalog. Its peers have TLS if they are connected and it takes nobody
-        without.
+        If this node accepts only TLS, all of its connected peers use TLS.
         """
         config, catalog = self._config, self._directory.catalog
         if not config.tls_certificate:
@@ -416,10 +409,9 @@ class MembershipManager:
         return ""
 
     def quorum_without(self, identity: NodeId) -> str:
-        """Why the groups of this node could not do without a node now; empty when they could.
+        """On the catalog leader: return why removing a node would lose a quorum, or "".
 
-        For the leader of the catalog, whom all nodes have to answer. Where there are several
-        partitions they move away first, so only the catalog counts.
+        With several partitions, only the catalog is checked, because partitions move away first.
         """
         alive = reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
         catalog = self._directory.catalog
@@ -453,7 +445,7 @@ class MembershipManager:
 
 
 def describe(configuration: Configuration) -> dict[str, str | int]:
-    """A configuration for a log line.
+    """Return the log fields that describe `configuration`.
 
     >>> describe(Configuration.initial((11, 22, 33)))
     {'voters': '1 2 3', 'outgoing': '', 'learners': ''}

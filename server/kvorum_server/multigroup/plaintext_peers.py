@@ -1,4 +1,4 @@
-"""Which peers accept connections without TLS, as reported when their streams begin.
+"""Tracks which peers accept connections without TLS, as reported in their handshakes.
 
 One such member accepts any connection as a peer, so auth would protect nothing.
 """
@@ -10,7 +10,7 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """A peer's setting changes only with a restart, which begins a new stream."""
+    """The setting of each peer. It changes only with a restart, which opens a new stream."""
 
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}

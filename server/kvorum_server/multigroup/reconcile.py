@@ -1,11 +1,10 @@
-"""The next step from the members that a group has to those that it shall have.
+"""Computes the next step from a group's actual members towards its desired members.
 
-The catalog says which nodes shall hold a replica of a group (its *placement*); the group's own log
-says which do (its *configuration*). The leader of the group compares the two at every tick and
-takes one step, which is one entry of the log. What a change waits for is said in one line, for
-``status``.
+The catalog lists the nodes that should hold a replica of a group (its *placement*). The group's log
+lists those that do (its *configuration*). The leader compares the two at every tick and takes one
+step, which is one log entry. A blocked change has a one-line reason, shown by ``status``.
 
-Left out: turning a voter into a learner in one step. It leaves, and comes back under a new id.
+A voter cannot be demoted to a learner in one step. It is removed and added again with a new id.
 """
 
 from collections.abc import Callable, Collection
@@ -18,9 +17,7 @@ from kvorum_server.types import Configuration, Member, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """``configuration`` is the next one to append, None when there is nothing to do now;
-    ``waiting`` says what a change that is under way waits for.
-    """
+    """The next configuration to append, or None. ``waiting`` explains a blocked change."""
 
     configuration: Configuration | None = None
     waiting: str = ""
@@ -35,21 +32,21 @@ def next_step(
     voters_min: int = 0,
     gone: Collection[ReplicaId] = (),
 ) -> Step:
-    """The step to take from a committed ``configuration``.
+    """Return the next step from the committed `configuration` towards `placement`.
 
-    ``caught_up`` are the learners that hold nearly the whole log; ``able`` the replicas, the
-    leader's own included, that can serve. Nobody stops to vote while fewer than ``voters_min``
-    would be left. ``gone`` are members whose nodes have said that they will never hold them.
+    `caught_up` are the learners with a nearly complete log. `able` are the replicas that can serve,
+    including the leader. No voter is removed if fewer than `voters_min` would remain. `gone` are
+    members whose nodes reported that they will never hold them.
 
-    1.  A node that is missing gets a new replica id and begins as a **learner**: no quorum changes.
-    2.  When learners that shall vote have caught up, voters change by **joint consensus** (Raft
-        paper, section 6), however many at once: from here on decisions need a majority of the old
-        *and* of the new voters.
-    3.  When the joint configuration is committed, the old half is left.
+    1. A missing node gets a new replica id and starts as a **learner**, so no quorum changes.
+    2. When the learners to be promoted have caught up, any number of voters change together by
+       **joint consensus** (Raft paper, section 6). Decisions then need a majority of the old *and*
+       of the new voters.
+    3. When the joint configuration is committed, the old half is dropped.
 
-    What keeps it safe does not depend on a fresh catalog. Each step is decided by quorums of the
-    log itself, and a configuration remembers the version of the placement that it follows: a leader
-    whose copy of the catalog is older than that takes no step, so nothing that was done is undone.
+    Safety does not depend on an up-to-date catalog. Each step is committed by the group's own
+    quorums, and a configuration records the placement version that it follows. A leader with an
+    older catalog takes no step, so it cannot undo a change.
 
     >>> three = Configuration.initial((11, 22, 33))
     >>> seats = [Seat(identity=identity, voter=True) for identity in (11, 22, 44)]
@@ -86,10 +83,10 @@ def next_step(
 def _with_learners(
     configuration: Configuration, seats: dict[NodeId, Seat], gone: Collection[ReplicaId]
 ) -> Configuration | None:
-    """Newcomers come as learners, learners without a seat go; None when there are neither.
+    """Add new nodes as learners and remove learners without a seat. None if nothing changes.
 
-    A learner may be named whose node will never hold it, because a leader whose configuration was
-    not committed has given that node a larger id: it gets another one.
+    A learner in `gone` gets a new id. This happens if an uncommitted configuration had already
+    given its node a higher id.
     """
     lost = set(gone).intersection(configuration.learners)
     held = {member.identity for member in configuration.members if member.replica not in lost}
@@ -123,11 +120,11 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """The joint configuration towards the voters that the seats want, as far as it can go now.
+    """Return the joint configuration that moves as far as possible towards the voting seats.
 
-    A voter that a newcomer replaces stays until the newcomer has caught up. Where partitions move
-    by themselves that is not enough, and there is a smallest number of voters: a placement may
-    change while a group still follows the last one.
+    A replaced voter stays until its replacement has caught up. That is not enough when partitions
+    move automatically, because a placement can change while the group still follows the previous
+    one. `voters_min` covers that case.
     """
 
     def seat_of(replica: ReplicaId) -> Seat | None:
@@ -172,11 +169,10 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """A change of voters, unless the group could not go on with them now.
+    """Return a step to `changed`, unless the group would become unavailable with it.
 
-    Its voters must have a quorum among those that can serve: they have answered this leader lately,
-    and have a state. A voter without one helps to commit, and the state that it awaits may be that
-    of a voter which is about to leave.
+    The new voters need a quorum of replicas that responded recently and have a state. A voter
+    without a state helps to commit, but it may need the state of a voter that is about to leave.
     """
     if keeps_serving(configuration, changed, able):
         return Step(changed)
@@ -193,7 +189,7 @@ def _with(
     outgoing: tuple[ReplicaId, ...],
     learners: tuple[ReplicaId, ...],
 ) -> Configuration:
-    """With these members only."""
+    """Return `configuration` with exactly these members."""
     stay = {*voters, *outgoing, *learners}
     members = tuple(member for member in configuration.members if member.replica in stay)
     return replace(

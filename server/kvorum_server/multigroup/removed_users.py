@@ -7,7 +7,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 
 COMMANDS_MAX = 256
-"""Commands of each kind that a partition has in flight for removed users."""
+"""Maximum commands of each kind that a partition has in flight for removed users."""
 
 
 def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> None:
@@ -20,7 +20,7 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     owners = {user for _, machine in machines for user in machine.owners()}
     if not owners:
         return
-    # Numbers are never reused. A higher one is of a user that this copy of the catalog lacks yet.
+    # Numbers are never reused. A higher number belongs to a user not yet in this catalog copy.
     removed = {user for user in owners if user <= accounts.state.last_number}
     removed.difference_update(user.number for user in accounts.users.values())
     for replica, machine in machines:

@@ -1,6 +1,6 @@
-"""A node without sockets, disk and clock: all its replicas, moved by turns.
+"""The replicas of a node, without sockets, disk I/O or a clock, advanced in turns.
 
-``effects = host.turn(now, events)`` is everything a shell can do with it.
+The shell's main entry point is ``effects = manager.turn(now, events)``.
 """
 
 from bisect import bisect_right
@@ -67,16 +67,20 @@ from kvorum_server.types import (
 
 
 def _is_guarded(config: Config) -> bool:
-    """Whether a node lets nobody in but by TLS."""
+    """Return whether the node accepts only TLS connections."""
     return bool(config.tls_certificate) and config.tls_plain == "refused"
 
 
 class NodeRandomness(Randomness, SecretSource, Protocol):
-    """Where all chance of a node comes from."""
+    """The source of all randomness in a node."""
 
 
 class ReplicaManager:
-    """All replicas of a node. Every method but ``turn`` only looks."""
+    """All replicas of a node.
+
+    Only ``turn``, ``absorb``, ``rest`` and ``moved_to`` change its state. The other public methods
+    and properties are read-only.
+    """
 
     def __init__(
         self, *, config: Config, engine: Engine, recovered: Recovered, randomness: NodeRandomness
@@ -86,8 +90,7 @@ class ReplicaManager:
         self.boot = recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
-        """Whether the bootstrap record of the cluster is durable here: only then is it passed
-        on."""
+        """Whether the bootstrap record is durable here. It is sent to other nodes only then."""
         self.disk_full = False
         self.stopping = False
         self.peers: set[NodeId] = set()
@@ -96,8 +99,8 @@ class ReplicaManager:
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._last_collected: GroupId = 0
         self._engine_is_behind = False
-        self._is_calm = False
-        """Whether all replicas could do without a tick when they were looked at last."""
+        self._is_idle = False
+        """Whether all replicas could skip ticks at the last check."""
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
         self._replicas = ReplicaRegistry(
@@ -127,7 +130,7 @@ class ReplicaManager:
             secrets=randomness,
         )
         self._level = self.directory.level
-        """What a turn admits under a level goes into entries of that level."""
+        """The feature level of this turn, used both for admission and for the new entries."""
         self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
         self.access = Access(
             self.replicas, self.directory, self._auditor, is_guarded=_is_guarded(config)
@@ -139,7 +142,7 @@ class ReplicaManager:
             self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
-        """Others reach this node at an address that the catalog may not have yet."""
+        """Set this node's advertised address, which the catalog may not have yet."""
         self._membership.address = address
 
     # --- Start ---
@@ -156,7 +159,7 @@ class ReplicaManager:
         self.config = self.access.config = self._replicas.config
 
     def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
-        """Takes the bootstrap record of the cluster and creates this node's replicas."""
+        """Store the cluster's bootstrap record and create this node's replicas."""
         if self.bootstrap is not None:
             assert self.bootstrap == bootstrap, "the bootstrap record is never replaced"
             return
@@ -176,21 +179,21 @@ class ReplicaManager:
     def turn(
         self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
     ) -> Effects:
-        """Takes in what has happened up to ``now`` (monotonic milliseconds, sampled after the
-        events). ``moment`` is the same in seconds, by a finer clock, and so long has the
-        first event waited: both are for figures alone.
+        """Process `events` and return the effects for the shell to carry out.
 
-        1.  It takes in the events that have arrived since the last turn,
-        2.  lets every replica propose what was admitted, as one log entry,
-        3.  drains the consensus cores: messages that may leave, records for the write-ahead log,
-        4.  applies what is committed and durable, for all groups into one overlay; when messages or
-            records of this turn wait to leave, the next turn does it, at once (see ``_apply``),
-        5.  writes the overlay to the engine, once,
-        6.  answers queries, tells watches what has happened, moves snapshots a step, asks for a
-            checkpoint when one is due.
+        `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
+        the same time in seconds on a finer clock, and `waited` is how long the first event was
+        queued; both are used only for metrics. A turn has these steps:
 
-        Messages that promise what a write makes durable wait in ``_writes``: they have no way out
-        before the shell says ``Appended``.
+        1. Handle the events that arrived since the last turn.
+        2. Let each replica propose its admitted commands as one log entry.
+        3. Drain the consensus cores into messages and write-ahead log records.
+        4. Apply committed, durable entries of all groups to one overlay. If this turn has messages
+           or records to send, an immediate next turn does this instead (see ``_apply``).
+        5. Write the overlay to the engine, once.
+        6. Run queries, deliver watch events, advance snapshots and start a checkpoint if due.
+
+        Messages that depend on a write stay in ``_writes`` until the shell reports ``Appended``.
         """
         outbox = Outbox(
             budget=TurnBudget.of(self.config),
@@ -228,22 +231,23 @@ class ReplicaManager:
         self._calls.answer(outbox)
         self._checkpoints.ask_when_due(now)
         effects = self._effects(outbox)
-        self._let_rest()
+        self._deactivate_idle()
         effects.again = self.has_work
         return effects
 
     def absorb(self, event: Event, moment: float) -> Event | None:
-        """Takes in, between two turns, what seldom calls for one: answers to a leader, and a write
-        that no message waits for. What is left of the event needs a turn, and so does what has come
-        of the rest (``has_work``).
+        """Handle an event between turns if possible, and return the part that needs a turn.
+
+        This covers events that rarely produce effects: responses to a leader, and completed writes
+        that no message waits for. If they do produce work, ``has_work`` becomes true.
         """
         if isinstance(event, Received):
             for place, envelope in enumerate(event.envelopes):
                 if not self._absorbs_message(event.peer, envelope):
                     return Received(event.peer, event.envelopes[place:]) if place else event
             return None
-        is_taken_in = isinstance(event, Appended) and self._absorbs_write(event.write, moment)
-        return None if is_taken_in else event
+        is_absorbed = isinstance(event, Appended) and self._absorbs_write(event.write, moment)
+        return None if is_absorbed else event
 
     def _absorbs_message(self, peer: NodeId, envelope: Envelope) -> bool:
         replica = self.replicas.get(envelope.group)
@@ -264,7 +268,7 @@ class ReplicaManager:
                 if replica is None or replica.replica != held.replica or held.messages:
                     return False
         if any(replica.has_due_backlog for replica in self.replicas.values()):
-            return False  # it waits for the disk
+            return False  # the backlog was waiting for this write
         for write in self._writes.confirm(number):
             for held in write.held:
                 replica = self.replicas[held.group]
@@ -276,22 +280,24 @@ class ReplicaManager:
         if replica.consensus.has_ready():
             self._activate(replica)
         else:
-            # At the next tick a follower may have to hear that what it holds is committed.
-            self._is_calm = self._is_calm and replica.consensus.may_rest(1)
+            # The next tick may have to send the commit index to a follower.
+            self._is_idle = self._is_idle and replica.consensus.may_rest(1)
 
     @property
     def has_work(self) -> bool:
-        """Whether a turn is due although nothing more has happened."""
+        """Whether a turn is needed even without new events."""
         return bool(self._active) or self._watching.has_work or self._calls.has_work
 
     @property
     def rest_ticks(self) -> int:
-        """In how many of the next ticks nothing is due: the shell may call ``rest`` before its next
-        event in place of ``Ticked`` for each. Never those in which leaders of this node send
-        heartbeats. Who leads nothing is woken by those of others before its rest is over, and
-        begins another: the leader of one group must not put off the election of another.
+        """The number of upcoming ticks without work, which the shell may skip by calling ``rest``.
+
+        Ticks in which this node sends heartbeats are never skipped. A node that leads no group is
+        normally woken by a heartbeat before its idle period ends, and starts another. That period
+        is bounded by every group's election timeout, so that the heartbeats of one group cannot
+        delay an election in another.
         """
-        if self.bootstrap is None or self.stopping or self.disk_full or not self._is_calm:
+        if self.bootstrap is None or self.stopping or self.disk_full or not self._is_idle:
             return 0
         if self._active or self._writes or self._calls.are_under_way:
             return 0
@@ -306,15 +312,15 @@ class ReplicaManager:
         return max(0, min(rest, self._membership.rest_ticks))
 
     def rest(self, ticks: int) -> None:
-        """So many ticks have passed in which nothing was due; between two turns."""
+        """Skip `ticks` ticks without work. Call only between turns."""
         self._replicas.ticks += ticks
         self._membership.rest(ticks)
 
-    def _let_rest(self) -> None:
-        """Only replicas that have something left to do take part in the next turn by themselves."""
+    def _deactivate_idle(self) -> None:
+        """Keep only the replicas with remaining work active for the next turn."""
         ticks = 2 * self.config.heartbeat_ticks + 2
-        self._is_calm = (
-            self._is_calm
+        self._is_idle = (
+            self._is_idle
             and not self._writes
             and all(replica.may_rest(ticks) for replica in self._active.values())
         )
@@ -323,16 +329,18 @@ class ReplicaManager:
             for replica in self._active.values()
             if replica.has_work or (replica.has_due_backlog and not self._is_held_up(replica))
         ]
-        # Another one begins each turn, since what a turn may do is shared by all groups.
+        # Rotate the order, because all groups share the turn's budget.
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Applies what is committed, after what others wait for has left; returns who did.
+        """Apply committed entries, unless that would delay output. Return the replicas that did.
 
-        Applying a large entry takes milliseconds. Messages and records of this turn leave first:
-        the next turn, which follows at once, applies. A follower also lets its write become durable
-        and be acknowledged before: the leader waits for that, nobody for what a follower applies.
-        It does not apply at all while its engine is behind; a leader's clients are refused instead.
+        Applying a large entry takes milliseconds, so this turn's messages and records are sent
+        first and the next turn applies. A follower also waits until its write is durable and
+        acknowledged, because the leader waits for that and not for the follower's apply.
+
+        A follower does not apply at all while its engine is behind. A leader rejects clients
+        instead.
         """
         leaving = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
@@ -350,7 +358,7 @@ class ReplicaManager:
         return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """A replica that an event concerns takes part in the turn; the others cost nothing."""
+        """Add `replica` to the current turn. Inactive replicas cost nothing."""
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
             self._active[replica.group] = replica
@@ -427,7 +435,7 @@ class ReplicaManager:
     def _find(
         self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox
     ) -> Replica | None:
-        """The replica that a request is meant for, or a refusal for each of its ids."""
+        """Return the replica of `group`. If there is none, reject all `ids` and return None."""
         replica = self.replicas.get(group)
         if replica is None:
             if self.bootstrap is None:
@@ -488,7 +496,7 @@ class ReplicaManager:
                 replica.consensus.connection_lost(other)
 
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
-        """Empties the consensus objects; what waits for no write under way may go at once."""
+        """Drain the consensus cores. Send held messages immediately if no write is pending."""
         while replicas:
             for replica in replicas:
                 while replica.consensus.has_ready():
@@ -537,7 +545,7 @@ class ReplicaManager:
         self._calls.tick()
         sending = sum(replica.transfers.is_sending for replica in self.replicas.values())
         ticks = self._replicas.ticks
-        self._is_calm = True
+        self._is_idle = True
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
@@ -546,14 +554,14 @@ class ReplicaManager:
             replica.consensus.rest_until(ticks - 1)
             if replica.tick(self._now, self.disk_full, self.peers, outbox):
                 self._activate(replica)
-            elif self._is_calm:
-                self._is_calm = replica.may_rest(2 * self.config.heartbeat_ticks + 2)
+            elif self._is_idle:
+                self._is_idle = replica.may_rest(2 * self.config.heartbeat_ticks + 2)
             if replica.is_leader:
                 self._calls.run_deferred_requests(replica, outbox)
             if self.disk_full:
                 leave_full_disk(self._activate(replica), self.peers)
         if self._collect_garbage():
-            self._is_calm = False
+            self._is_idle = False
         self._checkpoints.watch(disk_full=self.disk_full)
         if self.stopping:
             self._hand_over()
@@ -566,8 +574,8 @@ class ReplicaManager:
                     del self._active[group]
 
     def _collect_garbage(self) -> bool:
-        """A slice of what compaction has forgotten, of one group a tick: the groups take turns.
-        False when there is none.
+        """Delete one slice of compacted rows, in one group per tick. Return False if
+        none remain.
         """
         groups = sorted(self.replicas)
         last = bisect_right(groups, self._last_collected)
@@ -584,7 +592,7 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Have an entry appended in every group with leases, because the node is about to stop.
+        """Append an entry in every group with leases, because the node is about to stop.
 
         If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
         leases regain the time since that entry.
@@ -601,13 +609,13 @@ class ReplicaManager:
                 self._calls.ask(replica.group, timestamp_command(), outbox)
 
     def _hand_over(self) -> None:
-        """The node is about to stop: other nodes should lead."""
+        """Transfer all leaderships, or step down, because the node is about to stop."""
         for replica in self._activate_all():
             if replica.is_leader and not hand_over(replica, self.peers, None):
                 replica.consensus.step_down()
 
     def _transfer_rows(self, replica: Replica, outbox: Outbox) -> None:
-        """Moves snapshots a step; one that has arrived in full is flushed before its install."""
+        """Advance snapshot transfers. A complete snapshot is flushed before it is installed."""
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         replica.transfers.produce(replica, outbox)
@@ -617,10 +625,10 @@ class ReplicaManager:
                 lambda outbox: self._replicas.install(replica, receiver, outbox)
             )
 
-    # --- Looking ---
+    # --- Read-only access ---
 
     def view(self, group: GroupId) -> GroupView | None:
-        """The items of a group, between two turns; None where its state is not here or lost."""
+        """Return a view of a partition between turns, or None if its state is not available."""
         replica = self.replicas.get(group)
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
@@ -628,12 +636,12 @@ class ReplicaManager:
 
     @property
     def was_removed(self) -> bool:
-        """Whether this node was a member and is one no more: no group has a replica here."""
+        """Whether this node was removed from the cluster and has no replicas left."""
         return CATALOG_GROUP in self._replicas.retired and not self.replicas
 
     @property
     def watches(self) -> int:
-        """How many watches clients have on this node."""
+        """The number of client watches on this node."""
         return self._watching.count
 
     @property
@@ -651,11 +659,11 @@ class ReplicaManager:
         )
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the node contradicts itself; between turns."""
-        assert len(self._overlay) == 0, "a turn writes its rows"
+        """Raise AssertionError if the node's state is inconsistent. Call only between turns."""
+        assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
         self._watching.check_invariants()
         spaces = [replica.space for replica in self.replicas.values()]
-        assert len(set(spaces)) == len(spaces), "no two replicas share a space"
+        assert len(set(spaces)) == len(spaces), "two replicas share a space"
         for replica in self.replicas.values():
             replica.check_invariants()

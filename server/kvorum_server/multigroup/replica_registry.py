@@ -1,9 +1,8 @@
-"""The replicas of one node: how they come to be, from a log, from a bootstrap record, or by a
-leader's message.
+"""Creation and removal of a node's replicas.
 
-A replica is three things that must agree, and only here are they put together: a consensus core
-with what the write-ahead log holds, a state machine on the rows of a *space*, and the bookkeeping
-between them.
+A replica is created from the write-ahead log, the bootstrap record or a leader's message. Only this
+module assembles its three parts, which must be consistent: a consensus core with the contents of
+the write-ahead log, a state machine on the rows of a *space*, and the bookkeeping between them.
 """
 
 from collections.abc import Callable
@@ -47,9 +46,9 @@ from kvorum_server.types import (
 
 
 class ReplicaRegistry:
-    """All replicas of a node, ``by_group``; a node holds at most one of each group.
+    """All replicas of a node, at most one per group (``by_group``).
 
-    An id that was removed once never comes back (``retired``), however late a message is.
+    A removed replica id (``retired``) is never recreated, however late a message arrives.
     """
 
     def __init__(
@@ -78,27 +77,28 @@ class ReplicaRegistry:
         self._unguarded = unguarded
         self._last_transfer = recovered.boot << 32
         self._unwritten: list[Record] = []
-        """What a start has found out and the write-ahead log does not say yet."""
+        """Records produced during recovery that are not yet in the write-ahead log."""
         found = recovered.replicas.values()
         named = {replica.space for replica in found if not replica.state_lost}
         spaces = overlay.engine.spaces()
         for space in spaces:
             if space not in named:
                 overlay.engine.drop(space)
-        # A crash may bring back what was dropped just now: no new replica may begin there.
+        # A crash may restore a space that was just dropped, so never reuse its number.
         self._last_space = max([0, *spaces, *(replica.space for replica in found)])
 
-    # --- How they come and go ---
+    # --- Creation and removal ---
 
     def begin(self, bootstrap: Bootstrap) -> None:
-        """The bootstrap record of the cluster is known: from now on there may be replicas."""
+        """Set the cluster's bootstrap record, which is required to create replicas."""
         self.bootstrap = bootstrap
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
-        """A replica as the write-ahead log has it. Raises StateDamaged when its rows are older
-        than they must be, and WalDamage when they are newer: entries were durable before they
-        were applied.
+        """Add a replica as recovered from the write-ahead log.
+
+        Raises StateDamaged if its rows are older than its checkpoint. Raises WalDamage if they are
+        newer than its log, because entries are durable before they are applied.
         """
         assert self.bootstrap is not None
         group = recovered.group
@@ -157,12 +157,12 @@ class ReplicaRegistry:
     def create(
         self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
     ) -> Replica:
-        """An empty replica; ``configuration`` is in force before its first entry.
+        """Create an empty replica with `configuration` as its initial configuration.
 
-        The bootstrap record asks for it, or the message of a leader whose configuration names a
-        replica of a larger id on this node: then it begins as a learner, and grants no vote.
+        This happens at bootstrap, or when a leader's message addresses a higher replica id on this
+        node. In the second case, the replica starts as a learner and grants no votes.
         """
-        assert group not in self.by_group, "a node holds one replica of a group"
+        assert group not in self.by_group, "the node already has a replica of this group"
         assert replica > self.retired.get(group, 0), "a removed replica never comes back"
         space = self._new_space()
         outbox.records.append(ReplicaCreated(group, replica, space, configuration))
@@ -181,7 +181,7 @@ class ReplicaRegistry:
         )
 
     def retire(self, replica: Replica, outbox: Outbox) -> None:
-        """A replica is gone for good; its rows go when that is durable."""
+        """Remove a replica permanently. Its rows are deleted once the removal is durable."""
         assert self.by_group[replica.group] is replica
         del self.by_group[replica.group]
         self.retired[replica.group] = replica.replica
@@ -191,12 +191,10 @@ class ReplicaRegistry:
             outbox.when_durable.append(partial(self._overlay.engine.drop, space))
 
     def install(self, replica: Replica, receiver: SnapshotReceiver, outbox: Outbox) -> None:
-        """The rows of a snapshot are durable in their space: switch over, if still worth it.
-
-        Not if another transfer has taken its place meanwhile: its rows missed this flush.
-        """
+        """Switch `replica` to a snapshot whose rows are now durable, if it is still useful."""
         if self.by_group.get(replica.group) is not replica:
             return
+        # Another transfer has replaced this one, and its rows were not part of this flush.
         if replica.transfers.receiver is not receiver:
             return
         consensus, meta = replica.consensus, receiver.meta
@@ -216,13 +214,13 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Whether this node will never hold a replica, because it has known one of a larger id."""
+        """Return whether this node has retired `replica` or has seen a higher id in `group`."""
         present = self.by_group.get(group)
         known = self.retired.get(group, 0) if present is None else present.replica - 1
         return replica <= known
 
     def _make_machine(self, group: GroupId, space: int) -> StateMachine:
-        """The state machine of a group, on the rows of a space."""
+        """Return the state machine of `group` on the rows of `space`."""
         assert self.bootstrap is not None
         if group == CATALOG_GROUP:
             return CatalogMachine(
@@ -244,7 +242,7 @@ class ReplicaRegistry:
         )
 
     def take_unwritten(self) -> list[Record]:
-        """The records that the next write begins with."""
+        """Return and clear the records that the next write must start with."""
         records, self._unwritten = self._unwritten, []
         return records
 
@@ -253,8 +251,9 @@ class ReplicaRegistry:
         return self._last_transfer
 
     def _new_space(self) -> int:
-        """Spaces are numbered by the node and never used twice while it runs; one that no record
-        names holds garbage and is deleted at start.
+        """Return a new space number, which is never reused while the node runs.
+
+        A space that no record refers to is deleted at startup.
         """
         self._last_space += 1
         return self._last_space

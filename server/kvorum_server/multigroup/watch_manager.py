@@ -1,9 +1,8 @@
-"""The watches of a node's clients: who watches what in which group, and what a turn has for them.
+"""The watches of a node's clients, across all connections and groups.
 
-Watches belong to connections and to groups. Here is who knows both: it begins and ends watches,
-keeps the limits, parks the watches of a connection whose client is slow, and at the end of a turn,
-when the turn's rows are written, lets each group tell its watches what has happened (``kv.watch``
-says how).
+This module creates and ends watches, enforces limits, and parks the watches of slow clients. At the
+end of each turn, after the rows are written, it lets each group deliver its events (see
+``kv.watch``).
 """
 
 from collections import Counter
@@ -43,14 +42,14 @@ BUSY_RETRY_MS = 1000
 
 @dataclass(slots=True)
 class ConnectionWatches:
-    """What one connection watches."""
+    """The watches of one connection."""
 
     watches: dict[int, tuple[GroupId, GroupWatch]] = field(default_factory=dict)
     is_paused: bool = False
     newest: int = 0
-    """The last watch that was asked for."""
+    """The id of the most recently requested watch."""
     identity: Identity | None = None
-    """Whose rights count."""
+    """The user whose permissions apply."""
 
     @property
     def user(self) -> int | None:
@@ -58,11 +57,12 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """All its watches in a group have had everything before a position, at most ``end``; and
-        the newest watch that may be told so.
+        """Return the progress of this connection's watches in `group`.
 
-        One that began now, while another was far behind, must not take that one's position for its
-        own beginning: the mark is not for it, nor for those after it.
+        The result is a position, at most `end`, before which all of them have received every event,
+        and the newest watch id to which that applies. A watch without a start revision that was
+        created after that position must not mistake it for its own start, so that watch and later
+        ones are excluded.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -76,10 +76,10 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """The watches of one Host; ``replicas`` is the Host's own table.
+    """The watches of one node. ``replicas`` is the ReplicaManager's table.
 
-    Any replica serves, from what it has applied; where it has got its state from, log or snapshot,
-    makes no difference. While nobody watches, a turn costs one look at an empty dictionary.
+    Any replica serves watches from its applied state, whether that came from the log or from a
+    snapshot. Without watches, a turn only checks for empty dictionaries.
     """
 
     def __init__(
@@ -87,28 +87,29 @@ class WatchManager:
     ) -> None:
         self._config = config
         self._access = access
-        self._judged_by = access.version
+        self._checked_version = access.version
         self._replicas = replicas
         self._watchers: dict[int, ConnectionWatches] = {}
         self._groups: dict[GroupId, GroupWatches] = {}
-        self._due_marks: dict[tuple[int, GroupId], bool] = {}
-        """Connections that are to be told how far they are in a group; True: now, not only when
-        they are up to date."""
-        self._marks_due_at = 0
-        self._in_touch_at: dict[GroupId, int] = {}
-        """When a replica was seen last to be up to date or to lead."""
+        self._due_progress: dict[tuple[int, GroupId], bool] = {}
+        """The (connection, group) pairs that are due a progress notification. True = send it now,
+        even if the watches are behind.
+        """
+        self._progress_due_at = 0
+        self._fresh_at: dict[GroupId, int] = {}
+        """When each replica was last seen to be the leader or up to date."""
         self.count = 0
         self._by_user: Counter[int | None] = Counter()
 
-    # --- What the clients want ---
+    # --- Client requests ---
 
     def ask(self, event: WatchesAsked, outbox: Outbox) -> None:
-        """Begins and ends watches of a connection."""
+        """Create and cancel a connection's watches, and record its progress requests."""
         watcher = self._watchers.setdefault(
             event.connection, ConnectionWatches(identity=event.identity)
         )
         for created in event.created:
-            assert created.watch > watcher.newest, "the ids of watches rise"
+            assert created.watch > watcher.newest, "watch ids must increase"
             watcher.newest = created.watch
             refusal = self._refuse(event.connection, watcher, created)
             if refusal is None:
@@ -118,12 +119,12 @@ class WatchManager:
         for number in event.cancelled:
             self._forget(watcher, number)
         for group in event.progress:
-            self._due_marks[event.connection, group] = True
+            self._due_progress[event.connection, group] = True
 
     def _refuse(
         self, connection: int, watcher: ConnectionWatches, created: WatchCreate
     ) -> Error | None:
-        """Why a watch cannot begin. Where its group is not here, the next ``serve`` says so."""
+        """Return why a watch cannot be created, or None. ``serve`` reports a missing group."""
         denied = self._access.refuse_watch(connection, watcher.identity, created)
         if denied is not None:
             return denied
@@ -182,14 +183,14 @@ class WatchManager:
         )
         watches.begin(watch)
         watcher.watches[created.watch] = created.group, watch
-        self._due_marks.setdefault((connection, created.group), False)
+        self._due_progress.setdefault((connection, created.group), False)
         self.count += 1
         self._by_user[watcher.user] += 1
         if not watcher.is_paused:
             watches.join(watch)
 
     def _forget(self, watcher: ConnectionWatches, number: int) -> None:
-        """A watch is over; one that is not there has ended already."""
+        """Remove a watch. Do nothing if it has already ended."""
         known = watcher.watches.pop(number, None)
         if known is not None:
             group, watch = known
@@ -200,10 +201,10 @@ class WatchManager:
                 del self._by_user[watcher.user]
 
     def judge_again(self, outbox: Outbox) -> None:
-        """Once a tick: ends the watches of those who have lost the right to them."""
-        if self._judged_by == self._access.version:
+        """End the watches whose users have lost permission for them. Called once per tick."""
+        if self._checked_version == self._access.version:
             return
-        self._judged_by = self._access.version
+        self._checked_version = self._access.version
         for connection, watcher in self._watchers.items():
             for number, (_, watch) in list(watcher.watches.items()):
                 wanted = watch.watch_filter
@@ -221,7 +222,7 @@ class WatchManager:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Too much waits for this client: its watches stay where they are."""
+        """Park the watches of a client that has too many queued replies."""
         watcher = self._watchers.get(connection)
         if watcher is not None:
             watcher.is_paused = True
@@ -229,7 +230,7 @@ class WatchManager:
                 self._groups[group].park(watch)
 
     def resume(self, connection: int) -> None:
-        """The client has taken what waited for it: its watches go on."""
+        """Resume the watches of a client whose replies have drained."""
         watcher = self._watchers.get(connection)
         if watcher is not None and watcher.is_paused:
             watcher.is_paused = False
@@ -237,7 +238,7 @@ class WatchManager:
                 self._groups[group].join(watch)
 
     def disconnect(self, connection: int) -> None:
-        """The client is gone."""
+        """Remove the watches of a disconnected client."""
         watcher = self._watchers.pop(connection, None)
         if watcher is not None:
             for number in list(watcher.watches):
@@ -246,8 +247,8 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Tells what has happened, as much as a turn may do; ``now`` as the turn has it."""
-        if not self._groups and not self._due_marks:
+        """Deliver events within the turn's budget. `now` is the time of the turn."""
+        if not self._groups and not self._due_progress:
             return
         for group, watches in list(self._groups.items()):
             changes = self._changes(group)
@@ -259,45 +260,45 @@ class WatchManager:
                 changes.ignore()
             if not watches.members:
                 del self._groups[group]
-                self._in_touch_at.pop(group, None)
+                self._fresh_at.pop(group, None)
         if len(self._groups) > 1:
-            # Another one begins each turn, since what a turn may do is shared by all groups.
+            # Rotate the order, because all groups share the turn's budget.
             first = next(iter(self._groups))
             self._groups[first] = self._groups.pop(first)
-        self._mark(now, outbox)
+        self._send_progress(now, outbox)
 
     def is_watched(self, group: GroupId) -> bool:
-        """Whether anybody watches a group here."""
+        """Return whether `group` has watches on this node."""
         return group in self._groups
 
     @property
     def has_work(self) -> bool:
-        """Whether there is more to tell: take another turn."""
+        """Whether events remain to be delivered in another turn."""
         return any(
             (changes := self._changes(group)) is not None and watches.has_work(changes)
             for group, watches in self._groups.items()
         )
 
     def _changes(self, group: GroupId) -> Changes | None:
-        """The events of a group, if its state is here and can be watched."""
+        """Return the event source of `group`, or None if this node cannot serve its watches."""
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.rebuilding:
             return None
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _is_cut_off(self, group: GroupId, now: int) -> bool:
-        """Whether a replica may be so far behind that its watches should go elsewhere.
+        """Return whether the replica may be so stale that its watches should move to another node.
 
-        Silence would look as if nothing happened.
+        Otherwise clients would mistake the silence for an absence of changes.
         """
         silence_ms = self._config.watch_silence_ms_max
-        elapsed = now - self._in_touch_at.setdefault(group, now)
+        elapsed = now - self._fresh_at.setdefault(group, now)
         if elapsed <= silence_ms // 2:
             return False
         replica = self._replicas[group]
         replica.at(now)
         if replica.is_leader or replica.is_fresh(silence_ms // 2):
-            self._in_touch_at[group] = now
+            self._fresh_at[group] = now
             return False
         return elapsed > silence_ms
 
@@ -316,15 +317,12 @@ class WatchManager:
             outbox.watched(watch.connection).events.append((watch.number, events))
         changes.listen()
         if changes.oldest_revision > oldest:
-            # The last events of a quiet watch may be gone: should its client have to go elsewhere,
-            # it must not ask for them again.
-            self._marks_due_at = 0
+            # The last events of an idle watch may now be compacted. Send progress, so that its
+            # client does not request them again when it resumes on another node.
+            self._progress_due_at = 0
 
     def _end(self, group: GroupId, outbox: Outbox) -> None:
-        """This node has nothing to tell of a group, or not any more.
-
-        Its watches end with a reason to go on elsewhere.
-        """
+        """End all watches of `group` with an error that makes clients resume on another node."""
         if self._changes(group) is not None:
             error = _error(TOO_STALE, "this replica is cut off from its leader; ask another one")
         elif group in self._replicas and self._replicas[group].consensus.rebuilding:
@@ -338,46 +336,47 @@ class WatchManager:
         self._forget(self._watchers[watch.connection], watch.number)
         outbox.watched(watch.connection).ended.append((watch.number, error))
 
-    # --- Progress marks ---
+    # --- Progress notifications ---
 
-    def _mark(self, now: int, outbox: Outbox) -> None:
-        """Tells how far they are to all who are due, if they are up to date or have asked.
+    def _send_progress(self, now: int, outbox: Outbox) -> None:
+        """Send progress notifications to the connections that are due one.
 
-        A *progress mark* says that all watches which a connection has in a group have had
-        everything up to a revision. A connection is due for one when a watch has begun, after a
-        compaction, and from time to time; it gets it in the first turn in which they are up to
-        date, behind the events. One that asks gets one at once, however far they are: it wants to
-        know that somebody is there.
+        A notification states that all of a connection's watches in a group have received every
+        event up to a revision. One is due after a watch is created, after a compaction, and
+        periodically. It is sent after the events, in the first turn in which the watches are up to
+        date. A client that requests one gets it immediately, as a liveness check.
         """
-        if now >= self._marks_due_at:
-            self._marks_due_at = now + self._config.watch_progress_interval_ms
+        if now >= self._progress_due_at:
+            self._progress_due_at = now + self._config.watch_progress_interval_ms
             for group, watches in self._groups.items():
                 for watch in watches.members:
-                    self._due_marks.setdefault((watch.connection, group), False)
-        for (connection, group), is_asked in list(self._due_marks.items()):
+                    self._due_progress.setdefault((watch.connection, group), False)
+        for (connection, group), is_asked in list(self._due_progress.items()):
             watcher, changes = self._watchers.get(connection), self._changes(group)
             if watcher is None or changes is None:
-                del self._due_marks[connection, group]
+                del self._due_progress[connection, group]
                 continue
             if watcher.is_paused:
                 continue
             position, newest = watcher.reached(group, changes.next_position)
             if position == changes.next_position:
-                del self._due_marks[connection, group]
+                del self._due_progress[connection, group]
             elif is_asked:
-                self._due_marks[connection, group] = False
+                self._due_progress[connection, group] = False
             else:
                 continue
             outbox.watched(connection).progress[group] = position[0] - 1, newest
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the books do not agree."""
+        """Raise AssertionError if the watch tables are inconsistent."""
         assert self.count == sum(len(one.watches) for one in self._watchers.values())
         for watches in self._groups.values():
             watches.check_invariants()
         for watcher in self._watchers.values():
             for _, watch in watcher.watches.values():
-                assert (watch.watch_group is None) == watcher.is_paused, "who is not paused goes on"
+                assert (watch.watch_group is None) == watcher.is_paused, (
+                    "a watch must be parked exactly when its connection is paused"
+                )
 
 
 def _error(code: ErrorCode, message: str) -> Error:

@@ -1,10 +1,8 @@
-"""Writes that the shell has and has not confirmed, and what must wait for them.
+"""Unconfirmed write-ahead log writes, and the messages and actions that wait for them.
 
-The records of a turn become one numbered Write. The messages that promise what it makes durable,
-and the actions that need it, stay here until the shell says ``Appended``: there is no other way
-out for them. What makes no records of its own, an acknowledgement of entries written earlier, for
-instance, waits with the newest write under way. Writes are confirmed in the order in which they
-were made.
+The records of a turn become one numbered Write. Messages and actions that depend on it stay here
+until the shell reports ``Appended``. Output without records of its own, such as the acknowledgement
+of earlier entries, waits for the newest write in flight. Writes are confirmed in order.
 """
 
 import itertools
@@ -18,7 +16,7 @@ from kvorum_server.replica.outbox import Outbox, SendAfterSync
 
 @dataclass(frozen=True, slots=True)
 class PendingWrite:
-    """One write, what it holds back, and what may be done once it is durable."""
+    """A write in flight, with the messages and actions to release once it is durable."""
 
     number: int
     held: list[SendAfterSync]
@@ -26,38 +24,38 @@ class PendingWrite:
 
 
 class Writes:
-    """The writes of one Host, oldest first."""
+    """A node's writes in flight, oldest first."""
 
     def __init__(self) -> None:
         self._last = 0
-        self._under_way: deque[PendingWrite] = deque()
+        self._in_flight: deque[PendingWrite] = deque()
 
     def __bool__(self) -> bool:
-        """Whether any write is under way."""
-        return bool(self._under_way)
+        """Return whether any write is in flight."""
+        return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Takes over what the turn wants written and what has to wait; None: nothing to write."""
+        """Take the turn's records and held output. Return the Write, or None without records."""
         if outbox.records:
             self._last += 1
-            self._under_way.append(PendingWrite(self._last, outbox.held, outbox.when_durable))
+            self._in_flight.append(PendingWrite(self._last, outbox.held, outbox.when_durable))
             return Write(self._last, tuple(outbox.records))
         if outbox.held or outbox.when_durable:
-            assert self._under_way, "what waits for nothing has left"
-            self._under_way[-1].held.extend(outbox.held)
-            self._under_way[-1].then.extend(outbox.when_durable)
+            assert self._in_flight, "held output needs a write in flight"
+            self._in_flight[-1].held.extend(outbox.held)
+            self._in_flight[-1].then.extend(outbox.when_durable)
         return None
 
     def until(self, number: int) -> Iterator[PendingWrite]:
-        """Those up to this number."""
-        return itertools.takewhile(lambda write: write.number <= number, self._under_way)
+        """Iterate over the pending writes up to `number`."""
+        return itertools.takewhile(lambda write: write.number <= number, self._in_flight)
 
     def confirm(self, number: int) -> Iterator[PendingWrite]:
-        """All writes up to this number are durable: they and what waited for them, in order."""
-        while self._under_way and self._under_way[0].number <= number:
-            yield self._under_way.popleft()
+        """Remove and yield, in order, the writes up to `number`, which are now durable."""
+        while self._in_flight and self._in_flight[0].number <= number:
+            yield self._in_flight.popleft()
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the numbers are out of order."""
-        numbers = [write.number for write in self._under_way]
+        """Raise AssertionError if the write numbers are not consecutive."""
+        numbers = [write.number for write in self._in_flight]
         assert numbers == list(range(self._last - len(numbers) + 1, self._last + 1))

@@ -1,1 +1,1 @@
-"""Where things are: the catalog (group 0), which every node holds a replica of."""
+"""The catalog (group 0), which is replicated on every node, and the placement of replicas."""

@@ -1,9 +1,9 @@
-"""The bootstrap record of a cluster: made once, kept for ever by every initial node.
+"""The bootstrap record of a cluster. It is created once, and every initial node keeps it.
 
-The first-named node of ``initial_cluster`` waits until every initial node has said hello and
-reported itself fresh, then makes it; each fresh node persists it before it does anything else and
-never replaces it. A machine that lost its disk comes back fresh, under a new identity, meets peers
-that have a bootstrap record, and is refused: it cannot vote as its old self.
+The first node in ``initial_cluster`` creates the record after all initial nodes have connected and
+reported an empty data directory. Each of them stores it before doing anything else and never
+replaces it. A node that lost its disk returns with a new identity. Its peers already have a
+bootstrap record and reject it, so it cannot vote as the old node.
 """
 
 import dataclasses
@@ -36,7 +36,7 @@ CLUSTER_SETTINGS = (
     "transaction_outcome_retention_ms",
     "transactions_max",
 )
-"""Options that the state machine obeys when it applies an entry."""
+"""Options that affect how the state machine applies an entry."""
 
 
 def make_bootstrap(
@@ -55,15 +55,14 @@ def make_bootstrap(
     users: BackupUsers | None = None,
     level: int = 0,
 ) -> Bootstrap:
-    """The bootstrap record of a cluster of ``members``, (name, address) in their order. Nodes have
-    no zone and a weight of 1 unless ``zones`` and ``weights`` name them. ``users`` are those of a
-    backup that the cluster is made from. ``level`` is the feature level that it starts at.
+    """Return the bootstrap record for `members`, an ordered tuple of (name, address).
 
-    It also fixes how the cluster agrees (protocol, write quorum), and the options that change what
-    applying an entry does (``CLUSTER_SETTINGS``).
+    A node that is not in `zones` or `weights` has no zone and a weight of 1. `users` come from the
+    backup that the cluster is restored from, if any. `level` is the initial feature level. The
+    record also fixes the protocol, the write quorum and the ``CLUSTER_SETTINGS``.
 
-    Raises ConfigError when there are fewer nodes than replicas of a partition, or when the write
-    quorum or the number of partitions cannot be.
+    Raises ConfigError if there are fewer nodes than `replicas`, or if the write quorum or the
+    number of partitions is invalid.
     """
     if partitions > UINT32_MAX:
         raise ConfigError(f"partitions is {partitions}; no cluster can have so many, choose fewer")
@@ -72,9 +71,9 @@ def make_bootstrap(
             f"replicas is {replicas}, but initial_cluster names {len(members)} nodes; "
             f"name more nodes or set --replicas {len(members)}"
         )
-    flaw = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
-    if flaw:
-        raise ConfigError(flaw)
+    problem = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
+    if problem:
+        raise ConfigError(problem)
     return Bootstrap(
         cluster_id=cluster_id,
         members=[
@@ -112,12 +111,12 @@ def common_level(hellos: Iterable[PeerHello]) -> int:
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
-    """The options of a node, with those that must be equal everywhere as its cluster has them.
+    """Return `config` with the ``CLUSTER_SETTINGS`` from the bootstrap record.
 
-    Replicas that apply the same entry under different limits would end in different states, so what
-    the founding node had is part of the bootstrap record and wins over what a node is told later. A
-    setting that the bootstrap record does not name has its default. A ``session_window`` that no
-    client can be told is the largest that one can: no session was ever opened under it.
+    Replicas that apply an entry under different limits would diverge, so the values of the
+    bootstrapping node override each node's own. A setting that is missing from the record has its
+    default. ``session_window`` is capped at the largest value that can be sent to a client; no
+    session could ever be opened with a larger one.
 
     >>> told = Config(session_window=7, tick_ms=10)
     >>> effective = with_cluster_settings(told, Bootstrap(settings={"session_window": 64}))
@@ -133,10 +132,9 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
 
 
 def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """A line for each option that a node was given and its cluster has otherwise, for its life,
-    and for each of the cluster's own that cannot be obeyed.
+    """Return a warning for each option that the cluster overrides and each capped setting.
 
-    A default counts as not given: most nodes are told nothing of these options.
+    An option at its default counts as not set, because most nodes do not set these options.
 
     >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
     ['leases_max is 9, but this cluster was founded with 2 and keeps it for its life']
@@ -158,8 +156,7 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
 
 
 def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str:
-    """Why a bootstrap record cannot be the birth of a cluster; empty when it can. For records
-    that others have made.
+    """Return why a bootstrap record from another source is invalid, or an empty string.
 
     >>> flaw_in(Bootstrap(partitions=1, replicas=2), ["raft"])
     'it names 0 nodes for 2 replicas of 1 partitions'
@@ -180,15 +177,15 @@ def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str:
 
 
 def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
-    """How a cluster agrees, by option, as its operator would write it."""
+    """Return the cluster's consensus options, formatted as an operator would write them."""
     return {"consensus": bootstrap.protocol, "write_quorum": str(bootstrap.write_quorum)}
 
 
 def choices_told(config: Config, *, founds: bool) -> dict[str, str]:
-    """What a node was told of how its cluster agrees.
+    """Return the consensus options that are set in `config`.
 
-    Who was told nothing takes what the cluster has. The node that ``founds`` it has nobody to ask:
-    its defaults count.
+    A node accepts the cluster's value for an option that is not set. If the node bootstraps the
+    cluster (`founds`), its defaults count as set.
 
     >>> choices_told(Config(write_quorum=2), founds=False)
     {'write_quorum': '2'}
@@ -202,15 +199,15 @@ def choices_told(config: Config, *, founds: bool) -> dict[str, str]:
 
 
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
-    """The first configuration of every group.
+    """Return the initial configuration of every group.
 
-    The catalog lives on all nodes, with at most five voters; a partition on ``replicas`` of them,
-    the preferred leader first. The write quorum is for partitions: who the members are is decided
-    by majorities.
+    The catalog is on all nodes, with at most five voters. A partition is on ``replicas`` nodes,
+    with the preferred leader first. The write quorum applies only to partitions; the catalog always
+    uses majorities.
 
-    They are a function of the bootstrap record, so that all nodes create the same replicas without
-    talking about it. One partition, as any small cluster has, is on the first-named nodes; several
-    are spread by the ring (``ring.py``).
+    The result depends only on the bootstrap record, so all nodes create the same replicas without
+    coordination. A single partition is placed on the first nodes; several are spread by the ring
+    (see ``ring.py``).
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
     >>> groups = initial_configurations(Bootstrap(members=members, partitions=1, replicas=2))

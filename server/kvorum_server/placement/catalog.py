@@ -1,10 +1,9 @@
-"""The state machine of group 0: the members of the cluster, where replicas shall be, the level, and
-who may do what.
+"""The state machine of group 0: cluster members, placements, the feature level and accounts.
 
-The catalog begins as the cluster's bootstrap record and changes by commands of operators and nodes.
-What these do to the tables is in ``roster.py`` and ``auth/accounts.py``; here are admission, the
-log, the rows and the queries. All commands are idempotent, so the catalog needs no sessions: a
-command that names one is refused.
+The catalog starts from the bootstrap record and is changed by commands from operators and nodes.
+``roster.py`` and ``auth/accounts.py`` implement those changes; this module handles admission,
+apply, rows and queries. All commands are idempotent, so the catalog has no sessions and rejects
+commands that use one.
 """
 
 import struct
@@ -54,7 +53,7 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""Where rights count, the longest time between two entries."""
+"""The maximum interval between two entries while auth is enabled."""
 
 BOOTSTRAP_FIRST_LEVEL = 5
 """The lowest level at which every supporting release reads ``Bootstrap.level``."""
@@ -62,16 +61,16 @@ BOOTSTRAP_FIRST_LEVEL = 5
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
 """Commands that describe a node and therefore need its name and address."""
 
-_OF_USERS = frozenset(
+_USER_COMMANDS = frozenset(
     field.name
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
     if field.number >= Submission.ADD_USER_FIELD_NUMBER
 )
-"""Commands that change users, roles and what counts of them."""
+"""Commands that change users, roles or auth settings."""
 
 
 class CatalogMachine:
-    """The StateMachine of group 0, resting on the rows of one space."""
+    """The StateMachine of group 0, stored in the rows of one space."""
 
     def __init__(
         self,
@@ -83,11 +82,11 @@ class CatalogMachine:
         quorum_without: Callable[[NodeId], str] = lambda _: "",
         unguarded: Callable[[], str] = lambda: "",
     ) -> None:
-        """Reads the rows of the space; where there are none, writes those of the bootstrap record.
+        """Load the rows of `space`, or initialize them from `bootstrap` if there are none.
 
-        ``quorum_without`` says why the cluster could not do without a node now, empty when it
-        could, and ``unguarded`` why rights would not keep anybody out; they are asked at admission
-        only. Raises NewerFormat or DamagedRows when the rows cannot be used.
+        `quorum_without` returns why a node cannot be removed now, and `unguarded` returns why auth
+        cannot be enabled; both return an empty string if there is no obstacle. They are called only
+        at admission. Raises NewerFormat or DamagedRows if the rows cannot be read.
         """
         self._space = space
         self._overlay = overlay
@@ -112,7 +111,7 @@ class CatalogMachine:
         """Whether tokens of an old password are valid again. Neither field is replicated."""
         self.effort = 0
         self.hash_due = False
-        """Whether the entry that was applied last asks for a hash of the state."""
+        """Whether the last applied entry requests a hash of the state."""
         self._meta, self._level, self.roster, self.accounts = self._load()
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
@@ -120,22 +119,24 @@ class CatalogMachine:
         return []
 
     def lease_keys(self, _: int) -> int:
-        """The catalog knows no leases."""
+        """Return 0, because the catalog has no leases."""
         return 0
 
     def keys_of_lease(self, _: int) -> Iterable[bytes]:
-        """Nor their keys."""
+        """Return no keys, because the catalog has no leases."""
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Refuses everything that is no command of the catalog, values that are too long, and the
-        removal of a node without which no quorum would be left at present.
+        """Return an error if `submission` must not enter the log, else None.
+
+        Rejects non-catalog commands, oversized requests and removals that would lose a quorum.
         """
         if submission.ByteSize() > self._config.request_bytes_max:
             limit = self._config.request_bytes_max
             return Error(
                 code=ErrorCode.LIMIT_EXCEEDED,
-                message=f"the request has {submission.ByteSize()}; request_bytes_max is {limit}",
+                message=f"the request has {submission.ByteSize()} bytes; request_bytes_max is "
+                f"{limit}",
             )
         arm = submission.WhichOneof("command")
         if arm is None:
@@ -143,7 +144,9 @@ class CatalogMachine:
         if arm not in CATALOG_COMMANDS and arm != "hash_state":
             return _invalid(f"{arm} is a command of a partition, not of the catalog (group 0)")
         if arm == "recover_cluster":
-            return _invalid("only `kvorum-server recover` does that, to a stopped node")
+            return _invalid(
+                "recover_cluster can only be run by `kvorum-server recover` on a stopped node"
+            )
         if submission.session or submission.HasField("request"):
             return _invalid("the catalog has no sessions: its commands are idempotent")
         if arm in _NAMED:
@@ -153,12 +156,12 @@ class CatalogMachine:
         if arm in ("set_member", "join_member") and not getattr(submission, arm).identity:
             return _invalid("a member needs an identity")
         if arm == "remove_member":
-            return self._judge_removal(submission.remove_member.name)
-        return self._judge_users(submission) if arm in _OF_USERS else None
+            return self._admit_removal(submission.remove_member.name)
+        return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
 
-    def _judge_users(self, submission: Submission) -> Error | None:
+    def _admit_user_command(self, submission: Submission) -> Error | None:
         if submission.HasField("set_token_key"):
-            return _invalid("only the nodes of the cluster give this command")
+            return _invalid("this command is internal; only cluster nodes may send it")
         if submission.HasField("rotate_token_key") and self._level < KEY_ROTATION_LEVEL:
             return _invalid(
                 f"rotating the key requires feature level {KEY_ROTATION_LEVEL}, but this cluster "
@@ -181,7 +184,7 @@ class CatalogMachine:
             return _invalid(f"rights cannot count yet: {reason}") if reason else None
         return None
 
-    def _judge_removal(self, name: str) -> Error | None:
+    def _admit_removal(self, name: str) -> Error | None:
         member = self.roster.named(name)
         is_only_expected = self._level >= EXPECTED_FIRST_LEVEL and name in self.roster.expected
         if member is None or member.leaving_since or is_only_expected:
@@ -192,9 +195,9 @@ class CatalogMachine:
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Applies the next entry; one encoded Result for each submission."""
-        assert entry.index == self._meta.index + 1, "entries are applied in order, each once"
-        assert entry.stamp >= self._meta.stamp, "log time never goes back"
+        """Apply the next entry and return one encoded Result per submission."""
+        assert entry.index == self._meta.index + 1, "entries must be applied in order, exactly once"
+        assert entry.stamp >= self._meta.stamp, "log time must not decrease"
         results: list[bytes] = []
         self.hash_due = False
         if entry.kind is EntryKind.COMMANDS:
@@ -211,7 +214,7 @@ class CatalogMachine:
         return results
 
     def _execute(self, submission: Submission, index: int) -> Error | None:
-        """One command; why it was refused, None when it is done."""
+        """Run one command. Return its error, or None on success."""
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
@@ -228,7 +231,7 @@ class CatalogMachine:
                 code=ErrorCode.MALFORMED,
                 message="the submission has no command that the catalog knows",
             )
-        if arm in _OF_USERS:
+        if arm in _USER_COMMANDS:
             return self._change_users(submission, index)
         before = dict(self._rows(self.roster))
         try:
@@ -280,7 +283,7 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """There may be thousands of users. Messages that have not changed are the same objects."""
+        """Write only the changed messages, detected by identity, as there may be thousands."""
         for name in before.keys() - after.keys():
             self._overlay.delete(self._key(table, name.encode()))
         for name, message in after.items():
@@ -289,7 +292,7 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """What a command does to the roster; raises Refused."""
+        """Apply a command to the roster. Raises CatalogRejection."""
         roster = self.roster
         match submission.WhichOneof("command"):
             case "set_member":
@@ -322,7 +325,7 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """A known node describes itself."""
+        """Update a member from its own description."""
         member = self.roster.members.get(described.identity)
         if member is None:
             raise CatalogRejection(f"{described.identity:016x} is no member of this cluster")
@@ -338,10 +341,10 @@ class CatalogMachine:
         member.weight = described.weight
 
     def _raise_level(self, command: RaiseLevel) -> Error | None:
-        """Raise the level if every member supports it; a level already reached changes nothing.
+        """Raise the level if every member supports it. A level already reached changes nothing.
 
-        The level goes up, never down: from then on entries may mean what an older program cannot
-        know.
+        The level never decreases, because the log may then contain entries that older releases
+        cannot apply.
         """
         if command.level < self._level:
             return None
@@ -357,7 +360,7 @@ class CatalogMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """The members and the level, or the users and their roles."""
+        """Return the members and the feature level, or the users and roles."""
         result = Result()
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
@@ -385,25 +388,25 @@ class CatalogMachine:
         return result
 
     def members(self) -> list[MemberInfo]:
-        """All members, by identity; those that are leaving included."""
+        """Return all members, including leaving ones, sorted by identity."""
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
-        """Where replicas of a group shall be."""
+        """Return the desired placement of the replicas of `group`."""
         return self.roster.placements[group]
 
     @property
     def level(self) -> int:
-        """The feature level under which leaders propose."""
+        """The feature level at which leaders propose entries."""
         return self._level
 
-    # --- Upkeep ---
+    # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Where rights count, now and then a command that changes nothing.
+        """Return a periodic no-op command while auth is enabled, to record the log time.
 
-        Tokens end at a log time, and a disk has only that of the last entry: from there a cluster
-        goes on that was stopped, and from there counts ``kvorum-server token``.
+        Tokens expire in log time, and only the stamp of the last entry is stored. A restarted
+        cluster and ``kvorum-server token`` both continue from that stamp.
         """
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]
@@ -412,15 +415,15 @@ class CatalogMachine:
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """The catalog takes part in no transaction."""
+        """Return no requests, because the catalog takes no part in transactions."""
         return ()
 
     def collect_garbage(self) -> bool:
-        """Nothing is left behind."""
+        """Return False, because the catalog has no obsolete rows."""
         return False
 
     def status(self) -> MachineStatus:
-        """Where the catalog stands here; it has no revisions, sessions or leases."""
+        """Return the catalog's status. It has no revisions, sessions or leases."""
         return MachineStatus(
             applied_index=self._meta.index,
             applied_term=self._meta.term,
@@ -432,16 +435,16 @@ class CatalogMachine:
         )
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say; raises AssertionError if not."""
+        """Raise AssertionError if memory differs from the rows."""
         meta, level, roster, accounts = self._load()
-        assert meta == self._meta, "memory is at the rows' place"
-        assert level == self._level, "the level is that of its row"
-        assert roster == self.roster, "the roster is that of the rows"
-        assert accounts == self.accounts, "the users are those of the rows"
+        assert meta == self._meta, "the meta row is stale"
+        assert level == self._level, "the level differs from its row"
+        assert roster == self.roster, "the roster differs from the rows"
+        assert accounts == self.accounts, "the accounts differ from the rows"
         roster.check_invariants()
         accounts.check_invariants()
         supported = min((member.supported_level for member in self.members()), default=level)
-        assert supported >= level, "every member supports the level"
+        assert supported >= level, "a member does not support the level"
 
     # --- Rows ---
 
@@ -449,11 +452,7 @@ class CatalogMachine:
         return table_prefix(self._space, table) + suffix
 
     def _rows(self, roster: Roster) -> Iterator[tuple[bytes, bytes]]:
-        """A roster as rows.
-
-        There is one for each member, expected member, placement and report, and the level beside
-        them.
-        """
+        """Yield one row per member, expected member, removed member, placement and report."""
         tables: list[tuple[Table, list[tuple[bytes, Message]]]] = [
             (Table.MEMBER, [(_IDENTITY.pack(i), m) for i, m in roster.members.items()]),
             (Table.EXPECTED_MEMBER, [(n.encode(), e) for n, e in roster.expected.items()]),
@@ -466,7 +465,7 @@ class CatalogMachine:
                 yield self._key(table, suffix), message.SerializeToString(deterministic=True)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Writes what a command has changed; there are a few dozen rows at most."""
+        """Write the difference between two sets of roster rows, which are small."""
         for key in before.keys() - after.keys():
             self._overlay.delete(key)
         for key, row in after.items():
@@ -474,9 +473,9 @@ class CatalogMachine:
                 self._overlay.put(key, row)
 
     def _load(self) -> tuple[MetaRow, int, Roster, AccountTable]:
-        """What the rows say."""
+        """Load the catalog's state from the rows."""
         row = self._overlay.get(self._meta_key)
-        assert row is not None, "the bootstrap record was written"
+        assert row is not None, "the meta row is missing"
         meta = MetaRow.decode(self._space, row)
         level_row = self._overlay.get(self._level_key)
         level = INITIAL_LEVEL if level_row is None else _LEVEL.unpack(level_row)[0]
@@ -526,7 +525,7 @@ def _invalid(message: str) -> Error:
 
 
 def _parse(payload: bytes) -> Sequence[Submission]:
-    """A payload that is no batch holds no commands: every replica finds the same."""
+    """Parse `payload`. A malformed payload has no commands, on every replica alike."""
     try:
         return parse_batch(payload)
     except DecodeError:

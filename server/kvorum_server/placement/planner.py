@@ -1,9 +1,10 @@
-"""Desired minus actual: the next few changes of who holds which partition.
+"""Plans the next placement changes from the difference between desired and actual state.
 
-The leader of the catalog asks at its ticks, when there are several partitions. The ring says which
-nodes *should* hold a group (``ring.py``), its placement which nodes *shall*, the last report which
-*do*. The answer is a few commands that bring placements nearer to the ring; the leaders of the
-groups follow them (``reconcile.py``), and their reports make room for the next commands.
+In a cluster with several partitions, the catalog leader runs the planner periodically. The ring
+gives the ideal nodes of a group (see ``ring.py``), the placement gives its assigned nodes, and the
+latest report gives its actual nodes. The planner returns a few commands that move placements
+towards the ring. Group leaders follow them (see ``reconcile.py``), and their reports allow the next
+commands.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -14,20 +15,20 @@ from kvorum_server.placement.roster import Roster
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 Aims = Mapping[GroupId, Sequence[NodeId]]
-"""The nodes that should hold each group, the preferred leader first."""
+"""The nodes that should hold each group, with the preferred leader first."""
 
 
 def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
-    """The nodes that partitions are spread over, by identity.
+    """Return the nodes to spread partitions over, ordered by identity.
 
-    ``able`` are those that can be given something: they are connected and have room on their disks.
-    ``lost`` are those that have been away for too long.
+    `able` are the nodes that are connected and have free disk space. `lost` are those that have
+    been absent for too long.
 
-    A member that is leaving, draining or lost shall hold nothing in the end. One that is merely
-    away, or has a full disk, keeps what it has and gets nothing new: a restart moves no data. Where
-    too few nodes would be left, everybody keeps everything.
+    A leaving, draining or lost member should end up with no replicas. A member that is briefly
+    absent or has a full disk keeps its replicas but gets no new ones, so a restart moves no data.
+    If too few nodes would remain, all nodes keep their replicas.
     """
     holders = {identity for group in _partitions(roster) for identity in _voters(group)}
     staying: list[RingNode] = []
@@ -54,9 +55,7 @@ def ring_nodes(
 
 
 def aims_of(roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int) -> Aims:
-    """Where the ring would have the partitions, with as few moves as possible from where they
-    shall be now.
-    """
+    """Return the ring's assignment, with as few moves as possible from the current placements."""
     present = {placement.group: _voters(placement) for placement in _partitions(roster)}
     return place(present, nodes, partitions=partitions, replicas=replicas)
 
@@ -69,17 +68,17 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """The commands to propose now; at most ``moves_max`` groups change their members at once.
+    """Return the commands to propose now, so that at most `moves_max` groups are moving.
 
-    Groups that have to leave a node come first. A group that changes is left alone until it has
-    changed, unless one of its places has become impossible. One that has no quorum connected cannot
-    change; it waits for its nodes and holds nobody up.
+    Groups that must leave a node come first. A moving group is not changed again unless one of its
+    target nodes has become unusable. A group without a connected quorum is skipped and does not
+    count towards the limit.
 
-    A placement always has all its seats, so nobody goes while there is nobody to come, and a group
-    lets nobody go before the newcomer has caught up.
+    A placement always keeps its full number of seats, so no replica is removed without a
+    replacement. The group itself waits until the replacement has caught up.
 
-    Nothing is remembered: a new leader reads the same tables and goes on. The commands name the
-    version of the placement that they change, so that of two leaders one changes nothing.
+    The planner is stateless, so a new leader continues from the same tables. Each command names the
+    placement version that it changes, so only one of two competing commands takes effect.
     """
     possible = {node.identity for node in nodes}
     learners = [
@@ -87,7 +86,7 @@ def next_changes(
         for identity, member in sorted(roster.members.items())
         if member.learner and not member.leaving_since and not member.draining
     ]
-    under_way = 0
+    moving = 0
     free: list[PlaceGroup] = []
     urgent: list[PlaceGroup] = []
     useful: list[PlaceGroup] = []
@@ -98,24 +97,24 @@ def next_changes(
         voters, aim = _voters(placement), aims[placement.group]
         is_possible = possible.issuperset(voters)
         is_settled = _is_settled(placement, report)
-        under_way += not is_settled
+        moving += not is_settled
         seats = [Seat(identity=identity, voter=True) for identity in aim]
         seats += [Seat(identity=identity) for identity in learners]
         if _members(seats) == _members(placement.seats) or (is_possible and not is_settled):
             continue
         if len(aim) < len(voters):
-            continue  # Whoever could take the place of one who goes is away.
+            continue  # no replacement node is available
         newcomers = {seat.identity for seat in seats}.difference(report.voters, report.learners)
         change = PlaceGroup(group=placement.group, version=placement.version, seats=seats)
         if not newcomers or not is_settled:
             free.append(change)
         else:
             (useful if is_possible else urgent).append(change)
-    return free + (urgent + useful)[: max(0, moves_max - under_way)]
+    return free + (urgent + useful)[: max(0, moves_max - moving)]
 
 
 def _partitions(roster: Roster) -> list[Placement]:
-    """The placements of all groups but the catalog, in their order."""
+    """Return the placements of all groups except the catalog, in group order."""
     return [place for group, place in sorted(roster.placements.items()) if group != CATALOG_GROUP]
 
 
@@ -132,7 +131,7 @@ def _has_quorum(report: GroupReport, connected: Collection[NodeId]) -> bool:
 
 
 def _is_settled(placement: Placement, report: GroupReport) -> bool:
-    """Whether the group has followed its placement."""
+    """Return whether the group's reported members match its placement."""
     return report.version >= placement.version and sorted(_members(placement.seats)) == sorted(
         [(voter, True) for voter in report.voters] + [(one, False) for one in report.learners]
     )

@@ -1,10 +1,8 @@
-"""Which nodes hold which partition: consistent hashing with virtual nodes, weights, failure domains
-and bounded load.
+"""Assigns partitions to nodes by consistent hashing, with weights, zones and bounded load.
 
-Every node has ``POINTS`` points on a ring of 2^64 tokens, and every partition lies where its first
-token is. Going clockwise from there one meets the nodes in an order of their own, and the first of
-them hold the replicas. When a node comes or goes, these orders stay as they are but for that one
-node, so little moves.
+Every node has ``POINTS`` virtual nodes on a ring of 2^64 tokens, and each partition is located at
+its first token. Walking clockwise from there orders the nodes, and the first ones hold the
+replicas. Adding or removing a node leaves the order of the others unchanged, so few replicas move.
 """
 
 from bisect import bisect_left
@@ -22,34 +20,33 @@ from kvorum_server.types import GroupId, NodeId
 POINTS = 128
 
 APART = 1.000001
-"""Loads differ by more than this before a replica moves: by one, and by what rounding may add."""
+"""A replica moves only if loads differ by more than this: one, plus a rounding tolerance."""
 
 _DIGEST = Struct(">8Q")
 
 Move = tuple[GroupId, NodeId, NodeId]
-"""What goes, from whom, to whom."""
+"""(group, source node, target node)."""
 
 K = TypeVar("K")
 
 
 @dataclass(frozen=True, slots=True)
 class RingNode:
-    """A node as the ring sees it; ``number`` is what its points are made of."""
+    """A node on the ring. Its points are derived from ``number``."""
 
     identity: NodeId
     number: int
     zone: str = ""
     weight: int = 1
     accepts: bool = True
-    """Whether it can be given something; if not, it keeps what it has."""
+    """Whether the node can take new replicas. If not, it keeps those that it has."""
 
 
 @cache
 def points_of(number: int) -> tuple[int, ...]:
-    """The tokens at which a node stands, in order.
+    """Return the sorted ring tokens of the node with the ring number `number`.
 
-    They are made of a small *ring number* and of nothing else. Who replaces a node takes over its
-    number, and with it everything that the ring would give to the old one.
+    A replacement node inherits the old node's number, and therefore its position on the ring.
 
     >>> len(points_of(1)), points_of(1) == tuple(sorted(points_of(1)))
     (128, True)
@@ -59,14 +56,14 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """How far it is from a token to a node, clockwise; twice the weight makes it half as far."""
+    """Return the clockwise distance from `token` to `node`, divided by the node's weight."""
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
     return (point - token) % TOKENS / node.weight
 
 
 def share_out(total: float, weights: Mapping[K, int], room: Mapping[K, float]) -> dict[K, float]:
-    """``total`` by weight, but to nobody more than there is room for.
+    """Divide `total` by `weights`, giving no key more than its capacity in `room`.
 
     >>> share_out(12, {"a": 1, "b": 1, "c": 4}, {"a": 6, "b": 6, "c": 6})
     {'c': 6, 'a': 3.0, 'b': 3.0}
@@ -91,22 +88,20 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """The nodes that shall hold each group of ``present``, the preferred leader first.
+    """Return the nodes that should hold each group of `present`, preferred leader first.
 
-    ``present`` says who holds them now; what others than ``nodes`` hold finds a new place. Where
-    there are fewer nodes than ``replicas``, all of them hold everything.
+    `present` gives the current holders. Replicas on nodes that are not in `nodes` are reassigned.
+    With fewer nodes than `replicas`, every node holds every group.
 
-    Chance alone would load some nodes half as much again as others, so the load is *bounded*. Each
-    node has a fair share, by weight; nobody is given more than that, and then single replicas go
-    from the fullest node to the emptiest as long as the two are more than one apart. What is held
-    at ``present`` stays where it can: a newcomer gets its share from the others, and nothing moves
-    between those.
+    Hashing alone would give some nodes 50% more load than others, so the load is *bounded*. Each
+    node has a fair share by weight and is filled only up to it. Single replicas then move from the
+    fullest node to the emptiest while the two differ by more than one. Existing replicas stay where
+    possible: a new node takes its share from the others, and nothing moves among those. Preferred
+    leaders are balanced in the same way.
 
-    A node holds a partition once; who does not accept anything gets nothing. The result is a
-    function of the values that go in, whatever their order: all nodes of a new cluster find the
-    same.
-
-    The preferred leaders are spread in the same way.
+    A node holds a partition at most once, and a node that does not accept replicas gets no new
+    ones. The result is deterministic and independent of input order, so all nodes of a new cluster
+    compute the same one.
 
     >>> nodes = [RingNode(identity=10 * number, number=number) for number in (1, 2, 3)]
     >>> first = place({1: (), 2: (), 3: ()}, nodes, partitions=3, replicas=2)
@@ -123,7 +118,9 @@ def place(
 
 
 class _Layout:
-    """Who holds what, while it is worked out; the first of ``held`` is the preferred leader."""
+    """The assignment being computed. The first node in each ``held`` list is the
+    preferred leader.
+    """
 
     def __init__(
         self,
@@ -155,11 +152,11 @@ class _Layout:
         self._shares = self._fair_shares()
 
     def _fair_shares(self) -> dict[NodeId, float]:
-        """How many replicas each accepting node should hold: by zone, then by weight.
+        """Return how many replicas each accepting node should hold, by zone and then by weight.
 
-        As few replicas of a partition as possible are in one zone (failure domain): one, while
-        there are enough zones. Where zones are of unequal size, that alone may decide how much a
-        node has to hold; weights share out what zones leave to them.
+        A zone (failure domain) gets as few replicas of a partition as possible: one, if there are
+        enough zones. With zones of unequal size, that alone may determine a node's load. Weights
+        divide whatever the zone constraint leaves open.
         """
         every = len(self.held)
         room = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
@@ -179,7 +176,7 @@ class _Layout:
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
-        """Whether a node may hold a group, as far as the other holders are concerned."""
+        """Return whether `node` may hold `group`, given the other holders and their zones."""
         held = self.held[group]
         if node.identity in held:
             return False
@@ -192,30 +189,28 @@ class _Layout:
     # --- Replicas ---
 
     def fill(self) -> None:
-        """Gives every group as many holders as it shall have: those next on the ring that have
-        room.
-        """
+        """Fill each group's missing replicas with the nearest nodes that have capacity."""
         for group, held in self.held.items():
             if len(held) == self._replicas:
                 continue
             free = [node for node in self._accepting if node.identity not in held]
             free.sort(key=lambda node: self._distance(group, node))
             while free and len(held) < self._replicas:
-                node = min(free, key=lambda node: self._reluctance(group, node))
+                node = min(free, key=lambda node: self._penalty(group, node))
                 free.remove(node)
                 held.append(node.identity)
                 self._groups[node.identity].add(group)
 
-    def _reluctance(self, group: GroupId, node: RingNode) -> tuple[bool, bool]:
+    def _penalty(self, group: GroupId, node: RingNode) -> tuple[bool, bool]:
         is_full = len(self._groups[node.identity]) >= self._shares[node.identity]
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """How much more than its share each node holds."""
+        """Return how many replicas each node holds beyond its share."""
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
     def option(self, source: NodeId, target: NodeId, but: Collection[GroupId]) -> GroupId | None:
-        """The group that ``target`` may hold instead of ``source`` and is next to on the ring."""
+        """Return the group nearest to `target` that can move there from `source`, or None."""
         node = self._nodes[target]
         options = [
             group
@@ -225,7 +220,7 @@ class _Layout:
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def move(self, group: GroupId, source: NodeId, target: NodeId) -> None:
-        """``target`` holds a group instead of ``source``."""
+        """Move the replica of `group` from `source` to `target`."""
         held = self.held[group]
         held[held.index(source)] = target
         self._groups[source].remove(group)
@@ -234,7 +229,7 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """How many more groups than its share each node is to lead."""
+        """Return how many groups each node is to lead beyond its share."""
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
             for leader in held[:1]:
@@ -250,7 +245,7 @@ class _Layout:
     def option_to_lead(
         self, source: NodeId, target: NodeId, but: Collection[GroupId]
     ) -> GroupId | None:
-        """The group that ``target`` may lead instead of ``source`` and is next to on the ring."""
+        """Return the group nearest to `target` that it can lead instead of `source`, or None."""
         node = self._nodes[target]
         options = [
             group
@@ -260,7 +255,7 @@ class _Layout:
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def lead(self, group: GroupId, _: NodeId, target: NodeId) -> None:
-        """``target`` becomes the preferred leader."""
+        """Make `target` the preferred leader of `group`."""
         held = self.held[group]
         held.remove(target)
         held.insert(0, target)
@@ -271,7 +266,7 @@ def _level(
     option: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
-    """Moves single groups from the fullest nodes to the emptiest until all are about even."""
+    """Move single groups from the fullest nodes to the emptiest until the load is even."""
     while chain := _next_chain(excess, option):
         for step in chain:
             move(*step)
@@ -283,8 +278,10 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     option: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """The shortest way to bring something from a full node to an empty one: mostly one move, and
-    more where the full one has nothing that the empty one may hold. No group moves twice in it.
+    """Return the shortest chain of moves from an overloaded node to an underloaded one.
+
+    This is usually one move. It is longer if the first node has no group that the last may hold. No
+    group moves twice in a chain.
     """
     by_load = sorted(excess, key=lambda node: excess[node])
     for source in reversed(by_load):

@@ -1,7 +1,6 @@
-"""Who belongs to the cluster, who is expected, who leaves, and where replicas shall be.
+"""The catalog's tables of members and placements, and the rules for changing them.
 
-These are the tables of the catalog and the rules by which commands change them; the rows, the log
-and the queries are ``catalog.py``.
+Rows, apply and queries are in ``catalog.py``.
 """
 
 from collections.abc import Iterable, Iterator
@@ -26,30 +25,31 @@ from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 INITIAL_LEVEL = 1
-"""What every program that can read a bootstrap record supports."""
+"""The level supported by every release that can read a bootstrap record."""
 
 EXPECTED_FIRST_LEVEL = 2
-"""Before, both went: the one that was expected, and the healthy member that it was to replace."""
+"""From this level on, removing a name with a pending replacement only cancels the replacement.
+Below it, the existing member is removed too.
+"""
 
 MEMBERS_MAX = 64
 VOTERS_MAX = 7
-"""More voters make every write slower and the cluster hardly safer."""
+"""More voters slow down every write and add little safety."""
 
 
 @dataclass(slots=True)
 class Roster:
-    """The tables. Methods change them or raise Refused and leave them as they were.
+    """The membership tables. A method either changes them or raises CatalogRejection.
 
-    A node comes and goes in steps, each of them one command:
+    A node passes through these states, with one command per step:
 
-    *   **expected**: an operator said that a node of this name may join (``add``, ``replace``).
-    *   **member**: it said hello with an identity of its own (``join``). It gets its *seats*: in
-        every group, or, if it replaces somebody, where that one had them.
-    *   **leaving**: an operator removed or replaced it. Its seats outside the catalog go at once;
-        the leaders of the groups then change their members (``reconcile.py``) and report what they
-        are. When no group but the catalog names it any more, its seat in the catalog goes as well,
-        so that a node has a catalog as long as it has data.
-    *   **removed**: no group names it. Its identity never comes back.
+    * **expected**: an operator has allowed a node of this name to join (``add``, ``replace``).
+    * **member**: the node has connected with its identity (``join``). It gets a *seat* in every
+      group or, if it is a replacement, in the groups of the old node.
+    * **leaving**: an operator has removed or replaced it. It loses its seats outside the catalog,
+      and the group leaders reconfigure (see ``reconcile.py``) and report their members. It loses
+      its catalog seat last, so that a node has a catalog as long as it has data.
+    * **removed**: no group includes it. Its identity can never rejoin.
     """
 
     members: dict[NodeId, MemberInfo] = field(default_factory=dict)
@@ -60,7 +60,7 @@ class Roster:
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
-        """The tables as the bootstrap record of the cluster has them."""
+        """Return the initial tables for the cluster's bootstrap record."""
         roster = cls()
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(
@@ -80,26 +80,26 @@ class Roster:
             roster.placements[group] = Placement(group=group, seats=seats)
         return roster
 
-    # --- Looking ---
+    # --- Queries ---
 
     @property
     def is_spread(self) -> bool:
-        """Whether there are several partitions, so that not everybody holds everything.
+        """Whether there are several partitions, so that nodes hold different subsets of them.
 
-        There a new member begins with a seat in the catalog, and one that is removed keeps its
-        seats until others have taken them over: which, and when, is what the leader of the catalog
-        plans (``planner.py``) and says by ``place``. A member that is *draining* is emptied in the
-        same way and stays.
+        In that case, a new member starts with only a catalog seat, and a removed member keeps its
+        seats until others take them over. The catalog leader plans these moves (see ``planner.py``)
+        and applies them with ``place``. A *draining* member is emptied in the same way but remains
+        a member.
         """
         return len(self.placements) > 2
 
     def named(self, name: str) -> MemberInfo | None:
-        """The member of a name; of two, the one that stays."""
+        """Return the member called `name`, preferring one that is not leaving, or None."""
         found = [member for member in self.members.values() if member.name == name]
         return min(found, key=lambda member: member.leaving_since, default=None)
 
     def preferred_leader(self, group: GroupId) -> NodeId:
-        """The node that should lead a group."""
+        """Return the node that should lead `group`."""
         return next(seat.identity for seat in self.placements[group].seats if seat.voter)
 
     def _known(self, name: str) -> MemberInfo:
@@ -110,7 +110,7 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """The smallest ring number that nobody has."""
+        """Return the smallest unused ring number."""
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -120,7 +120,7 @@ class Roster:
     # --- Commands ---
 
     def add(self, command: AddMember) -> None:
-        """A node of this name may join."""
+        """Allow a node of this name to join."""
         member = self.named(command.name)
         if member is not None and not member.leaving_since:
             raise CatalogRejection(f"{command.name} is a member already, at {member.address}")
@@ -154,7 +154,7 @@ class Roster:
                 raise CatalogRejection(f"{address} is where {expected.name} is expected")
 
     def replace(self, command: ReplaceMember) -> None:
-        """A node of the new name may join and take the places of an old one."""
+        """Allow a node of the new name to join and take over the seats of an existing member."""
         old = self._known(command.name)
         if old.leaving_since:
             raise CatalogRejection(
@@ -173,7 +173,7 @@ class Roster:
         )
 
     def join(self, command: JoinMember, version: int) -> None:
-        """A node that was expected has come: it is a member from now on."""
+        """Make an expected node a member."""
         if command.identity in self.members:
             return
         if command.identity in self.removed:
@@ -209,7 +209,7 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """A seat for a newcomer: in every group, or where the one whom it replaces has one."""
+        """Give a new member a seat in `placement`; a replacement gets one only if `old` had one."""
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
         replaces = 0
@@ -225,7 +225,7 @@ class Roster:
         placement.version = version
 
     def promote(self, name: str, version: int) -> None:
-        """A learner shall vote."""
+        """Promote a learner to a voter."""
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
             raise CatalogRejection(f"{name} has not joined yet; start it first")
@@ -247,9 +247,10 @@ class Roster:
                     placement.version = version
 
     def remove(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
-        """A member leaves; one that has not joined is not expected any more.
+        """Start removing a member, or cancel the expectation of a node that has not joined.
 
-        Where one of this name is to replace the other, the expectation goes, and the member stays.
+        If a node of the same name is expected as a replacement, cancel only that expectation (see
+        ``EXPECTED_FIRST_LEVEL``).
         """
         if name in self.expected and (self.named(name) is None or level >= EXPECTED_FIRST_LEVEL):
             del self.expected[name]
@@ -265,12 +266,12 @@ class Roster:
                     f"{name} is the only voter of group {placement.group}; add another member first"
                 )
         if self.is_spread and not member.learner:
-            self._check_room_without(member)
+            self._check_capacity_without(member)
         self.expected.pop(name, None)
         self._take_seats(member, version, at_once=not self.is_spread)
 
     def drain(self, command: DrainMember) -> None:
-        """A member shall hold no partition any more, or may again; it stays a member."""
+        """Start or stop draining a member of its partitions. It remains a member."""
         member = self._known(command.name)
         if member.leaving_since:
             raise CatalogRejection(f"{command.name} is leaving already")
@@ -281,11 +282,11 @@ class Roster:
             raise CatalogRejection(
                 "every member holds the only partition; remove it, or transfer its lead"
             )
-        self._check_room_without(member)
+        self._check_capacity_without(member)
         member.draining = True
 
-    def _check_room_without(self, member: MemberInfo) -> None:
-        """The others have to take over what it holds."""
+    def _check_capacity_without(self, member: MemberInfo) -> None:
+        """Raise CatalogRejection if too few nodes remain to hold the partitions of `member`."""
         others = sum(
             not other.learner and not other.draining and other.identity != member.identity
             for other in self._staying()
@@ -302,8 +303,10 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, at_once: bool = True) -> None:
-        """Its seats outside the catalog go at once, or when the planner has found others for them;
-        the one in the catalog goes last.
+        """Mark `member` as leaving.
+
+        It loses its partition seats now if `at_once` is set, or else when the planner reassigns
+        them. It loses its catalog seat last.
         """
         member.leaving_since = version
         for expected in self.expected.values():
@@ -315,7 +318,7 @@ class Roster:
         self._finish_removal(member, version)
 
     def place(self, command: PlaceGroup, version: int) -> None:
-        """A partition gets other places, unless it has got others meanwhile."""
+        """Change a partition's placement, unless it has changed since the command was planned."""
         placement = self.placements.get(command.group)
         if placement is None or command.group == CATALOG_GROUP:
             raise CatalogRejection(f"there is no partition {command.group}")
@@ -331,7 +334,7 @@ class Roster:
         placement.version = version
 
     def report(self, report: GroupReport, version: int) -> None:
-        """What the members of a group are now; whoever leaves may have come a step further."""
+        """Record a group's current members, and advance any removals that waited for them."""
         known = self.reports.get(report.group)
         if report.group not in self.placements:
             raise CatalogRejection(f"there is no group {report.group}")
@@ -343,7 +346,7 @@ class Roster:
                 self._finish_removal(member, version)
 
     def recover(self, command: RecoverCluster, version: int) -> None:
-        """A majority was lost for ever: one member is left, with the groups that it holds."""
+        """After a permanent loss of quorum, keep only the surviving member and its groups."""
         survivor = MemberInfo()
         survivor.CopyFrom(command.survivor)
         self.removed.update(self.members)
@@ -357,7 +360,7 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """First all groups but the catalog, then the catalog, then the cluster."""
+        """Advance a removal: first from the partitions, then the catalog, then the cluster."""
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):
             return
@@ -380,7 +383,7 @@ class Roster:
         )
 
     def _fill_catalog(self, version: int) -> None:
-        """Up to five members vote in the catalog: no learners, the oldest seats first."""
+        """Promote the oldest non-learner seats until the catalog has five voters."""
         catalog = self.placements[CATALOG_GROUP]
         room = CATALOG_VOTERS_MAX - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
@@ -393,23 +396,19 @@ class Roster:
     # --- Invariants ---
 
     def check_invariants(self) -> None:
-        """Raises AssertionError when the tables contradict each other.
-
-        Names of those who stay are unique, so are the identities; every seat is a member's; every
-        group has a seat that votes; a report is replaced by one of a higher index only.
-        """
+        """Raise AssertionError if the tables are inconsistent."""
         names = [member.name for member in self._staying()]
-        assert len(set(names)) == len(names), "names are unique"
-        assert not set(self.members) & set(self.removed), "who was removed never comes back"
+        assert len(set(names)) == len(names), "member names must be unique"
+        assert not set(self.members) & set(self.removed), "a removed node is a member"
         for placement in self.placements.values():
             identities = [seat.identity for seat in placement.seats]
-            assert len(set(identities)) == len(identities), "one seat a node"
-            assert set(identities) <= set(self.members), "seats are members'"
-            assert any(seat.voter for seat in placement.seats), "every group has voters"
+            assert len(set(identities)) == len(identities), "a node has two seats in one group"
+            assert set(identities) <= set(self.members), "a seat belongs to a non-member"
+            assert any(seat.voter for seat in placement.seats), "a group has no voter"
 
 
 def _unseat(placement: Placement, identity: NodeId, version: int) -> None:
-    """Takes a seat away; who was to replace it no longer waits."""
+    """Remove the seat of `identity` from `placement`, if it has one."""
     seats = [seat for seat in placement.seats if seat.identity != identity]
     if len(seats) < len(placement.seats):
         del placement.seats[:]
