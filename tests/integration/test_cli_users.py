@@ -120,7 +120,7 @@ def test_the_first_administrator_is_made_in_one_step(kvorum: As) -> None:
 
 def test_nobody_hears_who_he_should_be(kvorum: As) -> None:
     said = kvorum("", "get", "a", code=5)
-    assert "this cluster asks who you are: give a user and its password, or a certificate" in said
+    assert "authentication is required: provide a user and password, or a certificate" in said
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in said
 
 

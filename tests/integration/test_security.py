@@ -124,7 +124,7 @@ async def test_who_is_refused_by_grpc_hears_why_whenever_it_speaks(
             await opened.close()
 
     for attempt in range(100):
-        with pytest.raises(StreamBroken, match="who you are"):
+        with pytest.raises(StreamBroken, match="authentication is required"):
             await speak(attempt / 20_000)
 
 

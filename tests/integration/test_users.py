@@ -214,7 +214,7 @@ async def test_a_survivor_says_how_it_is_and_serves_its_users_when_recovered(
                 try:
                     await team.get("team/a", max_staleness=3600)
                 except KvorumError as error:
-                    return "has not heard lately who may do what" in str(error)
+                    return "permission data may be stale" in str(error)
                 return False
 
             await eventually(is_refused, "a node without a quorum refuses")

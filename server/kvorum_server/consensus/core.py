@@ -652,7 +652,7 @@ class ConsensusCore:
         assert not isinstance(self.state, Leader), "two leaders in one term"
         self.elapsed = 0
         if self.leader is None or not isinstance(self.state, Follower):
-            self.become_follower(self.term, leader, "heard the leader")
+            self.become_follower(self.term, leader, "leader found")
 
     def is_voter(self) -> bool:
         """Return whether this replica votes in either half of the active configuration."""

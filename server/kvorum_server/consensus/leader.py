@@ -76,7 +76,7 @@ class Leader:
         if self.transferee is not None and core.ticks >= self._transfer_ends_at:
             self.transferee = None
         if self.transferee is None and core.rebuilding and not self._finds_successor():
-            core.step_down("has no state, and nobody takes over")
+            core.step_down("has no state and found no successor")
             return True
         every = self.beat_ticks
         was_paused = core.now_ms - self._beaten_at > (every + 1) * core.config.tick_ms
@@ -132,7 +132,7 @@ class Leader:
         """
         core = self.core
         if not self.health.hears_quorum():
-            core.become_follower(core.term, None, "heard no quorum for an election timeout")
+            core.become_follower(core.term, None, "no quorum within the election timeout")
         elif self._is_stuck():
             core.step_down("its own writes do not become durable")
         else:

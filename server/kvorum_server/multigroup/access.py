@@ -135,7 +135,7 @@ class Access:
         if claimed is not None and claimed != name:
             reason = (
                 f"the client names the user {claimed!r} but has no password or certificate for it; "
-                "give a user and its password"
+                "provide a user and password"
             )
             return Error(code=UNAUTHENTICATED, message=reason)
         if token and claimed is None:
@@ -147,10 +147,10 @@ class Access:
         if user is not None:
             return Identity(user.number, user.name)
         if name:
-            reason = f"the certificate is of {name!r}, who is no user of this cluster"
+            reason = f"the certificate names {name!r}, which is not a user of this cluster"
         else:
             reason = (
-                "this cluster asks who you are: give a user and its password, or a certificate "
+                "authentication is required: provide a user and password, or a certificate "
                 "that names a user"
             )
         return Error(code=UNAUTHENTICATED, message=reason)
@@ -224,19 +224,19 @@ class Access:
         if has_forgotten or (self._is_stale and not as_known):
             return Error(
                 code=UNAVAILABLE,
-                message="this node has not heard lately who may do what; ask another one",
+                message="this node's permission data may be stale; try another node",
             )
         if accounts is None or not accounts.enabled:
             return UNLIMITED
         if identity is None:
-            return Error(code=UNAUTHENTICATED, message="this cluster asks who you are: log in")
+            return Error(code=UNAUTHENTICATED, message="authentication is required: log in")
         if identity.number == RESCUE_NUMBER:
             return UNLIMITED
         user = accounts.users.get(identity.name)
         if user is None or user.number != identity.number:
-            return Error(code=UNAUTHENTICATED, message=f"{identity.name!r} is a user no more")
+            return Error(code=UNAUTHENTICATED, message=f"user {identity.name!r} was removed")
         if identity.password_version and identity.password_version != user.password_version:
-            reason = f"{identity.name!r} has another password: log in again"
+            reason = f"the password of {identity.name!r} has changed: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
         return self._permissions_of(accounts, identity)
 

@@ -399,12 +399,12 @@ class MembershipManager:
         if not config.tls_certificate:
             return "nodes need TLS: give them certificates (kvorum cert)"
         if config.tls_plain != "refused":
-            return "nodes still take connections without TLS: start them without --tls-plain"
+            return "nodes still accept connections without TLS: start them without --tls-plain"
         for member in catalog.members() if catalog is not None else ():
             if member.identity != self._identity and member.identity not in self._peers:
                 return (
-                    f"{member.name} cannot be reached, and would go on letting everybody in: start "
-                    "it, or remove it"
+                    f"{member.name} cannot be reached and would not enforce auth: start it, "
+                    "or remove it"
                 )
         return ""
 
@@ -439,7 +439,7 @@ class MembershipManager:
                 ]
                 return (
                     f"group {group} would have no quorum, "
-                    f"{' and '.join(missing) or 'it votes alone'}"
+                    f"{' and '.join(missing) or 'it is the only voter'}"
                 )
         return ""
 

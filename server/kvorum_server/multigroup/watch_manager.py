@@ -133,11 +133,13 @@ class WatchManager:
         if not key and not range_end:
             return _error(INVALID_REQUEST, "the key is empty")
         if range_end not in (b"", KEY_SPACE_END) and range_end <= key:
-            return _error(INVALID_REQUEST, "the range ends before it begins")
+            return _error(INVALID_REQUEST, "range_end must be greater than key")
         if max(len(key), len(range_end) - 1) > self._config.key_bytes_max:
-            return _error(LIMIT_EXCEEDED, "the key is longer than any that can be written")
+            return _error(LIMIT_EXCEEDED, "the key is longer than key_bytes_max")
         if created.from_revision < 0:
-            return _error(INVALID_REQUEST, f"{created.from_revision} is no revision; 0 means now")
+            return _error(
+                INVALID_REQUEST, f"revision {created.from_revision} is negative; 0 means now"
+            )
         if len(watcher.watches) >= stream_max:
             return _error(LIMIT_EXCEEDED, f"a stream carries at most {stream_max} watches")
         rights = self._access.known_rights(watcher.identity)
@@ -153,7 +155,7 @@ class WatchManager:
             reason = f"this user has user_watches_max ({own_max}) watches on this node; close some"
             return _error(LIMIT_EXCEEDED, reason)
         if exceeded == "total":
-            error = _error(BUSY, f"this node serves its limit of {node_max} watches; ask another")
+            error = _error(BUSY, f"this node serves its limit of {node_max} watches; try another")
             error.retry_after_ms = BUSY_RETRY_MS
             return error
         return None
@@ -307,7 +309,7 @@ class WatchManager:
         for watch in watches.too_old(changes):
             error = _error(
                 COMPACTED,
-                f"revision {watch.position[0]} was compacted; events are there from {oldest} on",
+                f"revision {watch.position[0]} was compacted; the oldest available is {oldest}",
             )
             error.oldest_revision = oldest
             self._end_watch(watch, error, outbox)
@@ -324,11 +326,11 @@ class WatchManager:
     def _end(self, group: GroupId, outbox: Outbox) -> None:
         """End all watches of `group` with an error that makes clients resume on another node."""
         if self._changes(group) is not None:
-            error = _error(TOO_STALE, "this replica is cut off from its leader; ask another one")
+            error = _error(TOO_STALE, "this replica is cut off from its leader; try another node")
         elif group in self._replicas and self._replicas[group].consensus.rebuilding:
-            error = _error(TOO_STALE, "this replica waits for a snapshot; ask another one")
+            error = _error(TOO_STALE, "this replica is waiting for a snapshot; try another node")
         else:
-            error = _error(WRONG_GROUP, f"this node can tell nothing of group {group}; ask another")
+            error = _error(WRONG_GROUP, f"this node cannot watch group {group}; try another")
         for watch in list(self._groups[group].members):
             self._end_watch(watch, error, outbox)
 

@@ -181,7 +181,7 @@ class CatalogMachine:
             )
         if submission.HasField("set_auth") and submission.set_auth.enabled:
             reason = "" if self.accounts.enabled else self._unguarded()
-            return _invalid(f"rights cannot count yet: {reason}") if reason else None
+            return _invalid(f"auth cannot be enabled yet: {reason}") if reason else None
         return None
 
     def _admit_removal(self, name: str) -> Error | None:

@@ -116,9 +116,7 @@ def retry_after_ms(backlog: float) -> int:
 
 def busy_result(pause_ms: int) -> bytes:
     """Return an encoded BUSY Result that asks the client to retry after `pause_ms`."""
-    return error_result(
-        BUSY, "the node has too much to do; try again shortly", retry_after_ms=pause_ms
-    )
+    return error_result(BUSY, "the node is overloaded; try again shortly", retry_after_ms=pause_ms)
 
 
 def admit(
@@ -228,8 +226,8 @@ def _refuse_request_id(submission: Submission, level: int) -> Error | None:
         return None
     return Error(
         code=UNAVAILABLE,
-        message=f"request ids need feature level {REQUEST_IDS_LEVEL}, this node knows of {level}: "
-        f"kvorum cluster level {REQUEST_IDS_LEVEL}",
+        message=f"request ids need feature level {REQUEST_IDS_LEVEL}, the cluster is at {level}; "
+        f"run 'kvorum cluster level {REQUEST_IDS_LEVEL}'",
     )
 
 

@@ -298,7 +298,7 @@ class Replica:
         """Return why writes are rejected for lack of disk space, or an empty string."""
         if not self.quorum_is_full():
             return ""
-        needed = f"writes go on when {self.resume_bytes:,} bytes are free"
+        needed = f"writes resume when {self.resume_bytes:,} bytes are free"
         if self.disk_full:
             return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
         status = self.consensus.status()

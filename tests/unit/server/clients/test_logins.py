@@ -92,7 +92,7 @@ def test_a_certificate_is_proof_by_itself() -> None:
     dan = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="dan"))
     refusal = node.guard.refuse("KV/Session", dan)
     assert refusal is not None
-    assert refusal.message == "the certificate is of 'dan', who is no user of this cluster"
+    assert refusal.message == "the certificate names 'dan', which is not a user of this cluster"
 
 
 def test_nodes_see_how_each_other_are_and_nothing_more() -> None:

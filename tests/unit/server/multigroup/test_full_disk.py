@@ -231,7 +231,7 @@ def test_small_volume_accepts_writes_again_below_twice_the_reserve() -> None:
         machine.free_bytes = free_bytes
         machine.tick()
         (request,) = machine.propose(put(b"k"))
-        assert "writes go on when 1,125 bytes are free" in machine.error(request).message
+        assert "writes resume when 1,125 bytes are free" in machine.error(request).message
     machine.free_bytes = 1125
     machine.tick()
     (request,) = machine.propose(put(b"k"))

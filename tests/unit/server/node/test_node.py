@@ -132,7 +132,7 @@ async def test_a_bug_ends_the_node_with_its_trace(
     assert await running(config, story) == 1
     output = capsys.readouterr().err
     assert len([line for line in output.splitlines() if "failed" in line]) == 1
-    assert "one flush runs at a time" in output
+    assert "only one flush may run at a time" in output
     assert "Traceback" in output
     if log_format == "json":
         assert all(json.loads(line)["node"] == "n1" for line in output.splitlines())

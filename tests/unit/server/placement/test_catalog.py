@@ -137,7 +137,7 @@ def test_a_lone_survivor_is_the_only_member_and_nobody_else_can_say_so() -> None
     command = Submission(recover_cluster=RecoverCluster(survivor=survivor, groups=[0, 1]))
     refusal = catalog.machine.admit(command)
     assert refusal is not None
-    assert "only `kvorum-server recover`" in refusal.message
+    assert "only be run by `kvorum-server recover`" in refusal.message
     for _ in range(2):
         assert catalog.do(command).HasField("done")
         assert catalog.names() == ["n2"]

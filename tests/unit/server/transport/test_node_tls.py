@@ -66,7 +66,7 @@ def test_without_the_options_there_is_no_tls() -> None:
         (["--tls-certificate", "a"], "also set tls_key and tls_ca"),
         (["--tls-ca", "a"], "also set tls_certificate and tls_key"),
         (["--tls-plain", "accepted"], "tls_plain requires TLS"),
-        (["--tls-client-certificates", "optional"], "tls_client_certificates is for a node"),
+        (["--tls-client-certificates", "optional"], "tls_client_certificates requires TLS"),
         (["--tls-plain", "sometimes"], "must be refused or accepted"),
     ],
 )
