@@ -1,9 +1,9 @@
-"""kvorum: the client library of the kvorum key-value store.
+"""The client library for the kvorum key-value store.
 
     async with kvorum.AsyncClient("127.0.0.1:7400") as kv:
         await kv.put("greeting", "hello")
 
-This module is the public interface, and all of it: whatever begins with an underscore may change.
+This module is the entire public API. Names that start with an underscore may change.
 """
 
 from importlib import import_module
@@ -239,7 +239,7 @@ __all__ = [
     "risks_of",
 ]
 
-_ON_DEMAND = {
+_LAZY_IMPORTS = {
     "TLS": "kvorum._io.connector",
     "AsyncClient": "kvorum._client",
     "Balancing": "kvorum._core.balancing",
@@ -284,21 +284,19 @@ _ON_DEMAND = {
     "problems_of": "kvorum._cluster.problems",
     "risks_of": "kvorum._cluster.risks",
 }
-"""What is imported when somebody asks for it, and from where: most programs need little of it, and
-many are over soon.
-"""
+"""The module of each lazily imported name. This keeps `import kvorum` from loading asyncio."""
 
-for _name in set(__all__) - {*_ON_DEMAND, "DEFAULT_ENDPOINTS", "Operation", "OperationResult"}:
+for _name in set(__all__) - {*_LAZY_IMPORTS, "DEFAULT_ENDPOINTS", "Operation", "OperationResult"}:
     if _name != "__version__":
-        globals()[_name].__module__ = "kvorum"  # as the others say themselves
+        globals()[_name].__module__ = "kvorum"  # lazily imported classes set this themselves
 del _name
 
-if not TYPE_CHECKING:  # to which every name would be one of ours
+if not TYPE_CHECKING:  # type checkers would accept any attribute name
 
     def __getattr__(name: str) -> Any:
-        if name not in _ON_DEMAND:
+        if name not in _LAZY_IMPORTS:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = globals()[name] = getattr(import_module(_ON_DEMAND[name]), name)
+        value = globals()[name] = getattr(import_module(_LAZY_IMPORTS[name]), name)
         return value
 
 

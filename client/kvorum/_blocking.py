@@ -1,13 +1,12 @@
-"""How objects of the client library lose their ``await``: ``Client`` is derived from
-``AsyncClient``, BlockingLock from Lock.
+"""Derive blocking wrappers from async classes, such as `Client` from `AsyncClient`.
 
-Each asynchronous object has one implementation. Its *twin* for threads is a list of the same names;
-a method of it hands the coroutine of its namesake to the client's loop (``_io.loop_thread``) and
-waits. The type of the twin follows from that of the original, parameters included.
-``tests/unit/client/test_blocking.py`` finds what is missing.
+Each class has a single, async implementation. Its blocking wrapper, or twin, lists the same names.
+Each method submits the original coroutine to the client's loop (see `_io.loop_thread`) and waits.
+Signatures are derived from the original, and `tests/unit/client/test_blocking.py` detects missing
+names.
 
-A parameter that takes such an object is typed ``Lease | Blocking[Lease]`` and read with
-:func:`asynchronous`. A function given as an argument runs in the thread that waits.
+A parameter that accepts either form is unwrapped with `asynchronous`. A function passed as an
+argument runs in the waiting thread.
 """
 
 import asyncio
@@ -46,7 +45,7 @@ W = TypeVar("W")
 
 
 class Blocking(Generic[A_co]):
-    """The twin without ``await`` of an object of the SDK: the same names, for threads."""
+    """Base class of the blocking wrappers."""
 
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
@@ -57,7 +56,7 @@ class Blocking(Generic[A_co]):
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
-    """The object itself, whether it or its twin was given."""
+    """Return the async object, unwrapping `given` if it is a blocking wrapper."""
     return given._original if isinstance(given, Blocking) else given
 
 
@@ -70,7 +69,7 @@ Twin = Callable[[B, LoopThread], W]
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
-    """A method of twins that has something run, which calls its namesake."""
+    """Create a wrapper method that binds `method` to its arguments and passes it to `run`."""
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
         given = [in_caller(value) if callable(value) else value for value in args]
@@ -89,7 +88,7 @@ def blocking(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, B]], twin: Twin[B, W]
 ) -> Method[A, P, W]: ...
 def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """The blocking form of a coroutine method."""
+    """Wrap a coroutine method. `twin` wraps its result."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         answer = self._thread.run(call)
@@ -102,7 +101,10 @@ def taking(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
     give_back: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
-    """The blocking form of a coroutine method that takes something, unless it answers False."""
+    """Wrap a method that acquires something unless it returns False.
+
+    If the thread is interrupted after the acquisition, `give_back` releases it.
+    """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
         return self._thread.run(call, functools.partial(give_back, self._original))
@@ -112,35 +114,35 @@ def taking(
 
 
 def giving(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
-    """The blocking form of a coroutine method that gives something back.
+    """Wrap a method that releases something.
 
-    An interrupt waits for it and never cancels it; a second one does not wait. Nobody can wait when
-    Python gives back what it has found unused in the thread of the loop, or while it ends.
-
-    The error of a body, given to its exit, says more than that the client was closed meanwhile.
+    The first interrupt waits for the release instead of cancelling it; a second one does not wait.
     """
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        asked = None
+        pending = None
         try:
-            asked = self._thread.call(functools.partial(method, self._original, *args, **kwargs))
+            pending = self._thread.call(functools.partial(method, self._original, *args, **kwargs))
+            # A finalizer in the loop's thread or at interpreter exit cannot wait.
             if self._thread.is_current or sys.is_finalizing():
-                self._thread.post(asked.begin)
+                self._thread.post(pending.begin)
                 return cast("T", None)
-            self._thread.wait(asked)
-            return asked.answer()
+            self._thread.wait(pending)
+            return pending.answer()
         except BaseException as failure:
-            if asked is None:
+            if pending is None:
                 give = functools.partial(method, self._original, *args, **kwargs)
-                asked = self._thread.call(give)
-            if not asked.is_over:
+                pending = self._thread.call(give)
+            if not pending.is_over:
                 try:
-                    self._thread.posted.put(asked.begin)  # the first call: see ``run``
-                    with suppress(KvorumError, RuntimeError):  # it was refused, and is so once more
-                        self._thread.wait(asked)
+                    # must be the first call; see `LoopThread.run`
+                    self._thread.posted.put(pending.begin)
+                    with suppress(KvorumError, RuntimeError):  # the same error as above
+                        self._thread.wait(pending)
                 finally:
                     self._thread.wake()
             has_error = any(isinstance(given, BaseException) for given in args)
+            # The error of the `with` block is more informative than ClientClosed.
             if has_error and isinstance(failure, ClientClosed):
                 return cast("T", None)
             raise
@@ -153,7 +155,7 @@ def plain(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]: ...
 @overload
 def plain(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]: ...
 def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """The form for threads of a method that is no coroutine; it runs in the loop all the same."""
+    """Wrap a synchronous method. It still runs in the loop's thread."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         async def awaited() -> Any:
@@ -166,7 +168,7 @@ def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any
 
 
 def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
-    """The blocking form of a method that answers an async iterator."""
+    """Wrap a method that returns an async iterator."""
     derived: Method[A, P, Iterator[T]] = _derived(
         method, lambda self, call: BlockingIterator(call(), self._thread)
     )
@@ -174,7 +176,7 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
 
 
 class Attribute(Protocol[T_co]):
-    """What a type checker sees of a property that was made by :func:`attribute`."""
+    """The static type of a property created by `attribute`."""
 
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
 
@@ -184,9 +186,9 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """The same property of the twin; to type checkers ``Lock.token`` is a function of a Lock.
+    """Wrap a property. Type checkers see `Lock.token` as a function of a `Lock`.
 
-    It is read in the thread of the caller, so a property only looks at its object and never waits.
+    The property is read in the caller's thread, so it must not modify anything or wait.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -196,11 +198,11 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
     return property(read, doc=of.__doc__)
 
 
-# --- Common twins ---
+# --- Shared wrappers ---
 
 
-class _Stay:
-    """One body of a ``with``, from the lookup of ``__exit__`` on."""
+class _Block:
+    """The state of one `with` block, from the lookup of `__exit__` onwards."""
 
     __slots__ = ("dropped", "has_entered", "has_left", "where")
 
@@ -212,21 +214,21 @@ class _Stay:
 
 
 _begun = threading.local()
-"""The ``stay`` whose ``with`` this thread has begun last."""
+"""Its `block` attribute is the `with` block that this thread started last."""
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
-    """The error of a body that a signal has ended before it could begin, or leave."""
+    """Return the `__exit__` arguments for a block whose entry or exit a signal interrupted."""
     error = asyncio.CancelledError("interrupted by a signal")
     return type(error), error, None
 
 
 async def _leave(
-    original: AbstractAsyncContextManager[Any], stay: _Stay, *error: Any
+    original: AbstractAsyncContextManager[Any], block: _Block, *error: Any
 ) -> bool | None:
-    if stay.has_left:
+    if block.has_left:
         return None
-    stay.has_left, stay.dropped = True, None
+    block.has_left, block.dropped = True, None
     return await original.__aexit__(*error)
 
 
@@ -240,41 +242,41 @@ _exit, _exit_without_with = giving(_leave), giving(_leave_without_with)
 
 
 class _Exit:
-    """The ``__exit__`` of a twin.
+    """The descriptor that provides `__exit__` for a wrapper.
 
-    ``with`` looks it up before it enters, calls it after the body, and drops it. When a signal
-    handler raises at the first instructions of that call, nothing of it has run: then it is called
-    once more when it is dropped.
+    A `with` statement looks up `__exit__` before entering, calls it after the block, and then drops
+    it. If a signal handler raises at the very start of that call, none of it runs. A weak reference
+    callback then performs the exit when the callable is dropped.
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
         if twin is None:
             return _exit_without_with
-        stay = _begun.stay = _Stay(twin)
+        block = _begun.block = _Block(twin)
 
         def dropped(_: object) -> None:
-            stay.dropped = None
-            if stay.has_entered:
-                _exit(twin, stay, *_interrupted())
+            block.dropped = None
+            if block.has_entered:
+                _exit(twin, block, *_interrupted())
 
-        leave = functools.partial(_exit, twin, stay)
-        stay.dropped = weakref.ref(leave, dropped)
+        leave = functools.partial(_exit, twin, block)
+        block.dropped = weakref.ref(leave, dropped)
         return leave
 
 
 class BlockingContext(Blocking[C_co]):
-    """A twin for ``with``, of an object that answers itself to ``async with``."""
+    """The wrapper for an async context manager whose `__aenter__` returns itself."""
 
     def __enter__(self) -> Self:
-        stay = getattr(_begun, "stay", None)
-        if stay is None or stay.where != id(self):
-            stay = _Stay(self)  # entered without ``with``
+        block = getattr(_begun, "block", None)
+        if block is None or block.where != id(self):
+            block = _Block(self)  # entered without a `with` statement
 
         def leave() -> Coroutine[Any, Any, bool | None]:
             return self._original.__aexit__(*_interrupted())
 
         self._thread.run(self._original.__aenter__, leave)
-        stay.has_entered = True  # and no call from here on: it could be interrupted
+        block.has_entered = True  # no calls after this point: a signal could interrupt them
         return self
 
     if TYPE_CHECKING:
@@ -285,23 +287,48 @@ class BlockingContext(Blocking[C_co]):
             error: BaseException | None,
             traceback: TracebackType | None,
         ) -> bool | None:
-            """What a type checker sees of the line below."""
+            """The static signature of the `_Exit` descriptor below."""
 
     else:
         __exit__ = _Exit()
 
 
 class BlockingEvent(Blocking[asyncio.Event]):
-    """Something that happens once, for threads to look at or to wait for."""
+    """An event that threads can check or wait for.
+
+    Returned by the `lost` property of blocking locks, leases and jobs; do not construct it
+    directly.
+    """
 
     __module__ = "kvorum"
 
     def is_set(self) -> bool:
-        """Whether it has happened; costs nothing."""
+        """Check the event without blocking.
+
+        Returns:
+            Whether the event is set.
+
+        Example::
+
+            with kv.lock("nightly") as lock:
+                assert not lock.lost.is_set()
+        """
         return self._original.is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Waits, for so many seconds at most, and answers whether it has happened."""
+        """Wait until the event is set.
+
+        Args:
+            timeout: The time to wait in seconds; None waits forever.
+
+        Returns:
+            Whether the event is set.
+
+        Example::
+
+            with kv.lease() as lease:
+                assert not lease.lost.wait(timeout=0.1)
+        """
 
         async def wait() -> None:
             with suppress(TimeoutError):
@@ -314,53 +341,54 @@ class BlockingEvent(Blocking[asyncio.Event]):
 
 
 class BlockingIterator(Iterator[T]):
-    """What an async iterator brings, for threads.
+    """The blocking wrapper for an async iterator.
 
-    The loop hands over whole pages of a ``Paged`` one. Others tell how things are now: one item at
-    a time, so that it is now when the thread wants it.
+    A `Paged` iterator is fetched one page at a time. Other iterators report current state, so they
+    are fetched one item at a time to keep each item fresh.
     """
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
-        self._asked: dict[str, LoopCall[Iterable[T] | None]] = {}
-        """The next page. Stays when its reader is interrupted: the answer is for the next one."""
+        self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
+        """The pending fetch. It survives an interrupt, so that the next reader gets its result."""
         self._original: AsyncIterator[T] | None = original
         self._thread = thread
         self._items: Iterator[T] = iter(())
 
     def __next__(self) -> T:
         while True:
-            for item in self._items:  # and no call between: a signal could take the item away
+            for item in self._items:  # no call before `return`: a signal could lose the item
                 return item
-            self._turn_page()
+            self._fetch_page()
 
-    def _turn_page(self) -> None:
-        """Several threads may wait for the same page."""
+    def _fetch_page(self) -> None:
+        """Fetch the next page. Several threads may wait for the same fetch."""
         original = self._original
         if original is None:
             raise StopIteration
-        question = self._thread.call(functools.partial(_next_page, original))
-        asked = self._asked.setdefault("page", question)  # one step, for all threads
-        self._thread.wait(asked)
-        page = asked.answer()
+        fetch = self._thread.call(functools.partial(_next_page, original))
+        pending = self._pending.setdefault("page", fetch)  # atomic across threads
+        self._thread.wait(pending)
+        page = pending.answer()
         if page is None:
             raise StopIteration
         items = iter(page)
-        if "page" in self._asked and self._asked["page"] is asked:  # again without a call between
+        # no calls here either, for the same reason
+        if "page" in self._pending and self._pending["page"] is pending:
             self._items = items
-            del self._asked["page"]
+            del self._pending["page"]
 
     def close(self) -> None:
-        """Ends the iteration early."""
+        """Stop the iteration early."""
         self._items, self._original = iter(()), None
-        self._ask_no_more()
+        self._cancel_fetch()
 
     def __del__(self) -> None:
-        self._ask_no_more()
+        self._cancel_fetch()
 
-    def _ask_no_more(self) -> None:
-        for asked in self._asked.values():
-            if not asked.is_over:
-                self._thread.post(asked.abandon)
+    def _cancel_fetch(self) -> None:
+        for pending in self._pending.values():
+            if not pending.is_over:
+                self._thread.post(pending.abandon)
 
 
 async def _next_page(iterator: AsyncIterator[T]) -> Iterable[T] | None:

@@ -1,13 +1,8 @@
-"""The same client without ``await``: derived from AsyncClient, method by method.
+"""The blocking client, derived from `AsyncClient` method by method.
 
-A Client owns a thread with an event loop and an AsyncClient in it; each method hands the
-coroutine of its namesake to that loop and waits. Nothing is written twice: ``_blocking`` turns
-the type of a coroutine method into the type of a blocking one, parameters included, so editors
-and type checkers see the same signatures. A test compares the two surfaces.
-
-Many threads may share a Client. It is slower than AsyncClient (two thread switches a call), and a
-single thread never has more than one call in flight: use put_many and get_many for bulk. Scans and
-watches cost little more than there, because they change threads once a page.
+A `Client` owns a thread that runs an event loop and an `AsyncClient`. Each method submits the
+coroutine of the same name to that loop and waits for the result. The wrappers in `_blocking`
+preserve the signatures for editors and type checkers.
 """
 
 import os
@@ -39,9 +34,13 @@ from kvorum._types import Bytes
 
 
 class Client(Blocking[AsyncClient]):
-    """A blocking client of one cluster, for any number of threads; see AsyncClient for its options.
+    """A blocking client for one cluster, safe to share between threads.
 
-    Use it as a context manager, or call :meth:`close`: it owns a thread and connections.
+    Construct it with the same arguments as `AsyncClient`. It has the same methods, without `await`.
+    It owns a thread and connections, so use it as a context manager or call `close`.
+
+    Each call costs two thread switches, and a thread has only one call in flight, so use `put_many`
+    and `get_many` for bulk work. Scans and watches switch threads only once per page.
 
     Example::
 
@@ -95,7 +94,13 @@ class Client(Blocking[AsyncClient]):
         self.close()
 
     def close(self) -> None:
-        """Like AsyncClient.close, and ends the thread; every call ends first. Idempotent."""
+        """Close the client like `AsyncClient.close`, then stop its thread. Idempotent.
+
+        Example::
+
+            kv.put("greeting", "hello")
+            kv.close()
+        """
         self._thread.close()
 
     put = blocking(AsyncClient.put)

@@ -1,11 +1,4 @@
-"""The asyncio client: its methods, or where they come from.
-
-Those on keys are inherited from ``KeyValue``. Every method ends by its deadline, give or take 50
-ms, and can be cancelled at any time. Every one may raise Unavailable (with Busy, DiskFull),
-DeadlineExceeded, WrongCluster, WrongLoop and ClientClosed; writes also UnknownOutcome; all raise
-LimitExceeded for what is too large, and TypeError for an argument of the wrong type, before
-anything is sent. What else a method raises is said there.
-"""
+"""The asyncio client, assembled from one mixin class per topic."""
 
 from __future__ import annotations
 
@@ -50,38 +43,49 @@ class AsyncClient(
     IdentityMethods,
     KeyValue,
 ):
-    """A client of one cluster, for one event loop at a time; many tasks may share it.
+    """An asyncio client for one cluster, safe to share between tasks.
 
-    When its loop is closed it begins anew on the next one, which ``asyncio.run`` makes each time.
-    Leases go on then; watches and views do not. While the loop is not closed, others get WrongLoop.
+    Construct it directly, and use it as a context manager or call `close`. It connects on the first
+    call.
 
-    ``endpoints`` are one or more nodes, ``"host:port,host:port"`` or a list; the others are
-    learned from them. ``"dns:///name:port"`` and ``"srv:///name"`` stand for all nodes that DNS
-    names. ``timeout`` is the deadline of a call in seconds unless it brings its own.
-    ``cluster_id`` (bytes or hexadecimal) refuses every other cluster. ``sessions=False`` gives up
-    exactly-once: no session is opened, and a write whose connection breaks is UnknownOutcome at
-    once.
+    The client is bound to one event loop at a time; calls from another loop raise `WrongLoop`.
+    After its loop is closed, as at the end of `asyncio.run`, it moves to the next loop that uses
+    it. Leases survive this move; watches and views do not.
 
-    ``balancing`` says who gets what any node can serve, which are reads with ``max_staleness`` and
-    watches: ``"sticky"``, one node until it fails; ``"round_robin"``, all in turn;
-    ``"least_loaded"``, whoever owes this client the fewest answers.
+    Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`. Every call
+    ends within about 50 ms of its deadline and can be cancelled at any time.
 
-    ``transport="grpc"`` is for networks that let only HTTP/2 through, and slower; it needs
-    ``pip install 'kvorum[grpc]'``.
+    Each method lists only its specific errors. Any call may also raise `Unavailable` (including
+    `Busy` and `DiskFull`), `DeadlineExceeded`, `Unauthenticated`, `PermissionDenied`,
+    `WrongCluster`, `WrongLoop` and `ClientClosed`, and any write may raise `UnknownOutcome`. An
+    oversized request raises `LimitExceeded`, and an argument of the wrong type raises `TypeError`.
 
-    ``tls`` is for a cluster that speaks it: a :class:`TLS`, or only the path of its CA, or True for
-    the CAs of the system. Without it the variables KVORUM_TLS_CA, KVORUM_TLS_CERTIFICATE and
-    KVORUM_TLS_KEY count, if there are any; False ignores them.
+    Args:
+        endpoints: One or more nodes, as `"host:port,host:port"` or a list. The client discovers the
+            other nodes from them. `"dns:///name:port"` and `"srv:///name"` expand to all nodes that
+            DNS returns.
+        timeout: The default deadline of a call, in seconds.
+        cluster_id: Reject nodes of any other cluster. Bytes or a hexadecimal string.
+        sessions: If false, the client opens no session and gives up exactly-once writes. A write
+            whose connection breaks then raises `UnknownOutcome` immediately.
+        balancing: How to choose a node for watches and for reads with `max_staleness`. `"sticky"`
+            uses one node until it fails, `"round_robin"` uses all in turn, and `"least_loaded"`
+            uses the one with the fewest pending requests from this client.
+        transport: `"frames"` or `"grpc"`. gRPC is slower and is meant for networks that allow only
+            HTTP/2. It requires `pip install 'kvorum[grpc]'`.
+        tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
+            None reads `KVORUM_TLS_CA`, `KVORUM_TLS_CERTIFICATE` and `KVORUM_TLS_KEY` if they are
+            set; False ignores them.
+        user: The user to log in as. Defaults to `KVORUM_USER`. Without a password, the client must
+            present this user's certificate.
+        password: The user's password. Defaults to `KVORUM_PASSWORD_FILE` or `KVORUM_PASSWORD`.
+        password_file: A file to read the password from. It is read again when a login fails.
+        token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
+        namespace: Confine all keys and recipe names to a prefix. With `namespace="team-a"`,
+            `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads only keys under `team-a/`.
 
-    ``user`` and ``password`` are for a cluster that asks who you are and takes no certificate for
-    an answer; else KVORUM_USER with KVORUM_PASSWORD_FILE or KVORUM_PASSWORD. ``token``, or
-    KVORUM_TOKEN, is what somebody else has got for them. ``password_file`` replaces ``password``,
-    and is read again when a login fails. A ``user`` without a password needs its own certificate.
-
-    With ``namespace="team-a"`` every key and every name means one below ``team-a/``, and nothing
-    else is seen: ``kv.put("x", ...)`` writes ``team-a/x``, ``kv.scan()`` reads what is there.
-
-    Nothing is sent before the first call. Use it as a context manager, or call :meth:`close`.
+    Raises:
+        InvalidRequest: An argument is invalid.
 
     Example::
 
@@ -147,9 +151,15 @@ class AsyncClient(
         await self.close()
 
     async def close(self) -> None:
-        """Ends all calls: ClientClosed, UnknownOutcome for writes on their way; idempotent.
+        """Close the client's sessions and connections. Idempotent.
 
-        Closes sessions and streams too, which takes about half a second at most.
+        This takes at most about half a second. Pending calls raise `ClientClosed`, or
+        `UnknownOutcome` if they are writes in flight.
+
+        Example::
+
+            await kv.put("greeting", "hello")
+            await kv.close()
         """
         self._caller.connections.check_loop()
         if "_recipes" in vars(self):
@@ -157,9 +167,17 @@ class AsyncClient(
         await self._caller.connections.close()
 
     async def endpoints(self) -> tuple[str, ...]:
-        """The addresses of all nodes known: those given, those that DNS names, and the members.
+        """Return the addresses of all known nodes.
 
-        Raises Unavailable when there is none: all endpoints are names and DNS does not know them.
+        Returns:
+            The configured addresses, those resolved through DNS, and those of the members.
+
+        Raises:
+            Unavailable: All endpoints are DNS names and none of them resolves.
+
+        Example::
+
+            assert len(await kv.endpoints()) >= 1
         """
         return await self._caller.connections.addresses()
 

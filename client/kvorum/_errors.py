@@ -1,10 +1,9 @@
-"""Everything that this library raises on purpose; docs/reference/errors.md has what to do about it.
+"""The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
-Only after UnknownOutcome may a write have been applied; after any other error the request changed
-nothing. Errors of sockets never leave this library. Each message is one line that names the thing
-and the remedy. What is about sessions (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
-leaders (NOT_LEADER, UNCERTAIN) is handled inside; a caller meets it, if ever, as UnknownOutcome or
-Unavailable.
+A write may have been applied only after `UnknownOutcome`; after any other error the request changed
+nothing. Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE,
+WINDOW_EXCEEDED) and leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the
+caller only as `UnknownOutcome` or `Unavailable`.
 """
 
 from kvorum._types import Item
@@ -13,49 +12,52 @@ from kvorum_proto.shorten import shorten
 
 
 class KvorumError(Exception):
-    """Root of everything that this library raises on purpose."""
+    """Base class of all errors of this library.
+
+    The client raises these errors; applications catch them and do not need to construct them.
+    """
 
     _code: wire.ErrorCode = wire.UNSPECIFIED
-    """Of the refusal that a node gave, for those who pass it on."""
+    """The error code that the node returned, for gateways that forward it."""
 
     def __str__(self) -> str:
         return shorten(super().__str__())
 
 
 class Unavailable(KvorumError):
-    """No endpoint could serve the request within its deadline; it was not applied."""
+    """No node could serve the request before its deadline. The request was not applied."""
 
 
 class Busy(Unavailable):
-    """The cluster sheds load, and did so until the deadline; send less, or later."""
+    """The cluster was shedding load until the deadline. Send fewer requests or retry later."""
 
 
 class DiskFull(Unavailable):
-    """The disks of the cluster are full; reading and deleting still work, writing resumes later."""
+    """The cluster's disks are full. Reads and deletes work; writes resume when space is freed."""
 
 
 class TooStale(Unavailable):
-    """No replica that could be reached was as fresh as ``max_staleness`` asked for."""
+    """No reachable replica was as fresh as `max_staleness` requires."""
 
 
 class Unauthenticated(KvorumError):
-    """The cluster asks who you are: give ``user`` and ``password``, or a certificate; or it does
-    not know that user, or not with this password.
-    """
+    """The credentials are missing or invalid. Pass `user` and `password`, or a certificate."""
 
 
 class PermissionDenied(KvorumError):
-    """The user lacks a right, which the message names; nothing was applied."""
+    """The user lacks the permission named in the message. The request was not applied."""
 
 
 class DeadlineExceeded(KvorumError, TimeoutError):
-    """Time ran out before an answer; nothing was applied."""
+    """The deadline passed before a response arrived. The request was not applied."""
 
 
 class UnknownOutcome(KvorumError):
-    """A write was sent and never answered: read before you repeat it.
+    """A write was sent but not confirmed, so it may have been applied. Read before retrying.
 
-    ``transaction`` is the id of a transaction, for ``transaction_outcome``; of other writes None.
+    Attributes:
+        transaction: The id to pass to `AsyncClient.transaction_outcome`, or None if the write was
+            not a transaction.
     """
 
     def __init__(self, *arguments: object, transaction: str | None = None) -> None:
@@ -64,10 +66,10 @@ class UnknownOutcome(KvorumError):
 
 
 class Conflict(KvorumError):
-    """A compare-and-set met another state than the expected one, or what a transaction read has
-    changed.
+    """A compare-and-set did not match, or data that a transaction read has changed.
 
-    ``current`` is the item as it is now, None when the key is absent; of a transaction always None.
+    Attributes:
+        current: The current item. None if the key is absent, and always for a transaction.
     """
 
     def __init__(self, message: str, current: Item | None) -> None:
@@ -79,11 +81,11 @@ class Conflict(KvorumError):
 
 
 class InvalidRequest(KvorumError, ValueError):
-    """The request can never succeed as it is."""
+    """The request is invalid; retrying it unchanged cannot succeed."""
 
 
 class Malformed(InvalidRequest):
-    """The node could not read the request: client and cluster differ in version."""
+    """The node could not parse the request, because client and cluster versions differ."""
 
 
 class LimitExceeded(InvalidRequest):
@@ -91,7 +93,7 @@ class LimitExceeded(InvalidRequest):
 
 
 class RangeTooLarge(InvalidRequest):
-    """An atomic delete_range met more keys than one command may touch (``range_keys_max``)."""
+    """An atomic `delete_range` matched more keys than the server's `range_keys_max`."""
 
 
 class NotAnInteger(InvalidRequest):
@@ -99,21 +101,26 @@ class NotAnInteger(InvalidRequest):
 
 
 class SeveralPartitions(InvalidRequest):
-    """What shall be one step of one partition has keys of several: give them a common ``{tag}``, or
-    use a transaction.
+    """An operation that is limited to one partition has keys in several.
+
+    Give the keys a common `{tag}`, or use a transaction.
     """
 
 
 class WrongGroup(InvalidRequest):
-    """No node that could be reached holds the group of this key."""
+    """No reachable node holds the key's partition."""
 
 
 class OutOfBounds(KvorumError):
-    """An increment would leave the bounds asked for, or 64 bits; the value is unchanged."""
+    """An increment would exceed its bounds or the 64-bit range. The value is unchanged."""
 
 
 class Compacted(KvorumError):
-    """The revision asked for is no longer kept; ``oldest_revision`` is the oldest that is."""
+    """The requested revision has been compacted.
+
+    Attributes:
+        oldest_revision: The oldest revision that can still be read.
+    """
 
     def __init__(self, message: str, oldest_revision: int) -> None:
         super().__init__(message)
@@ -124,53 +131,51 @@ class Compacted(KvorumError):
 
 
 class FutureRevision(KvorumError):
-    """The revision asked for does not exist yet."""
+    """The requested revision does not exist yet."""
 
 
 class KeyNotFound(KvorumError):
-    """The request needs a key that is absent."""
+    """The request requires a key that does not exist."""
 
 
 class LeaseNotFound(KvorumError):
-    """The request names a lease that is absent."""
+    """The lease does not exist, has expired or was revoked."""
 
 
 class LeaseExists(KvorumError):
-    """The id chosen for a new lease is taken; choose another, or none."""
+    """The id for a new lease is in use. Choose another id, or let the client choose one."""
 
 
 class LeaseLost(KvorumError):
-    """A lease could not be kept alive, or was revoked by somebody else: its keys are gone."""
+    """A lease could not be renewed or was revoked by another client. Its keys are deleted."""
 
 
 class LockLost(LeaseLost):
-    """A lock was lost while its body ran: somebody else may hold it by now."""
+    """A lock was lost while it was held. Another client may hold it now."""
 
 
 class Locked(KvorumError):
-    """Somebody else holds the lock, or a transaction has locked the key, and did so until the
-    timeout.
-    """
+    """Another client held the lock, or a transaction locked the key, until the timeout."""
 
 
 class TransactionAborted(KvorumError):
-    """The time of a transaction was over before it was decided: nothing has happened."""
+    """A transaction expired before it was decided. Nothing was written."""
 
 
 class StaleToken(KvorumError):
-    """A resource has met a newer holder of the lock: this one has lost it, whatever it believes."""
+    """A resource has seen a newer fencing token, so the caller no longer holds the lock."""
 
 
 class WrongCluster(KvorumError):
-    """Every endpoint belongs to another cluster than the one asked for."""
+    """Every endpoint belongs to a different cluster than the expected one."""
 
 
 class WrongLoop(KvorumError, RuntimeError):
-    """The client lives on another event loop, which is not closed: make one for each loop."""
+    """The client is bound to another event loop that is still open. Use one client per loop."""
 
 
 class ClientClosed(KvorumError):
-    """The client was closed, or this process inherited it through a fork: make a new one."""
+    """The client is closed, or was inherited through a fork. Create a new client."""
 
 
 def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:
@@ -178,7 +183,7 @@ def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumEr
     return kind.__new__(kind, *arguments)
 
 
-_REFUSALS: dict[int, type[KvorumError]] = {
+_ERROR_TYPES: dict[int, type[KvorumError]] = {
     wire.UNSPECIFIED: KvorumError,
     wire.MALFORMED: Malformed,
     wire.LIMIT_EXCEEDED: LimitExceeded,
@@ -210,16 +215,16 @@ _REFUSALS: dict[int, type[KvorumError]] = {
 
 
 def from_wire(error: wire.Error) -> KvorumError:
-    """The exception for a node's refusal; a code newer than this library is a plain KvorumError.
+    """Convert a node's error to an exception; an unknown code gives a plain `KvorumError`.
 
     >>> from_wire(wire.Error(code=wire.OUT_OF_BOUNDS, message="the sum is 11; maximum is 10"))
     OutOfBounds('the sum is 11; maximum is 10')
     """
-    message = error.message or f"the node refused the request with error code {error.code}"
+    message = error.message or f"the node rejected the request with error code {error.code}"
     if error.code == wire.COMPACTED:
         return Compacted(message, error.oldest_revision)
     if error.code == wire.CONFLICT:
         return Conflict(message, None)
-    refusal = _REFUSALS.get(error.code, KvorumError)(message)
-    refusal._code = error.code
-    return refusal
+    exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
+    exception._code = error.code
+    return exception

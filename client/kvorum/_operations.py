@@ -1,8 +1,8 @@
-"""What a txn is made of: operations, compares, ranges, and their wire forms.
+"""The operations and comparisons of a txn, argument validation, and conversion to protobuf.
 
-On the wire a range is [key, range_end); a range_end of one zero byte means "to the end". Keys that
-begin with a zero byte are reserved for the cluster and for the recipes of this library, such as
-locks. Users can neither name them nor meet them in a range; a recipe says RecipeKey.
+On the wire a range is `[key, range_end)`, and a `range_end` of one zero byte means the end of the
+key space. Keys that start with a zero byte are reserved for the cluster and for recipes such as
+locks. Users can neither name nor scan them; recipes use `RecipeKey`.
 """
 
 import math
@@ -17,11 +17,11 @@ from kvorum._types import Bytes
 from kvorum_proto import command_pb2 as wire
 
 RESERVED = b"\x00"
-"""What reserved keys begin with."""
+"""The prefix of reserved keys."""
 FIRST_KEY = b"\x01"
-"""All keys of users are at or behind this one."""
+"""The lowest possible user key."""
 TO_THE_END = b"\x00"
-"""The range_end that stands for the end of the key space."""
+"""The `range_end` that means the end of the key space."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 UINT32_MAX = (1 << 32) - 1
@@ -29,21 +29,21 @@ DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """A value that can be incremented, unless it exceeds 64 bits."""
 
 TXN_DEPTH_MAX = 32
-"""What nodes allow is their affair (``transaction_depth_max``), but a message that is nested much
-deeper cannot be read, nor can the requests of others that came with it.
+"""The client's nesting limit. Nodes enforce their own (`transaction_depth_max`), but a much deeper
+message cannot be parsed, which would also fail the other requests in its frame.
 """
 REQUEST_BYTES_MAX = 2 << 20
-"""What nodes take as one request."""
+"""The maximum request size that nodes accept."""
 
 
 def as_bytes(value: Bytes, name: str) -> bytes:
-    """UTF-8 for str, the same for bytes; TypeError for the rest, numbers included.
+    """Convert `value` to bytes, encoding a `str` as UTF-8; raise `TypeError` for other types.
 
     >>> as_bytes("é", "key")
     b'\\xc3\\xa9'
     """
     if isinstance(value, (str, bytes, bytearray, memoryview)):
-        if len(value) > REQUEST_BYTES_MAX:  # nothing is copied that cannot be sent
+        if len(value) > REQUEST_BYTES_MAX:  # check before copying
             raise LimitExceeded(
                 f"{name} has {len(value)} bytes; a request holds at most {REQUEST_BYTES_MAX}"
             )
@@ -52,8 +52,10 @@ def as_bytes(value: Bytes, name: str) -> bytes:
 
 
 def as_text(value: str, name: str) -> str:
-    """The same, when it can be sent; InvalidRequest for what Python makes of bytes in arguments and
-    variables that are not UTF-8. The value is not repeated: it may be a secret.
+    """Return `value`, or raise `InvalidRequest` if it cannot be encoded as UTF-8.
+
+    Python decodes invalid bytes in arguments and environment variables to surrogates. The error
+    omits the value, because it may be a secret.
     """
     try:
         str(value).encode()
@@ -63,9 +65,7 @@ def as_text(value: str, name: str) -> str:
 
 
 class RecipeKey(bytes):
-    """A reserved key, or the beginning of some, that a recipe of this library uses.
-
-    Every method takes it where it takes a key; only as plain bytes it would be refused.
+    """A reserved key or prefix that a recipe uses. It bypasses the check in `as_key`.
 
     >>> isinstance(RecipeKey(b"\\x00lock\\x00") + b"1", RecipeKey)
     True
@@ -78,7 +78,7 @@ class RecipeKey(bytes):
 
 
 def as_key(value: Bytes, name: str = "key") -> bytes:
-    """The same for keys and the ends of ranges; raises InvalidRequest for reserved ones.
+    """Convert a key or range bound to bytes; raise `InvalidRequest` if it is reserved.
 
     >>> as_key("a"), as_key(RecipeKey(b"\\x00lock"))
     (b'a', b'\\x00lock')
@@ -92,9 +92,7 @@ def as_key(value: Bytes, name: str = "key") -> bytes:
 
 
 def as_int64(value: int, name: str) -> int:
-    """The number, when it fits into 64 bits with a sign; LimitExceeded is for the cluster to
-    say.
-    """
+    """Return `value` after checking that it is a signed 64-bit integer."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise TypeError(f"{name} must be int, not {type(value).__name__}")
     if not INT64_MIN <= value <= INT64_MAX:
@@ -103,14 +101,14 @@ def as_int64(value: int, name: str) -> int:
 
 
 def as_whole(value: int, name: str, most: int = INT64_MAX) -> int:
-    """The number, when it is a revision, a limit or the like."""
+    """Return `value` after checking that it is an integer from 0 to `most`."""
     if as_int64(value, name) < 0 or value > most:
         raise InvalidRequest(f"{name} is {value}; it must be from 0 to {most}")
     return value
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The first key after all keys with a prefix.
+    """Return the first key after all keys that start with `prefix`.
 
     >>> prefix_end(b"user/"), prefix_end(b"a\\xff"), prefix_end(b"\\xff")
     (b'user0', b'b', b'\\x00')
@@ -122,7 +120,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
-    """(key, range_end) of the wire for the three ways to name a range.
+    """Convert range arguments to the `(key, range_end)` pair of the wire format.
 
     >>> range_of(None, None, "user/"), range_of("a", "c", None), range_of(None, None, None)
     ((b'user/', b'user0'), (b'a', b'c'), (b'\\x01', b'\\x00'))
@@ -144,7 +142,17 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Stores a value; answers PutResult. ``lease`` and ``ttl`` as in :meth:`AsyncClient.put`."""
+    """A txn operation that stores a value. Its result is a `PutResult`.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        previous: Include the replaced item in the result.
+        lease: Attach the key to this lease, as in `AsyncClient.put`.
+        ttl: Delete the key after this many seconds.
+    """
 
     key: Bytes
     value: Bytes
@@ -155,14 +163,27 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Reads one key; answers Item, or None when it is absent."""
+    """A txn operation that reads one key. Its result is an `Item`, or None if the key is absent.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        key: The key.
+    """
 
     key: Bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Deletes one key; answers DeleteResult."""
+    """A txn operation that deletes one key. Its result is a `DeleteResult`.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        key: The key.
+        previous: Include the deleted item in the result.
+    """
 
     key: Bytes
     previous: bool = False
@@ -170,7 +191,16 @@ class Delete:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteRange:
-    """Deletes a range, whole or not at all; answers DeleteRangeResult."""
+    """A txn operation that deletes a range atomically. Its result is a `DeleteRangeResult`.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        start: The first key of the range. Defaults to the start of the key space.
+        end: The end of the range (exclusive). Defaults to the end of the key space.
+        prefix: Select the keys with this prefix, instead of `start` and `end`.
+        previous: Include the deleted items in the result.
+    """
 
     start: Bytes | None = None
     end: Bytes | None = None
@@ -180,7 +210,19 @@ class DeleteRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan:
-    """Reads a range, one page of it; answers ScanResult."""
+    """A txn operation that reads one page of a range. Its result is a `ScanResult`.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        start: The first key of the range. Defaults to the start of the key space.
+        end: The end of the range (exclusive). Defaults to the end of the key space.
+        prefix: Select the keys with this prefix, instead of `start` and `end`.
+        limit: The maximum number of items; 0 means a full page.
+        reverse: Read in descending key order.
+        keys_only: Omit the values.
+        count_only: Return only the number of keys.
+    """
 
     start: Bytes | None = None
     end: Bytes | None = None
@@ -193,7 +235,16 @@ class Scan:
 
 @dataclass(frozen=True, slots=True)
 class Increment:
-    """Adds to the decimal integer under a key (absent = 0); answers the sum."""
+    """A txn operation that adds to a decimal integer. Its result is the sum.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        key: The key. An absent key counts as 0.
+        by: The number to add.
+        minimum: The lowest allowed result.
+        maximum: The highest allowed result.
+    """
 
     key: Bytes
     by: int = 1
@@ -203,7 +254,15 @@ class Increment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Txn:
-    """A txn inside a txn; answers TxnResult."""
+    """A txn nested in another txn. Its result is a `TxnResult`.
+
+    Construct it and pass it to `AsyncClient.txn`.
+
+    Attributes:
+        when: The conditions.
+        then: The operations to run if all conditions hold.
+        otherwise: The operations to run if any condition fails.
+    """
 
     when: Sequence["Compare"] = ()
     then: Sequence["Operation"] = ()
@@ -211,14 +270,17 @@ class Txn:
 
 
 Operation: TypeAlias = Union[Put, Get, Delete, DeleteRange, Scan, Increment, "Txn"]
-"""What a branch of a txn may hold."""
+"""An operation in a branch of a txn."""
 
 
 # --- Compares ---
 
 
 class Compare:
-    """One condition of a txn. Make it with ``kv.value(key) == ...`` and the like."""
+    """A condition of a txn.
+
+    Created by comparing a `Field`, as in `kv.value(key) == "1"`; do not construct it directly.
+    """
 
     __slots__ = ("message",)
 
@@ -232,12 +294,15 @@ class Compare:
         return f"<Compare {self.message!s}>".replace("\n", " ")
 
     def __bool__(self) -> bool:
-        raise TypeError("a Compare is judged by the cluster: pass it in txn(when=[...])")
+        raise TypeError("a Compare is evaluated by the cluster: pass it in txn(when=[...])")
 
 
 class Field:
-    """A field of a key, or of every key of [key, end), to be compared: its operators build a
-    Compare instead of answering True or False, so it can neither be hashed nor tested for truth.
+    """A field of one key, or of every key in a range, for use in a txn condition.
+
+    Created by the client's `value`, `version`, `create_revision` and `mod_revision` methods. The
+    operators `==`, `!=`, `<` and `>` return a `Compare` instead of a bool, so a field cannot be
+    hashed or tested for truth.
 
     >>> isinstance(Field("version", "a") == 0, Compare)
     True
@@ -284,11 +349,10 @@ class Field:
         return Compare(message)
 
 
-# --- Wire forms ---
+# --- Conversion to protobuf ---
 
 
 def write_increment(target: wire.Increment, operation: Increment) -> None:
-    """Fills an Increment message."""
     target.key = as_key(operation.key)
     target.by = as_int64(operation.by, "by")
     if operation.minimum is not None:
@@ -298,7 +362,7 @@ def write_increment(target: wire.Increment, operation: Increment) -> None:
 
 
 def as_ttl_ms(ttl: float) -> int:
-    """Milliseconds for the wire; how short and how long is for the cluster to say.
+    """Convert `ttl` to milliseconds. The cluster enforces the minimum and maximum.
 
     >>> as_ttl_ms(1.5)
     1500
@@ -309,26 +373,25 @@ def as_ttl_ms(ttl: float) -> int:
 
 
 def as_timeout(seconds: float) -> float:
-    """How long somebody will wait. Below 0 is no time at all, as 0 is: that is what remains of a
-    deadline that has passed.
+    """Validate a timeout. A negative value, as left by an expired deadline, becomes 0.
 
     >>> as_timeout(1.5), as_timeout(-0.001)
     (1.5, 0)
     >>> as_timeout(10**400)
     Traceback (most recent call last):
-    kvorum.InvalidRequest: timeout is a whole number beyond all time
+    kvorum.InvalidRequest: timeout is too large
     """
     try:
         number = float(seconds)
     except OverflowError:
-        raise InvalidRequest("timeout is a whole number beyond all time") from None
+        raise InvalidRequest("timeout is too large") from None
     if math.isnan(number):
         raise InvalidRequest(f"timeout is {seconds}; it must be a number of seconds")
     return max(seconds, 0)
 
 
 def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | None) -> None:
-    """Says in a Put message how long the key shall live; nothing = until it is deleted."""
+    """Set the lease or TTL of a put. With neither, the key does not expire."""
     if lease is not None and ttl is not None:
         raise InvalidRequest("give either lease or ttl, not both")
     if lease is not None:
@@ -338,7 +401,7 @@ def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | N
 
 
 def write_operation(target: wire.Operation, operation: Operation, depth: int = 1) -> None:
-    """Fills an Operation message from a value; ``depth`` counts the txns around it."""
+    """Write `operation` into `target`. `depth` is the number of enclosing txns."""
     match operation:
         case Put():
             target.put.key = as_key(operation.key)
@@ -375,9 +438,8 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
 
 
 def write_txn(target: wire.Txn, txn: Txn, depth: int = 1) -> None:
-    """Fills a Txn message from a value."""
     if depth > TXN_DEPTH_MAX:
-        raise LimitExceeded(f"txns stand in each other more than {TXN_DEPTH_MAX} deep")
+        raise LimitExceeded(f"txns are nested more than {TXN_DEPTH_MAX} deep")
     for compare in txn.when:
         if not isinstance(compare, Compare):
             raise TypeError(f"when holds compares such as kv.version(key) == 0, not {compare!r}")

@@ -1,22 +1,29 @@
-"""What the calls of this library return: frozen values, nothing else.
+"""The immutable result types of this library.
 
-Keys and values come back as ``bytes`` whatever they were given as. Revisions are those of the group
-that serves the key: 0 never names one; with one partition there is one group and one order.
+Keys and values are always returned as `bytes`. Each partition counts its own revisions, and 0 is
+never a valid revision.
 """
 
 from dataclasses import dataclass
 from typing import Literal, TypeAlias, Union
 
 Bytes: TypeAlias = str | bytes
-"""What is accepted where the cluster stores bytes: ``str`` is encoded as UTF-8."""
+"""A key, value or name. A `str` is encoded as UTF-8."""
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A key with its value.
+    """A key with its value and metadata.
 
-    ``create_revision`` and ``mod_revision`` are the revisions of its first and its last write,
-    ``version`` counts its writes since creation, ``lease`` is 0 when it has none.
+    Returned by reads; users do not construct it.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        create_revision: The revision that created the key.
+        mod_revision: The revision of the last write to the key.
+        version: The number of writes since the key was created.
+        lease: The id of the key's lease, or 0 if it has none.
     """
 
     key: bytes
@@ -29,11 +36,19 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change that a watch tells: somebody put a key or deleted it, at this revision.
+    """A put or delete reported by a watch.
 
-    ``create_revision``, ``version`` and ``lease`` are those of the item as it is after the change;
-    a deleted key has none, and an empty value. ``previous`` is what was there before, if the watch
-    asked for it and it is not compacted.
+    Returned by `Watch`; users do not construct it.
+
+    Attributes:
+        kind: `"put"` or `"delete"`.
+        key: The key that changed.
+        value: The new value; empty for a delete.
+        revision: The revision of the change.
+        previous: The item before the change, if it was requested and is not compacted.
+        create_revision: The revision that created the key; 0 for a delete.
+        version: The key's version after the change; 0 for a delete.
+        lease: The id of the key's lease; 0 if it has none or was deleted.
     """
 
     kind: Literal["put", "delete"]
@@ -47,7 +62,7 @@ class Event:
 
     @property
     def item(self) -> Item | None:
-        """The item as it is after the change; None when it was deleted."""
+        """The item after the change, or None for a delete."""
         if self.kind == "delete":
             return None
         return Item(
@@ -57,7 +72,14 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class PutResult:
-    """``revision`` is the one that this write made; ``previous`` only when asked for."""
+    """The result of a put.
+
+    Returned by `AsyncClient.put`; users do not construct it.
+
+    Attributes:
+        revision: The revision of the write.
+        previous: The replaced item, if it was requested and the key existed.
+    """
 
     revision: int
     previous: Item | None = None
@@ -65,7 +87,15 @@ class PutResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """``deleted`` says whether there was anything to delete."""
+    """The result of deleting one key.
+
+    Returned by `AsyncClient.delete`; users do not construct it.
+
+    Attributes:
+        revision: The partition's revision after the delete.
+        deleted: Whether the key existed.
+        previous: The deleted item, if it was requested.
+    """
 
     revision: int
     deleted: bool
@@ -74,9 +104,14 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRangeResult:
-    """How many keys are gone; ``previous`` holds them when asked for.
+    """The result of deleting a range.
 
-    ``revision`` is 0 when the range lay in several partitions, each of which counts its own.
+    Returned by `AsyncClient.delete_range`; users do not construct it.
+
+    Attributes:
+        revision: The partition's revision after the delete; 0 if the range spans partitions.
+        deleted: The number of deleted keys.
+        previous: The deleted items, if they were requested.
     """
 
     revision: int
@@ -86,7 +121,16 @@ class DeleteRangeResult:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The answer to a Scan inside a txn. ``more``: the range goes on at ``next_key``."""
+    """The result of a `Scan` in a txn.
+
+    Part of `TxnResult`; users do not construct it.
+
+    Attributes:
+        revision: The revision that was read.
+        items: The items found.
+        count: The number of keys found.
+        next_key: The key at which a truncated scan continues; otherwise empty.
+    """
 
     revision: int
     items: tuple[Item, ...]
@@ -95,20 +139,26 @@ class ScanResult:
 
     @property
     def more(self) -> bool:
-        """Whether the answer stopped before the end of the range."""
+        """Whether the scan was truncated before the end of the range."""
         return bool(self.next_key)
 
 
 OperationResult: TypeAlias = Union[
     PutResult, DeleteResult, DeleteRangeResult, ScanResult, Item, int, "TxnResult", None
 ]
-"""One operation's answer in a txn: Get gives an Item or None, Increment an int."""
+"""The result of one txn operation. `Get` gives an `Item` or None; `Increment` gives an int."""
 
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """``succeeded`` says which branch ran; ``results`` has one answer for each of its
-    operations.
+    """The result of a txn.
+
+    Returned by `AsyncClient.txn`; users do not construct it.
+
+    Attributes:
+        succeeded: True if the `then` branch ran, False if `otherwise` ran.
+        revision: The partition's revision after the txn.
+        results: One result for each operation of the branch that ran.
     """
 
     succeeded: bool
@@ -118,10 +168,14 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class Participant:
-    """Somebody who takes part in an election or a party: the value that was given, as bytes.
+    """A lock holder, an election leader or a party member.
 
-    ``token`` tells participants with the same value apart; who came later has a greater one. That
-    of a leader is the fencing token of its leadership.
+    Returned by locks, elections and parties; users do not construct it.
+
+    Attributes:
+        value: The value that the participant supplied.
+        token: Distinguishes participants with the same value; later ones have greater tokens. For a
+            lock holder or a leader, this is the fencing token.
     """
 
     value: bytes
@@ -130,9 +184,16 @@ class Participant:
 
 @dataclass(frozen=True, slots=True)
 class LeaseInfo:
-    """A lease as the cluster has it. ``ttl`` and ``remaining`` are seconds.
+    """The state of a lease.
 
-    ``keys`` names its keys where that was asked for; ``key_count`` says how many there are.
+    Returned by `AsyncClient.lease_info`; users do not construct it.
+
+    Attributes:
+        id: The id of the lease.
+        ttl: The time to live in seconds.
+        remaining: The seconds until the lease expires.
+        key_count: The number of attached keys.
+        keys: The attached keys; empty in the result of `AsyncClient.leases`.
     """
 
     id: int
@@ -141,16 +202,23 @@ class LeaseInfo:
     key_count: int
     keys: tuple[bytes, ...] = ()
     ending: bool = False
-    """Its time is over, or it was revoked, and its last keys are being deleted."""
+    """The lease has expired or was revoked, and its last keys are being deleted."""
     private: bool = False
-    """Made by a put with ``ttl``: it ends with its only key."""
+    """The lease was created by a put with `ttl`, and ends together with its only key."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupSummary:
-    """What a backup holds. ``revisions`` has (group, revision) for every group.
+    """A summary of a completed backup.
 
-    ``checksum`` is that of the whole file, 16 bytes; two backups with the same one are the same.
+    Returned by `AsyncClient.backup`; users do not construct it.
+
+    Attributes:
+        cluster_id: The id of the cluster.
+        items: The number of saved items.
+        size_bytes: The size of the file.
+        revisions: A `(group, revision)` pair for every saved partition.
+        checksum: The 16-byte checksum of the whole file.
     """
 
     cluster_id: bytes
@@ -162,28 +230,35 @@ class BackupSummary:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node of the cluster, as the catalog knows it."""
+    """A node of the cluster, as recorded in the catalog.
+
+    Returned by `AsyncClient.members`; users do not construct it.
+    """
 
     identity: int
     name: str
     address: str
     supported_level: int = 0
     learner: bool = False
-    """It receives everything and does not vote until it is promoted."""
+    """The member replicates data but does not vote until it is promoted."""
     leaving: bool = False
-    """It was removed or replaced; its groups are letting it go."""
+    """The member was removed or replaced, and its groups are still removing its replicas."""
     draining: bool = False
-    """It shall hold no partition, and stays a member."""
+    """The member's partitions are moved to other nodes, but it remains a member."""
     zone: str = ""
-    """Its failure domain."""
+    """The member's failure domain."""
     weight: int = 1
-    """How much it holds beside others."""
+    """The member's share of the replicas, relative to other members."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExpectedMember:
-    """A node that may join and has not come yet; ``replaces`` names the member whose places it
-    takes, empty for nobody's.
+    """A node that was added but has not joined yet.
+
+    Part of `Membership`; users do not construct it.
+
+    Attributes:
+        replaces: The name of the member that it replaces; empty if there is none.
     """
 
     name: str
@@ -194,7 +269,16 @@ class ExpectedMember:
 
 @dataclass(frozen=True, slots=True)
 class GroupMembers:
-    """The members that a group shall have, by name, and whether it has exactly these by now."""
+    """The target members of one group.
+
+    Part of `Membership`; users do not construct it.
+
+    Attributes:
+        group: The number of the group; 0 is the catalog.
+        voters: The names of the target voters.
+        learners: The names of the target learners.
+        settled: Whether the group has exactly these members now.
+    """
 
     group: int
     voters: tuple[str, ...]
@@ -204,13 +288,16 @@ class GroupMembers:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """Who belongs to the cluster, who may come, and how far the groups have followed."""
+    """The members, the nodes expected to join, and the progress of membership changes.
+
+    Returned by `AsyncClient.membership`; users do not construct it.
+    """
 
     members: tuple[Member, ...]
     expected: tuple[ExpectedMember, ...]
     groups: tuple[GroupMembers, ...]
     level: int = 1
-    """The feature level of the cluster: what :meth:`AsyncClient.raise_level` was told last."""
+    """The cluster's feature level; see `AsyncClient.raise_level`."""
 
     @property
     def supported_level(self) -> int:
@@ -219,14 +306,17 @@ class Membership:
 
     @property
     def settled(self) -> bool:
-        """Whether every group has the members it shall have, and nobody is leaving any more."""
+        """Whether every group has its target members and no member is leaving."""
         leaving = any(member.leaving for member in self.members)
         return not leaving and all(group.settled for group in self.groups)
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Somebody who uses the cluster, known by a certificate or a password."""
+    """A user, authenticated by a certificate or a password.
+
+    Part of `Accounts`; users do not construct it.
+    """
 
     name: str
     roles: tuple[str, ...] = ()
@@ -235,7 +325,16 @@ class User:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """A right to a key, or to [key, range_end), where one zero byte stands for the end of all."""
+    """A permission for one key or for the range `[key, range_end)`.
+
+    Part of `Role`; users do not construct it.
+
+    Attributes:
+        key: The key, or the first key of the range.
+        range_end: Empty for a single key. One zero byte means the end of the key space.
+        read: Whether reading is allowed.
+        write: Whether writing is allowed.
+    """
 
     key: bytes
     range_end: bytes = b""
@@ -245,7 +344,15 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """What all may do who have it. ``capabilities`` are of members, backup, users and status."""
+    """A named set of permissions.
+
+    Part of `Accounts`; users do not construct it.
+
+    Attributes:
+        name: The name of the role.
+        grants: The permissions for keys.
+        capabilities: Any of `"members"`, `"backup"`, `"users"` and `"status"`.
+    """
 
     name: str
     grants: tuple[Grant, ...] = ()
@@ -254,7 +361,14 @@ class Role:
 
 @dataclass(frozen=True, slots=True)
 class RevokedCertificate:
-    """A certificate that nodes reject. ``serial`` is hexadecimal; ``name`` may be empty."""
+    """A certificate that nodes reject.
+
+    Part of `Accounts`; users do not construct it.
+
+    Attributes:
+        serial: The serial number in hexadecimal.
+        name: A label; may be empty.
+    """
 
     serial: str
     name: str = ""
@@ -262,7 +376,13 @@ class RevokedCertificate:
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """Who may do what, and whether that is ``enabled``: otherwise whoever comes may do all."""
+    """The users, roles and revoked certificates of a cluster.
+
+    Returned by `AsyncClient.accounts`; users do not construct it.
+
+    Attributes:
+        enabled: Whether auth is enabled. If it is not, every client has full access.
+    """
 
     enabled: bool
     users: tuple[User, ...] = ()
@@ -274,9 +394,13 @@ class Accounts:
 class Identity:
     """The user that a client acts as, with the permissions of all its roles.
 
-    If auth is disabled, this is the user that the client will be once auth is enabled. ``user`` and
-    ``method`` are empty if the credentials prove no user; ``method`` is otherwise "certificate",
-    "password", or "token" for a rescue token.
+    If auth is disabled, this is the user that the client will be once auth is enabled. Returned by
+    `AsyncClient.whoami`; users do not construct it.
+
+    Attributes:
+        user: The name of the user; empty if the credentials identify no user.
+        method: `"certificate"`, `"password"`, or `"token"` for a rescue token; empty if there is no
+            user.
     """
 
     auth_enabled: bool
@@ -289,11 +413,18 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class TransactionInfo:
-    """A transaction that is not over everywhere.
+    """A transaction that has not finished in every partition.
 
-    Its ``outcome`` is "pending" until the group ``primary`` has decided it. It is aborted if its
-    client does not have it committed within ``remaining`` seconds. ``groups`` have locked its keys
-    or have yet to hear the outcome; ``locks`` counts the keys and ranges. ``age`` is in seconds.
+    Returned by `AsyncClient.transactions`; users do not construct it.
+
+    Attributes:
+        id: The id of the transaction.
+        outcome: `"pending"` until the primary has decided.
+        age: The age in seconds.
+        primary: The group that decides the outcome.
+        groups: The groups that hold its locks or have not yet received the outcome.
+        locks: The number of locked keys and ranges.
+        remaining: The seconds until it is aborted, unless its client commits it.
     """
 
     id: str
@@ -307,10 +438,16 @@ class TransactionInfo:
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """A part of the key space: the keys whose tokens are ``token_first`` to ``token_last``.
+    """A part of the key space, served by one group.
 
-    Its group serves them, on the nodes at the addresses ``replicas``; ``leader`` is the address of
-    the one that leads it, empty when nobody knows.
+    Returned by `AsyncClient.partitions`; users do not construct it.
+
+    Attributes:
+        group: The number of the group.
+        token_first: The lowest key token in the partition.
+        token_last: The highest key token in the partition.
+        leader: The leader's address; empty if it is unknown.
+        replicas: The addresses of the nodes that hold the partition.
     """
 
     group: int
@@ -322,21 +459,30 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """A replica as the configuration of its group names it, on the node of this identity.
+    """A replica in the configuration of a group.
 
-    ``role`` is voter, learner, or outgoing: a voter that leaves when the change under way is done.
+    Part of `GroupStatus`; users do not construct it.
+
+    Attributes:
+        replica: The id of the replica within its group.
+        identity: The identity of the replica's node.
+        role: `"voter"`, `"learner"`, or `"outgoing"` for a voter that leaves when the current
+            membership change completes.
     """
 
     replica: int
     identity: int
     role: str
     matched: int = 0
-    """On a leader: the highest index that is durable there."""
+    """The highest log index that is durable on the replica. Reported by leaders only."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """One replica of one group, as its node sees it. Log time is in milliseconds."""
+    """The state of one replica of one group, as reported by its node.
+
+    Part of `NodeStatus`; users do not construct it.
+    """
 
     group: int
     replica: int
@@ -355,33 +501,40 @@ class GroupStatus:
     leases: int
     lag: int
     rebuilding: bool = False
-    """Its state is lost and comes back as a snapshot of the leader's."""
+    """The replica lost its state and is restoring it from the leader's snapshot."""
     comparison: str = ""
-    """On a leader: what the newest comparison of the replicas' states found, in one line."""
+    """The result of the latest state comparison, in one line. Reported by leaders only."""
     differs: bool = False
-    """That comparison found replicas that differ."""
+    """The latest comparison found replicas with different states."""
     compared_index: int = 0
-    """On a leader: the entry after which a quorum was last found equal; 0 = never."""
+    """The last log index at which a quorum had equal states; 0 if none. Leaders only."""
     compared_log_time_ms: int = 0
     waiting: str = ""
-    """On a leader: what a change of members waits for; empty when none is under way."""
+    """What a membership change is waiting for; empty if none is in progress. Leaders only."""
     replicas: tuple[ReplicaStatus, ...] = ()
-    """The members of the group, as this replica knows them."""
+    """The members of the group, according to this replica."""
     write_quorum: int = 0
-    """So many voters have a write when it is acknowledged."""
+    """The number of voters that must store a write before it is acknowledged."""
     election_quorum: int = 0
-    """So many voters make a leader."""
+    """The number of votes that elect a leader."""
     transactions: int = 0
-    """Those that hold locks here and are not decided yet, as far as this group knows."""
+    """The number of undecided transactions that hold locks in this group."""
     backup_at: float = 0.0
-    """When a client last took a backup of it from this node, in seconds since 1970; 0 = never."""
+    """The Unix time of the group's last backup from this node; 0 if there was none."""
 
 
 @dataclass(frozen=True, slots=True)
 class StateComparison:
-    """Whether the replicas of a group hold the same state; ``finding`` says it in one line.
+    """The result of comparing the states of one group's replicas.
 
-    Without ``has_quorum`` too few replicas have answered to tell.
+    Returned by `AsyncClient.compare_states`; users do not construct it.
+
+    Attributes:
+        group: The number of the group.
+        leader: The name of the leader that ran the comparison.
+        differs: Whether any replicas differ.
+        finding: A one-line description of the result.
+        has_quorum: False if too few replicas responded for a conclusive result.
     """
 
     group: int
@@ -393,7 +546,10 @@ class StateComparison:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """Another node, as this one sees it. One that is expected has not joined yet."""
+    """A member or an expected node, as seen by the reporting node.
+
+    Part of `NodeStatus`; users do not construct it.
+    """
 
     identity: int
     name: str
@@ -404,20 +560,28 @@ class PeerStatus:
     expected: bool = False
     replaces: str = ""
     zone: str = ""
-    """Its failure domain."""
+    """The peer's failure domain."""
     weight: int = 1
-    """How much it holds beside others."""
+    """The peer's share of the replicas, relative to other members."""
     round_trip_ms: float = 0.0
-    """Network time to it and back; 0 = not known."""
+    """The network round-trip time to the peer; 0 if it is unknown."""
     silent_seconds: float = 0.0
-    """How long this one has had no connection to it, as far as it knows."""
+    """How long the reporting node has had no connection to the peer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """What a node did for clients in an interval that ended ``ended_seconds_ago``.
+    """A node's request statistics for one interval.
 
-    Half of its answers took at most ``median_ms``, and 99 of 100 ``slow_ms``.
+    Part of `NodeStatus`; users do not construct it.
+
+    Attributes:
+        ended_seconds_ago: The time since the interval ended.
+        seconds: The length of the interval.
+        answered: The number of responses.
+        refused: The number of rejected requests.
+        median_ms: The median request latency.
+        slow_ms: The 99th percentile of request latency.
     """
 
     ended_seconds_ago: float
@@ -427,12 +591,15 @@ class Activity:
     median_ms: float
     slow_ms: float
     slow_sync_ms: float = 0.0
-    """99 of 100 syncs of the write-ahead log took at most so long."""
+    """The 99th percentile of the write-ahead log's sync latency."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What a node knows of itself, its groups and its peers; needs no quorum."""
+    """A node's report on itself, its groups and its peers.
+
+    Returned by `AsyncClient.status`; users do not construct it.
+    """
 
     endpoint: str
     cluster_id: bytes
@@ -450,56 +617,67 @@ class NodeStatus:
     loop_lag_ms: float
     alarms: tuple[str, ...]
     partitions: tuple[Partition, ...] = ()
-    """The partition table as this node has it: it knows the leaders of the groups that it holds."""
+    """The node's partition table. It knows the leaders only of the groups that it holds."""
     answered: int = 0
-    """Requests of clients that it has answered since it was started."""
+    """The number of client requests served since the node started."""
     dns_answered: int = 0
-    """Questions of DNS that it has answered since it was started."""
+    """The number of DNS queries served since the node started."""
     dns_limited: int = 0
-    """Those beyond a limit: told to come over TCP, or dropped."""
+    """The number of DNS queries that exceeded a limit and were dropped or redirected to TCP."""
     dns_malformed: int = 0
-    """Datagrams and messages that were no questions."""
+    """The number of DNS messages that were not valid queries."""
     log_bytes: int = 0
-    """The write-ahead log on disk."""
+    """The size of the write-ahead log on disk."""
     state_bytes: int = 0
-    """Keys with their history on disk."""
+    """The size of the keys and their history on disk."""
     client_streams: int = 0
     watches: int = 0
     in_flight: int = 0
-    """Requests of clients that wait for their answers."""
+    """The number of client requests in progress."""
     write_pressure: float = 0.0
-    """Rows that wait to be written to disk, from 0 to 1: at 1 no more writes are admitted."""
+    """The backlog of rows to write to disk, from 0 to 1. At 1 the node admits no writes."""
     activity: tuple[Activity, ...] = ()
-    """The last minutes, oldest first, if they were asked for."""
+    """The statistics of the last few minutes, oldest first, if they were requested."""
     election_timeout_ms: int = 0
-    """After which a leader that says nothing is replaced; 0 from nodes of release 0.1, as are all
-    that follow."""
+    """The time after which an unresponsive leader is replaced. Release 0.1 leaves this and all
+    following fields unset.
+    """
     open_files: int = 0
     open_files_max: int = 0
-    """Files and connections of the process, and how many it may have."""
+    """The process's limit for `open_files`, which counts files and connections."""
     compiled: bool = False
-    """Whether the core of the node runs as machine code."""
+    """Whether the node's core is compiled to machine code."""
     wall_time: float = 0.0
-    """Its clock, in seconds since 1970."""
+    """The node's clock, as Unix time."""
     clock_steps: int = 0
-    """How often that was set since the node was started."""
+    """The number of times that the clock was stepped since the node started."""
     certificate_ends: float = 0.0
     ca_ends: float = 0.0
-    """When its certificate for TLS is no longer valid, and that of its CA, in seconds since 1970; 0
-    without TLS."""
+    """The Unix time at which the CA expires (`certificate_ends`: the node's certificate); 0 without
+    TLS.
+    """
     certificate_begins: float = 0.0
     ca_begins: float = 0.0
-    """When the two became valid. These and the following fields are unset before release 0.3.0."""
+    """The Unix time at which the CA became valid (`certificate_begins`: the node's certificate).
+    These and the following fields are unset before release 0.3.0.
+    """
     certificate_serial: str = ""
     accepts_plaintext: bool = False
     auth_enabled: bool = False
     administrators: int = 0
-    """The number of users with the capability ``users``."""
+    """The number of users with the capability `users`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """Every node that answered, and why the others did not (endpoint, one line)."""
+    """The status of all nodes of a cluster.
+
+    Returned by `AsyncClient.cluster_status`; users do not construct it.
+
+    Attributes:
+        nodes: The nodes that responded.
+        unreachable: An `(endpoint, reason)` pair for each other node.
+    """
 
     nodes: tuple[NodeStatus, ...]
     unreachable: tuple[tuple[str, str], ...]
@@ -510,7 +688,15 @@ Severity: TypeAlias = Literal["critical", "warning", "note"]
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Something that an operator should look into: ``text`` says what, ``remedy`` what to do."""
+    """A finding that needs an operator's attention.
+
+    Returned by `problems_of` and `risks_of`; users do not construct it.
+
+    Attributes:
+        severity: `"critical"`, `"warning"` or `"note"`.
+        text: A description of the problem.
+        remedy: The suggested action; may be empty.
+    """
 
     severity: Severity
     text: str

@@ -1,3 +1,3 @@
-"""The one place of the version number."""
+"""The single source of the version number."""
 
 __version__ = "0.3.0"

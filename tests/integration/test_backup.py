@@ -309,9 +309,9 @@ async def test_a_node_that_dies_takes_its_backup_with_it_and_the_next_one_succee
             if leader.running:
                 leader.kill()
 
-        with pytest.raises(Unavailable, match="begin again"):
+        with pytest.raises(Unavailable, match=r"start (it|the backup) again"):
             await kv.backup(io.BytesIO(), progress=kill)
-        with pytest.raises(Unavailable, match=f"{leader.name} does not answer"):
+        with pytest.raises(Unavailable, match=f"{leader.name} does not respond"):
             await kv.backup(io.BytesIO(), source=leader.name)
         assert (await kv.backup(io.BytesIO())).items == 151
         with pytest.raises(InvalidRequest, match="no node of the cluster is named 'n9'"):

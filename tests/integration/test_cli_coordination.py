@@ -157,7 +157,7 @@ def test_a_job_is_done_when_its_command_succeeds(kvorum: Shell, tmp_path: Path) 
     assert kvorum("queue", "pop", "mail") == "to: grace\n"
     assert kvorum("queue", "size", "mail") == "0\n"
     assert kvorum("queue", "pop", "mail", "--timeout", "1", code=1) == (
-        "kvorum: no job came to 'mail' for 1 s\n"
+        "kvorum: no job arrived in 'mail' for 1 s\n"
     )
 
 

@@ -209,7 +209,7 @@ def test_a_client_goes_on_when_its_loop_is_closed(cluster: Cluster) -> None:
     watch = kv.watch("loops/1")
     asyncio.run(leave("loops/1"))
     asyncio.run(watch.__aenter__())
-    with pytest.raises(WrongLoop, match="begin another"):
+    with pytest.raises(WrongLoop, match="start a new watch"):
         asyncio.run(anext(watch))
 
     async def be_renewed() -> None:

@@ -17,6 +17,7 @@ space, and each has EXAMPLE_SECONDS. What an example shows, it asserts: nobody h
 import asyncio
 import inspect
 import re
+import socket
 import textwrap
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -26,6 +27,10 @@ import pytest
 
 import kvorum
 from kvorum import AsyncClient, Client
+from kvorum._cluster.backup import BackupMethods
+from kvorum._cluster.members import MemberMethods
+from kvorum._cluster.methods import ClusterMethods
+from kvorum._cluster.users import UserMethods
 from tests.kit.cluster import Cluster, lasting_cluster
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
@@ -77,8 +82,22 @@ def all_examples() -> Iterator[tuple[str, str]]:
 
 
 EXAMPLES = list(all_examples())
-NAMESPACED = [(place, code) for place, code in EXAMPLES if "AsyncClient(" not in code]
-"""Those that use nothing but ``kv``, which may as well be a client with a namespace."""
+ADMINISTRATION = {"problems_of", "risks_of", "AsyncClient.leases", "AsyncClient.transactions"} | {
+    f"AsyncClient.{name}"
+    for mixin in (BackupMethods, ClusterMethods, MemberMethods, UserMethods)
+    for name in vars(mixin)
+}
+"""The methods that require more permissions than those for one namespace."""
+NAMESPACED = [
+    (place, code)
+    for place, code in EXAMPLES
+    if "AsyncClient(" not in code and place not in ADMINISTRATION
+]
+"""The examples that use only `kv` and also work for a client with a namespace."""
+NEED_TLS = [(place, code) for place, code in EXAMPLES if place.endswith("able_auth")]
+PLAINTEXT = [example for example in EXAMPLES if example not in NEED_TLS]
+NEW_NODE = "10.0.0.4:7400"
+"""The address of the node that examples add. It is replaced by a port that the test owns."""
 
 
 @pytest.fixture(scope="module")
@@ -137,10 +156,27 @@ async def run(cluster: Cluster, code: str, **options: Any) -> None:
         await asyncio.to_thread(run_blocking, cluster, code, options)
 
 
-@pytest.mark.parametrize(("place", "code"), EXAMPLES, ids=[place for place, _ in EXAMPLES])
+@pytest.mark.parametrize(("place", "code"), PLAINTEXT, ids=[place for place, _ in PLAINTEXT])
 async def test_the_example_runs(cluster: Cluster, place: str, code: str) -> None:
-    await run(cluster, code)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        await run(cluster, code.replace(NEW_NODE, f"127.0.0.1:{unused.getsockname()[1]}"))
+        if NEW_NODE in code:
+            async with AsyncClient(cluster.endpoints) as kv:
+                for node in (await kv.membership()).expected:
+                    await kv.remove_member(node.name)
     assert place.partition(".")[0] in kvorum.__all__ or place.startswith(PAGES)
+
+
+def test_every_public_method_has_an_example() -> None:
+    missing = [
+        f"{name}.{key}"
+        for name in kvorum.__all__
+        if inspect.isclass(public := getattr(kvorum, name))
+        for key, method in inspect.getmembers(public, inspect.isfunction)
+        if key[0] != "_" and method.__module__.startswith("kvorum") and not examples_of(method)
+    ]
+    assert missing == []
 
 
 @pytest.mark.parametrize(("place", "code"), NAMESPACED, ids=[place for place, _ in NAMESPACED])
@@ -149,6 +185,13 @@ async def test_the_example_runs_for_a_team_that_may_use_its_namespace_alone(
 ) -> None:
     await run(guarded, code, namespace="team", tls=guarded.ca, user="team", password=PASSWORD)
     assert place in dict(EXAMPLES)
+
+
+async def test_auth_examples_run_for_an_administrator(guarded: GuardedCluster) -> None:
+    examples = dict(NEED_TLS)
+    assert len(examples) == 2
+    for place in ("AsyncClient.disable_auth", "AsyncClient.enable_auth"):
+        await run(guarded, examples[place], tls=guarded.ca, user="root", password=PASSWORD)
 
 
 def test_examples_are_found_in_both_forms() -> None:

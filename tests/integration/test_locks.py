@@ -236,7 +236,7 @@ async def test_a_lost_lock_is_not_entered_again(kv: AsyncClient) -> None:
         (lease,) = await kv.leases()
         await kv.revoke_lease(lease.id)
         await lock.lost.wait()
-        with pytest.raises(LockLost, match="was lost since it was taken"):
+        with pytest.raises(LockLost, match="was lost since it was acquired"):
             await lock.acquire()
         await lock.release()
         async with lock:

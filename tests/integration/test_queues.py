@@ -41,7 +41,7 @@ async def test_jobs_come_in_their_order(kv: AsyncClient) -> None:
         async with queue.take() as job:
             assert (int(job.value), job.id, job.deliveries) == (number, identity, 1)
     assert await queue.size() == 0
-    with pytest.raises(DeadlineExceeded, match=r"no job came to 'ordered' for 0\.1 s"):
+    with pytest.raises(DeadlineExceeded, match=r"no job arrived in 'ordered' for 0\.1 s"):
         await queue.take(timeout=0.1).__aenter__()
     with pytest.raises(InvalidRequest, match="no job yet"):
         assert queue.take().value

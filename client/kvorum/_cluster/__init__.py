@@ -1,1 +1,1 @@
-"""For operators: members, partitions, status, backup."""
+"""Cluster administration: members, users, partitions, status and backups."""

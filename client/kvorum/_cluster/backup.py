@@ -1,12 +1,11 @@
-"""Saving a cluster: the method ``backup`` of AsyncClient.
+"""The `backup` method of `AsyncClient`.
 
-Each group is first read linearizably, for its revision; then a node opens a view of its items as of
-that revision or a later one, so that no acknowledged write is missing. With several groups this
-happens under a ``global_read_lock``: all views show the same moment, and no transaction is in one
-of them and missing in another. Writers wait for these few round trips, readers do not. What the
-views hold is copied afterwards.
+The client reads each group's revision linearizably. A node then opens a view at that revision or a
+later one, so that no acknowledged write is missing. With several groups this happens under a
+`global_read_lock`, so all views show the same moment and contain only whole transactions. Writers
+wait for these few round trips; readers do not. The views are copied afterwards.
 
-When a node is lost the backup has to begin again, because any other node has another moment.
+If a node fails, the backup must restart, because no other node has a view of the same moment.
 """
 
 import asyncio
@@ -50,24 +49,24 @@ from kvorum_proto.wire.stream import StreamBroken
 T = TypeVar("T")
 
 STEP_SECONDS_MIN = 15.0
-"""A node may wait for 10 seconds until its state is fresh enough."""
+"""The minimum deadline per step. A node may wait 10 seconds for its state to catch up."""
 
 
 class BackupFile(Protocol):
-    """What a backup is written to: anything that takes bytes."""
+    """The destination of a backup: any object with a binary `write` method."""
 
     def write(self, data: bytes, /) -> object:
-        """Takes all of it."""
+        """Write all of `data`."""
         ...
 
 
 PAUSE_SECONDS = 0.05
-"""Before all groups are asked again for a leader, or to stand still."""
+"""The delay before retrying to find the leaders or to lock the groups."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Opened:
-    """A group whose view is open."""
+    """An open view of one group."""
 
     endpoint: str
     stream: AsyncIterator[bytes]
@@ -75,7 +74,7 @@ class _Opened:
 
 
 async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
-    """What all of them return. When one raises, none is left running."""
+    """Run `parts` concurrently and return their results; if one raises, cancel the others."""
     tasks = [asyncio.ensure_future(part) for part in parts]
     try:
         return await asyncio.gather(*tasks)
@@ -97,24 +96,44 @@ class BackupMethods(KeyValue):
         progress: Callable[[int, int], None] | None = None,
         timeout: float | None = None,
     ) -> BackupSummary:
-        """Writes the whole state of the cluster into a file, opened for writing bytes.
+        """Write a consistent snapshot of the whole cluster to a file.
 
-        It holds one moment of the whole cluster, with every write that was acknowledged before the
-        call; with several partitions writers wait for some milliseconds while it begins. ``source``
-        names the node to read from, a follower perhaps, as far as it holds the partitions; by default
-        the leaders. ``without`` has the groups of partitions that are lost for good: they are saved as
-        empty, so that the rest can be restored. ``progress`` is called with items and bytes so far.
-        ``timeout`` is for each step, not for the whole; a node may be silent for 15 seconds in any
-        case.
+        The backup contains every write that was acknowledged before the call. With several
+        partitions, writers wait for a few milliseconds while it starts. After an error the file is
+        unusable, and reading it reports that.
 
-        After an error the file is of no use, and reading it says so. Raises Busy when the node serves
-        its limit of backups, InvalidRequest for a source that is no node.
+        Args:
+            file: A file opened for binary writing.
+            source: The name of the node to read from, such as a follower. By default, and for
+                partitions that this node does not hold, the leaders are used.
+            without: The groups of permanently lost partitions. They are saved as empty, so that the
+                rest can be restored.
+            progress: Called with the number of items and bytes written so far.
+            timeout: The deadline for each step, in seconds. A node always gets at least 15 seconds
+                to send the next chunk.
+
+        Returns:
+            A summary of the backup.
+
+        Raises:
+            Busy: The node is already serving its maximum number of backups.
+            InvalidRequest: `source` is not a node, or `without` names a partition that does not
+                exist or is not lost.
+
+        Example::
+
+            import io
+
+            await kv.put("greeting", "hello")
+            file = io.BytesIO()
+            summary = await kv.backup(file)
+            assert summary.size_bytes == len(file.getvalue())
         """
         return await _Backup(self._caller, file, source, without, progress, timeout).run()
 
 
 class _Backup:
-    """One backup on its way."""
+    """One backup in progress."""
 
     def __init__(
         self,
@@ -137,13 +156,13 @@ class _Backup:
         self._items = 0
 
     async def run(self) -> BackupSummary:
-        """All groups, then the end of the file."""
+        """Copy all groups and finish the file."""
         table = await self._caller.table("backup", self._timeout)
         if unknown := self._without.difference(table.groups):
             raise InvalidRequest(f"the cluster has no partition {min(unknown)}")
         groups = [group for group in table.groups if group not in self._without]
         if not groups:
-            raise InvalidRequest("without all partitions there is nothing to save")
+            raise InvalidRequest("all partitions are excluded, so there is nothing to save")
         async with contextlib.AsyncExitStack() as stack:
             views = {one.start.group.group: one for one in await self._open_together(groups, stack)}
             self._begin(next(iter(views.values())).start.header)
@@ -151,7 +170,9 @@ class _Backup:
                 if group in views:
                     await self._copy(views[group])
                 else:
-                    self._writer.group(_beyond_all(group, [v.start.group for v in views.values()]))
+                    self._writer.group(
+                        _empty_replacement(group, [v.start.group for v in views.values()])
+                    )
         checksum = self._writer.finish()
         return BackupSummary(
             self._cluster_id,
@@ -162,9 +183,9 @@ class _Backup:
         )
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
-        """Where to read each group from; one that has no leader gets some time to elect one.
+        """Return the endpoint to read each group from, waiting for elections if necessary.
 
-        Raises Unavailable, or InvalidRequest for an unknown source.
+        Raises `Unavailable`, or `InvalidRequest` for an unknown source.
         """
         deadline = time.monotonic() + self._step_seconds
         while True:
@@ -177,7 +198,7 @@ class _Backup:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _endpoints(self, groups: Sequence[int]) -> dict[int, str]:
-        """The groups that can be read now; the node that was asked for need not hold them all."""
+        """Return the endpoints of the groups that can be read now, preferring the source node."""
         dispatcher = self._caller.dispatcher
         status = await cluster_status(
             self._caller.environment.dial,
@@ -189,7 +210,7 @@ class _Backup:
         if self._source and not preferred:
             known = {member.name for node in status.nodes for member in node.members}
             if self._source in known:
-                raise Unavailable(f"{self._source} does not answer; back up from another node")
+                raise Unavailable(f"{self._source} does not respond; back up from another node")
             raise InvalidRequest(f"no node of the cluster is named {self._source!r}")
         for group in self._without:
             if leader_of(group, status) is not None:
@@ -205,9 +226,9 @@ class _Backup:
     async def _open_together(
         self, groups: Sequence[int], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        """A view of every group, all of the same moment; ``stack`` closes them.
+        """Open a view of every group at the same moment; `stack` closes them.
 
-        Partitions may move meanwhile, and leaders change: then all of it begins anew.
+        Restarts if a partition moves or a leader changes.
         """
         deadline = time.monotonic() + self._step_seconds
         while True:
@@ -218,7 +239,9 @@ class _Backup:
                 except (Locked, TransactionAborted, Unavailable, WrongGroup) as error:
                     if time.monotonic() >= deadline:
                         if isinstance(error, WrongGroup):
-                            raise Unavailable(f"partitions move all the time: {error}") from None
+                            raise Unavailable(
+                                f"partitions kept moving during the backup: {error}"
+                            ) from None
                         raise
                     await asyncio.sleep(PAUSE_SECONDS)
                     continue
@@ -239,7 +262,7 @@ class _Backup:
     async def _open_fresh(
         self, group: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """A view of a group with everything in it that was acknowledged so far."""
+        """Open a view of `group` that contains all acknowledged writes."""
         query = Query()
         query.range.key = query.range.range_end = b"\x00"
         query.range.limit, query.range.keys_only = 1, True
@@ -250,38 +273,39 @@ class _Backup:
     async def _open(
         self, group: int, revision_min: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """A view of a group. Raises what the node refused, or Unavailable."""
+        """Open a view of `group`. Raises the node's error, or `Unavailable`."""
         message = BackupRequest(group=group, revision_min=revision_min).SerializeToString()
         stream = responses(self._caller.environment.dial, endpoint, "Cluster/Backup", message)
         await stack.enter_async_context(contextlib.aclosing(stream))
-        with self._explained(endpoint):
+        with self._translate_errors(endpoint):
             chunk = await self._next(stream)
         if chunk.HasField("error"):
             raise from_wire(chunk.error)
         return _Opened(endpoint, stream, chunk.start)
 
     async def _copy(self, opened: _Opened) -> None:
-        """What a view holds goes into the file."""
+        """Copy the contents of a view into the file."""
         group = opened.start.group
         self._revisions.append((group.group, group.revision))
         self._writer.group(group)
-        with self._explained(opened.endpoint):
+        with self._translate_errors(opened.endpoint):
             while not (chunk := await self._next(opened.stream)).last:
-                self._take(chunk, opened.endpoint)
+                self._write_chunk(chunk, opened.endpoint)
 
     @contextlib.contextmanager
-    def _explained(self, endpoint: str) -> Iterator[None]:
-        """What becomes of a stream, in the words of this library."""
+    def _translate_errors(self, endpoint: str) -> Iterator[None]:
+        """Convert stream failures to the errors of this library."""
         try:
             yield
         except StreamBroken as broken:
-            text = f"{endpoint} broke off the backup: {broken}; begin again"
+            text = f"{endpoint} interrupted the backup: {broken}; start it again"
             raise failure_of(broken, text) from None
         except StopAsyncIteration:
-            raise Unavailable(f"{endpoint} ended the backup too early; begin again") from None
+            raise Unavailable(f"{endpoint} ended the backup too early; start it again") from None
         except TimeoutError:
             raise Unavailable(
-                f"{endpoint} was silent for {self._step_seconds:g} seconds; begin again"
+                f"{endpoint} sent nothing for {self._step_seconds:g} seconds; start the backup "
+                "again"
             ) from None
 
     async def _next(self, stream: AsyncIterator[bytes]) -> BackupChunk:
@@ -290,7 +314,7 @@ class _Backup:
         try:
             return BackupChunk.FromString(data)
         except DecodeError:
-            raise StreamBroken("what it sent is no part of a backup") from None
+            raise StreamBroken("received an invalid backup chunk") from None
 
     def _begin(self, saved: BackupHeader) -> None:
         header = BackupHeader()
@@ -299,10 +323,12 @@ class _Backup:
         self._cluster_id = header.cluster_id
         self._writer.begin(header)
 
-    def _take(self, chunk: BackupChunk, endpoint: str) -> None:
-        """The node has encoded the items as the file wants them."""
+    def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
+        """Verify and write a chunk, which the node has already encoded in the file format."""
         if checksum_of(chunk.leases or chunk.items) != chunk.checksum:
-            raise Unavailable(f"what {endpoint} sent was changed on its way; begin again")
+            raise Unavailable(
+                f"the data from {endpoint} was corrupted in transit; start the backup again"
+            )
         if chunk.leases:
             self._writer.leases(chunk.count, chunk.leases)
         else:
@@ -312,12 +338,13 @@ class _Backup:
             self._progress(self._items, self._writer.size_bytes)
 
 
-def _beyond_all(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
-    """An empty partition in the place of one that is lost. How far that had come nobody knows: it
-    goes on where the farthest of the others is.
+def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
+    """Return an empty replacement for a lost partition.
+
+    Its last position is unknown, so it continues from the highest position of the other groups.
 
     >>> others = [BackupGroup(revision=7, index=1), BackupGroup(revision=3, index=9)]
-    >>> beyond = _beyond_all(2, others)
+    >>> beyond = _empty_replacement(2, others)
     >>> beyond.group, beyond.revision, beyond.index
     (2, 7, 9)
     """

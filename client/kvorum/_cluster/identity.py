@@ -1,4 +1,4 @@
-"""The user that a client acts as: a method of AsyncClient."""
+"""The `whoami` method of `AsyncClient`."""
 
 import asyncio
 
@@ -20,16 +20,21 @@ class IdentityMethods(KeyValue):
         """Return the user that this client acts as, and whether auth is enabled.
 
         Args:
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The user with its permissions. Its name is empty if the credentials prove no user.
+            The user with its permissions. The name is empty if the credentials identify no user.
 
         Raises:
-            Unauthenticated: The password or token is invalid, or the client names a user that its
-                certificate does not.
+            Unauthenticated: The password or token is invalid, or `user` does not match the client's
+                certificate.
             Malformed: The reachable nodes run a release that does not have this call.
             Unavailable: No node responded in time.
+
+        Example::
+
+            identity = await kv.whoami()
+            assert identity.user or not identity.auth_enabled
         """
         caller, loop = self._caller, asyncio.get_running_loop()
         deadline = loop.time() + caller.seconds(timeout)

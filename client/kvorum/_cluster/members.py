@@ -1,8 +1,8 @@
-"""Changing who belongs to the cluster: methods of AsyncClient.
+"""The methods of `AsyncClient` that change the cluster's membership.
 
-An operator says what shall be, and the cluster gets there by itself, in small steps. So these calls
-return when the catalog has noted it, and :func:`membership` tells how far the cluster has come. All
-of them are idempotent and need no session: after UnknownOutcome simply repeat the call.
+A call sets the target state and returns once the catalog has recorded it. The cluster then
+converges in small steps, and `membership` reports the progress. All calls are idempotent and need
+no session, so they can be retried after `UnknownOutcome`.
 """
 
 from dataclasses import replace
@@ -25,12 +25,39 @@ class MemberMethods(KeyValue):
     """Membership methods of `AsyncClient`."""
 
     async def members(self, *, timeout: float | None = None) -> tuple[Member, ...]:
-        """The nodes of the cluster, as its catalog knows them; those that are leaving included."""
-        return await _ask(self._caller, MEMBERS, timeout)
+        """List the members of the cluster, including those that are leaving.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The members recorded in the catalog.
+
+        Example::
+
+            addresses = {member.name: member.address for member in await kv.members()}
+            assert "n1" in addresses
+        """
+        return await _query_members(self._caller, MEMBERS, timeout)
 
     async def membership(self, *, timeout: float | None = None) -> Membership:
-        """The nodes of the cluster, those that are expected, and how far its groups have followed."""
-        return await _ask(self._caller, MEMBERSHIP, timeout)
+        """Return the members, the expected nodes and the progress of membership changes.
+
+        Methods such as `add_member` return once the catalog has recorded the change. Poll this
+        method to see when the change is complete.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The current and the target membership.
+
+        Example::
+
+            while not (await kv.membership()).settled:
+                await asyncio.sleep(0.1)
+        """
+        return await _query_members(self._caller, MEMBERSHIP, timeout)
 
     async def add_member(
         self,
@@ -40,11 +67,21 @@ class MemberMethods(KeyValue):
         learner: bool = False,
         timeout: float | None = None,
     ) -> None:
-        """A node of this name, reached at ``host:port``, may join: start it with ``--join`` then.
+        """Allow a new node to join. Start the node with `--join` afterwards.
 
-        A *learner* receives everything and does not vote until :meth:`promote_member`. Raises
-        InvalidRequest with the reason when the cluster refuses: the name or address is taken, or there
-        would be too many voters.
+        Args:
+            name: The name of the new node.
+            address: Its address, as `host:port`.
+            learner: Replicate to the node, but give it no vote until `promote_member`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The name or address is in use, or there would be too many voters.
+
+        Example::
+
+            await kv.add_member("n4", "10.0.0.4:7400", learner=True)
+            assert [node.name for node in (await kv.membership()).expected] == ["n4"]
         """
         address = parse_address(address)
         submission = Submission()
@@ -61,11 +98,24 @@ class MemberMethods(KeyValue):
         address: str = "",
         timeout: float | None = None,
     ) -> None:
-        """A new node takes the places of a member, which leaves when the new one has caught up.
+        """Replace a member with a new node. The member leaves once the new node has caught up.
 
-        Without ``new_name`` and ``address`` the new node has those of the old one: a machine that lost
-        its disk and comes back empty. Start it with ``--join``. Raises InvalidRequest with the reason
-        when the cluster refuses.
+        Start the new node with `--join`. Omit `new_name` and `address` for a machine that lost its
+        disk and returns empty.
+
+        Args:
+            name: The member to replace.
+            new_name: The name of the new node. Defaults to `name`.
+            address: The address of the new node. Defaults to the member's address.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The cluster rejects the replacement; the message gives the reason.
+
+        Example::
+
+            await kv.replace_member("n3", new_name="n4", address="10.0.0.4:7400")
+            assert (await kv.membership()).expected[0].replaces == "n3"
         """
         if not address:
             address = (await _member(self, name, timeout)).address
@@ -77,16 +127,42 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def promote_member(self, name: str, *, timeout: float | None = None) -> None:
-        """A learner shall vote. Raises InvalidRequest when nobody has that name, or too many vote."""
+        """Promote a learner to a voter.
+
+        Args:
+            name: The name of the learner.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The member does not exist, or there would be too many voters.
+
+        Example::
+
+            for member in await kv.members():
+                if member.learner:
+                    await kv.promote_member(member.name)
+        """
         submission = Submission()
         submission.promote_member.name = as_text(name, NAME)
         await _change(self._caller, submission, timeout)
 
     async def remove_member(self, name: str, *, timeout: float | None = None) -> None:
-        """A member leaves, or a node is expected no more.
+        """Remove a member, or cancel the addition of a node that has not joined yet.
 
-        Raises InvalidRequest with the reason when a group could not do without it now. The identity
-        of a removed node never comes back: its data directory is of no use to this cluster any more.
+        Removal is permanent: the node's data directory can never rejoin this cluster.
+
+        Args:
+            name: The name of the node.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: A group currently needs the member; the message gives the reason.
+
+        Example::
+
+            await kv.add_member("n4", "10.0.0.4:7400")
+            await kv.remove_member("n4")
+            assert (await kv.membership()).expected == ()
         """
         submission = Submission()
         submission.remove_member.name = as_text(name, NAME)
@@ -95,11 +171,22 @@ class MemberMethods(KeyValue):
     async def drain_member(
         self, name: str, *, undo: bool = False, timeout: float | None = None
     ) -> None:
-        """A member gives its partitions to others and stays a member; with ``undo`` it may hold some
-        again.
+        """Move a member's partitions to other nodes, without removing the member.
 
-        For clusters with several partitions. Raises InvalidRequest with the reason when the others
-        could not hold everything.
+        This applies to clusters with several partitions.
+
+        Args:
+            name: The name of the member.
+            undo: Allow the member to hold partitions again.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The other members cannot hold all replicas.
+
+        Example::
+
+            await kv.drain_member("n3", undo=True)  # after maintenance
+            assert not any(member.draining for member in await kv.members())
         """
         submission = Submission()
         submission.drain_member.name = as_text(name, NAME)
@@ -107,10 +194,23 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def move_member(self, name: str, address: str, *, timeout: float | None = None) -> None:
-        """A member is reached at another ``host:port`` from now on; it keeps its data and its vote.
+        """Change a member's address. The member keeps its data and its vote.
 
-        A node that is started with its new address says so itself. This is for one that cannot be
-        reached for it. Raises InvalidRequest when nobody has that name.
+        A node that restarts with a new address normally announces it. Use this method if the node
+        cannot do so.
+
+        Args:
+            name: The name of the member.
+            address: The new address, as `host:port`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The member does not exist.
+
+        Example::
+
+            member = (await kv.members())[0]
+            await kv.move_member(member.name, member.address)  # pass the new address here
         """
         member = await _member(self, name, timeout)
         submission = Submission()
@@ -123,11 +223,23 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def raise_level(self, level: int, *, timeout: float | None = None) -> None:
-        """The cluster may use everything that programs of this feature level know.
+        """Raise the cluster's feature level, to finish an upgrade.
 
-        For the end of an upgrade: from then on no older program can be a member, and there is no way
-        back. Raises InvalidRequest with the name of a member that does not support the level.
-        Nothing changes if the cluster is at ``level`` or above.
+        This cannot be undone, and releases that do not support the level can no longer be members.
+        Nothing changes if the cluster is already at `level` or above.
+
+        Args:
+            level: The new feature level.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: A member, named in the message, does not support the level.
+
+        Example::
+
+            membership = await kv.membership()
+            await kv.raise_level(membership.supported_level)
+            assert (await kv.membership()).level == membership.supported_level
         """
         if level < 1:
             raise InvalidRequest(f"feature levels begin at 1, not {level}")
@@ -138,10 +250,24 @@ class MemberMethods(KeyValue):
     async def transfer_leadership(
         self, group: int, target: str = "", *, timeout: float | None = None
     ) -> None:
-        """Asks the leader of a group to hand over to the node of that name (default: the best one).
+        """Request that a group's leader hand over to another node.
 
-        Returns when the leader has been told; look at :meth:`cluster_status` for the outcome. Raises
-        InvalidRequest for a group that is neither the catalog (0) nor a partition.
+        The call returns once the leader has received the request. Use `cluster_status` to see the
+        outcome.
+
+        Args:
+            group: The number of a partition, or 0 for the catalog.
+            target: The name of the new leader. By default the leader chooses one.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The group does not exist.
+            Unavailable: The group had no reachable leader until the deadline.
+
+        Example::
+
+            partition = await kv.partition_of("greeting")
+            await kv.transfer_leadership(partition.group)
         """
         target = as_text(target, NAME)
         if group != CATALOG_GROUP:
@@ -164,7 +290,7 @@ async def _member(client: MemberMethods, name: str, timeout: float | None) -> Me
     return present[name]
 
 
-async def _ask(caller: Caller, decoder: Decoder[T_co], timeout: float | None) -> T_co:
+async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: float | None) -> T_co:
     await caller.table("members", timeout)
     query = Query()
     query.members.SetInParent()

@@ -1,4 +1,4 @@
-"""The methods of AsyncClient that ask single nodes, or a group, about themselves."""
+"""The methods of `AsyncClient` for compaction and for node and cluster status."""
 
 from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
@@ -16,11 +16,26 @@ class ClusterMethods(KeyValue):
     async def compact(
         self, revision: int, *, group: int | None = None, timeout: float | None = None
     ) -> int:
-        """Makes the history before a revision unreadable; answers the revision of the group.
+        """Discard a partition's history before a revision.
 
-        Revisions are counted by each group: with several partitions say which one. Raises
-        Compacted or FutureRevision when the revision is gone already or not there yet, and
-        InvalidRequest for a group that is no partition.
+        Args:
+            revision: The oldest revision to keep.
+            group: The partition; required if the cluster has several.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The partition's current revision.
+
+        Raises:
+            Compacted: `revision` has already been compacted.
+            FutureRevision: `revision` does not exist yet.
+            InvalidRequest: `group` is missing or is not a partition.
+
+        Example::
+
+            written = await kv.put("color", "red")
+            group = (await kv.partition_of("color")).group
+            assert await kv.compact(written.revision, group=group) >= written.revision
         """
         group = await self._resolve_group(group, "compact", timeout)
         batch = CommandBatch()
@@ -32,11 +47,11 @@ class ClusterMethods(KeyValue):
     async def current_revision(
         self, *, group: int | None = None, timeout: float | None = None
     ) -> int:
-        """Return the revision of a partition, for example to choose one for :meth:`compact`.
+        """Return the revision of a partition, for example to choose one for `compact`.
 
         Args:
             group: The partition; required if the cluster has several.
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
             The revision of the last write.
@@ -44,13 +59,19 @@ class ClusterMethods(KeyValue):
         Raises:
             InvalidRequest: `group` is missing or is not a partition.
             PermissionDenied: The user may neither read nor write all keys.
+
+        Example::
+
+            written = await kv.put("color", "red")
+            group = (await kv.partition_of("color")).group
+            assert await kv.current_revision(group=group) >= written.revision
         """
         caller, group = self._caller, await self._resolve_group(group, "read", timeout)
         try:
             return (await caller.revisions([group], FIRST_KEY, FIRST_KEY, timeout))[group]
         except PermissionDenied:
-            # Compaction needs only write permission. Deleting an empty range changes nothing, reports
-            # the revision, and is accepted even if the disks are full.
+            # Compaction needs only write permission. Deleting an empty range changes nothing,
+            # reports the revision, and is accepted even if the disks are full.
             batch = CommandBatch()
             empty = batch.submissions.add().delete_range
             empty.key = empty.range_end = FIRST_KEY
@@ -64,7 +85,23 @@ class ClusterMethods(KeyValue):
         return table.groups[0] if group is None else table.known(group)
 
     async def status(self, endpoint: str, *, timeout: float | None = None) -> NodeStatus:
-        """What one node, ``host:port``, knows of itself and the cluster; needs no quorum."""
+        """Return the status of one node. This does not require a quorum.
+
+        Args:
+            endpoint: The node's address, as `host:port`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The node's report on itself, its groups and its peers.
+
+        Raises:
+            Unavailable: The node did not respond.
+
+        Example::
+
+            member = (await kv.members())[0]
+            assert (await kv.status(member.address)).name == member.name
+        """
         self._caller.connections.pump()
         seconds = self._caller.seconds(timeout or None)
         return await _status.node_status(
@@ -74,10 +111,22 @@ class ClusterMethods(KeyValue):
     async def cluster_status(
         self, *, activity: bool = False, timeout: float | None = None
     ) -> ClusterStatus:
-        """The status of every node of this cluster that can be found and answers, if wanted with
-        its activity of the last minutes.
+        """Return the status of every node of the cluster. This does not require a quorum.
 
-        Raises Unavailable only when all endpoints are names and DNS has no address for them.
+        Args:
+            activity: Include each node's request statistics for the last few minutes.
+            timeout: The deadline for each node, in seconds.
+
+        Returns:
+            The nodes that responded, and a reason for each node that did not.
+
+        Raises:
+            Unavailable: All endpoints are DNS names and none of them resolves.
+
+        Example::
+
+            status = await kv.cluster_status()
+            assert status.nodes and not status.unreachable
         """
         seconds = self._caller.seconds(timeout or None)
         addresses = await self._caller.connections.addresses()
@@ -90,10 +139,24 @@ class ClusterMethods(KeyValue):
         )
 
     async def compare_states(self, *, timeout: float | None = None) -> tuple[StateComparison, ...]:
-        """Has the replicas of every group compare their states now, and says what was found.
+        """Compare the states of every group's replicas now.
 
-        A replica that differs from a quorum is given a new state by the cluster itself. Takes as
-        long as reading all rows slowly; raises Unavailable when a group comes to no result.
+        The replicas read all their rows at a throttled rate, so allow enough time. The cluster
+        automatically rebuilds a replica that differs from a quorum.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            One result for each group.
+
+        Raises:
+            Unavailable: A group produced no result before the deadline.
+
+        Example::
+
+            results = await kv.compare_states(timeout=25)
+            assert not any(result.differs for result in results)
         """
         seconds = self._caller.seconds(timeout or None)
         await self._caller.table("compare_states", None)

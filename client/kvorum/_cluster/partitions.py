@@ -1,6 +1,4 @@
-"""Where keys are: methods of AsyncClient for people who want to know why two keys cannot be in one
-txn, or which nodes a key would miss.
-"""
+"""The methods of `AsyncClient` that show which partition and nodes hold a key."""
 
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.routing import RoutingTable
@@ -13,12 +11,31 @@ class PartitionMethods(KeyValue):
     """Partition lookup methods of `AsyncClient`."""
 
     async def partitions(self, *, timeout: float | None = None) -> tuple[Partition, ...]:
-        """All partitions in the order of their tokens, and who serves them as far as is known here."""
+        """List the partitions of the cluster.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The partitions in token order, with the leaders and replicas known to this client.
+
+        Example::
+
+            partitions = await kv.partitions()
+            assert partitions[0].token_first == 0
+        """
         table = await self._caller.table("partitions", timeout)
         return tuple(_describe(self._caller.dispatcher, table, group) for group in table.groups)
 
     async def partition_of(self, key: Bytes, *, timeout: float | None = None) -> Partition:
-        """The partition that a key belongs to. Keys with the same ``{tag}`` share one.
+        """Return the partition of a key. Keys with the same `{tag}` are in the same partition.
+
+        Args:
+            key: The key. It does not have to exist.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The partition, with the leader and replicas known to this client.
 
         Example::
 

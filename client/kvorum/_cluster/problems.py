@@ -1,6 +1,6 @@
-"""What is wrong with a cluster, or soon will be, from what its nodes say; pure.
+"""Derive a cluster's current problems from the status of its nodes. No I/O.
 
-The same sentences stand in ``kvorum doctor`` and on the dashboard.
+`kvorum doctor` and the dashboard both show these findings.
 """
 
 from collections import defaultdict
@@ -11,17 +11,18 @@ from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, PeerStatus, Pr
 
 CATALOG_GROUP = 0
 LAG_MAX = 1000
-"""Entries that a replica may be behind while nobody minds."""
+"""The number of entries that a replica may lag before it is reported."""
 LOOP_LAG_MS_MAX = 250.0
-"""A node that stands still for longer is soon taken for dead: the shortest election timeout is
-500 ms by default."""
+"""A node that stalls for longer risks being considered dead: the shortest election timeout is 500
+ms by default.
+"""
 FREE_BYTES_MIN = 1 << 30
 SEVERITIES = ("critical", "warning", "note")
 
 
 @dataclass(frozen=True, slots=True)
 class Voters:
-    """Who decides in a group, by name, and who of them answers."""
+    """The names of a group's voters, those that respond, and the quorum size."""
 
     names: tuple[str, ...]
     alive: tuple[str, ...]
@@ -29,7 +30,19 @@ class Voters:
 
 
 def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
-    """What an operator should look into, worst first."""
+    """Find the current problems of a cluster, as `kvorum doctor` does.
+
+    Args:
+        cluster: The result of `AsyncClient.cluster_status`.
+
+    Returns:
+        The problems, most severe first.
+
+    Example::
+
+        for problem in problems_of(await kv.cluster_status()):
+            print(problem.severity, problem.text, problem.remedy)
+    """
     found = [
         *_of_members(cluster),
         *_of_groups(cluster),
@@ -45,7 +58,7 @@ problems_of.__module__ = "kvorum"
 
 
 def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
-    """The members, by identity, as the node knows them whose catalog is the newest."""
+    """Return the members by identity, from the node with the newest catalog."""
 
     def newest(node: NodeStatus) -> int:
         return max((one.applied for one in node.groups if one.group == CATALOG_GROUP), default=0)
@@ -71,7 +84,7 @@ def _of_members(cluster: ClusterStatus) -> Iterator[Problem]:
 
 
 def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
-    """For how long at least nobody has heard it, if that is long."""
+    """Describe how long `member` has been unreachable; empty if under two minutes."""
     seconds = min(
         (one.silent_seconds for node in nodes for one in node.members if one.name == member.name),
         default=0.0,
@@ -83,7 +96,7 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
 
 
 def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Groups with the same voters have the same problem, which is told once."""
+    """Yield quorum problems, once for all groups that have the same voters."""
     members = members_of(cluster)
     answering = {node.identity for node in cluster.nodes}
     leaderless: dict[Voters, list[int]] = defaultdict(list)
@@ -96,7 +109,7 @@ def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
         needed = max(newest.write_quorum, newest.election_quorum)
         state = Voters(tuple(sorted(names.values())), alive, needed)
         is_led = any(one.role == "leader" and one.term == newest.term for one in replicas)
-        if not is_led or len(alive) < needed:  # a leader that has just lost the others says nothing
+        if not is_led or len(alive) < needed:  # an isolated leader may still report that role
             leaderless[state].append(group)
         elif len(alive) == needed < len(voters):
             fragile[state].append(group)
@@ -125,7 +138,8 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
     return Problem(
         "critical",
         f"no leader for {_partitions(groups)}, although {_listed(state.alive)} answer",
-        "an election takes a second; if this stays, look whether the nodes reach each other",
+        "an election takes about a second; if this persists, check that the nodes can reach each "
+        "other",
     )
 
 
@@ -145,15 +159,14 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
         free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB"
         yield Problem(
             "warning",
-            f"{node.name} has {free} of disk space left; too little, and it refuses writes",
-            "free some, or give it a larger disk",
+            f"{node.name} has {free} of disk space left; it rejects writes when space runs out",
+            "free disk space, or give it a larger disk",
         )
     if node.loop_lag_ms > LOOP_LAG_MS_MAX:
         yield Problem(
             "warning",
-            f"{node.name} stood still for {node.loop_lag_ms:,.0f} ms; the others may take it for "
-            "dead",
-            "give it more processor or memory",
+            f"{node.name} stalled for {node.loop_lag_ms:,.0f} ms; other nodes may consider it dead",
+            "give it more CPU or memory",
         )
     behind = [one for one in node.groups if one.role != "leader" and one.lag > LAG_MAX]
     if behind:
@@ -162,7 +175,7 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             "warning",
             f"{node.name} is {entries:,} entries behind in {_partitions(groups)}",
-            "it catches up by itself unless its disk is slower than the load",
+            "it catches up automatically unless its disk is too slow for the load",
         )
 
 
@@ -178,7 +191,7 @@ def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
         yield Problem(
             "warning",
             f"{one} and {other} both answer, and have no connection to each other",
-            "look at the firewalls between them, and at the addresses in 'kvorum member list'",
+            "check the firewalls between them and the addresses in 'kvorum member list'",
         )
 
 
@@ -209,11 +222,11 @@ def _of_versions(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     for node in nodes:
         by_version[node.version].append(node.name)
     if len(by_version) > 1:
-        told = [
+        descriptions = [
             f"{version} on {_listed(sorted(names))}"
             for version, names in sorted(by_version.items())
         ]
-        yield Problem("note", f"versions differ: {'; '.join(told)}", "finish the upgrade")
+        yield Problem("note", f"versions differ: {'; '.join(descriptions)}", "finish the upgrade")
 
 
 def _replicas(nodes: Iterable[NodeStatus]) -> dict[int, list[GroupStatus]]:

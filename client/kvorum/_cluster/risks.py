@@ -1,4 +1,4 @@
-"""What will hurt a cluster one day, though it is well now; pure. ``problems.py`` has what hurts."""
+"""Derive risks to a currently healthy cluster. No I/O. See `problems.py` for current problems."""
 
 from collections.abc import Iterator
 
@@ -7,18 +7,33 @@ from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_d
 
 CATALOG_GROUP = 0
 FILES_MIN = 4096
-"""A node has a file or connection for each client, peer, segment of the log and table of rows."""
+"""A node needs a file descriptor for each client, peer, log segment and table file."""
 FILES_PART_MAX = 0.8
 SYNC_PART_MAX = 0.1
-"""Of the election timeout: a disk that often takes longer soon costs leaders."""
+"""A fraction of the election timeout. Slower log syncs risk leader changes."""
 CLOCKS_APART_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
 DAY_SECONDS = 86_400
 
 
 def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
-    """What an operator should change in a quiet hour. ``now`` is seconds since 1970. Nodes of
-    release 0.1 say too little to be judged.
+    """Find conditions that may cause problems later, such as expiring certificates.
+
+    Nodes of release 0.1 report too little and are skipped.
+
+    Args:
+        cluster: The result of `AsyncClient.cluster_status`, ideally with `activity=True`.
+        now: The current Unix time.
+
+    Returns:
+        The risks found.
+
+    Example::
+
+        import time
+
+        for risk in risks_of(await kv.cluster_status(activity=True), time.time()):
+            print(risk.severity, risk.text, risk.remedy)
     """
     nodes = [node for node in cluster.nodes if node.election_timeout_ms]
     return (
@@ -40,14 +55,14 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
             "warning",
             f"the disk of {node.name} took {sync_ms:,.0f} ms to make writes durable; after "
             f"{node.election_timeout_ms:,} ms of silence a leader is replaced",
-            "give its log a disk of its own, or raise election_ticks_min and election_ticks_max",
+            "put its log on a dedicated disk, or raise election_ticks_min and election_ticks_max",
         )
     if node.open_files > FILES_PART_MAX * node.open_files_max:
         yield Problem(
             "critical",
             f"{node.name} has {node.open_files:,} files and connections open and may have "
             f"{node.open_files_max:,}",
-            "raise LimitNOFILE or 'ulimit -n', and start it again",
+            "raise LimitNOFILE or 'ulimit -n', and restart the node",
         )
     elif node.open_files_max < FILES_MIN:
         yield Problem(
@@ -58,14 +73,14 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
     if not node.compiled:
         yield Problem(
             "note",
-            f"the core of {node.name} is interpreted and takes more processor time",
+            f"the core of {node.name} is interpreted and uses more CPU time",
             "install kvorum there with a C compiler and Python's headers, or from a wheel",
         )
     if node.clock_steps:
         yield Problem(
             "note",
             f"the clock of {node.name} was set {node.clock_steps} times while it ran",
-            "have chrony or ntpd steer it; logs, backups and certificates go by it",
+            "synchronize it with chrony or ntpd; logs, backups and certificates depend on it",
         )
 
 
@@ -75,15 +90,15 @@ def _of_certificates(node: NodeStatus, now: float) -> Iterator[Problem]:
             f"the certificate of {node.name}",
             node.certificate_begins,
             node.certificate_ends,
-            f"'kvorum cert node {node.name} --force' makes a new one; the node takes it without a "
-            "restart",
+            f"'kvorum cert node {node.name} --force' creates a new one; the node loads it without "
+            "a restart",
         ),
         (
             f"the CA of {node.name}",
             node.ca_begins,
             node.ca_ends,
-            "have all nodes and clients trust a new CA beside it, then give each a certificate of "
-            "that: see 'A new CA' in docs/operate/security.md",
+            "add a new CA to the trusted CAs of all nodes and clients, then reissue their "
+            "certificates: see 'A new CA' in docs/operate/security.md",
         ),
     ):
         if not ends or not is_renewal_due(begins, ends, now):
@@ -91,7 +106,7 @@ def _of_certificates(node: NodeStatus, now: float) -> Iterator[Problem]:
         if ends > now:
             yield Problem("warning", f"{whose} expires in {describe_remaining(ends - now)}", remedy)
         else:
-            text = f"{whose} has expired: nobody who checks it connects any more"
+            text = f"{whose} has expired: clients and peers that verify it cannot connect"
             yield Problem("critical", text, remedy)
 
 
@@ -128,12 +143,12 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
         yield Problem(
             "warning",
             f"the clocks of {first.name} and {last.name} are {apart:,.0f} s apart",
-            "have chrony or ntpd steer them; logs, backups and certificates go by them",
+            "synchronize them with chrony or ntpd; logs, backups and certificates depend on them",
         )
 
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
-    """The last complete backup is as old as that of the partition that was saved least lately."""
+    """Yield a risk if the least recently saved partition has no recent backup."""
     saved: dict[int, float] = {}
     for node in cluster.nodes:
         for one in node.groups:

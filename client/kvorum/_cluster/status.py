@@ -1,9 +1,7 @@
-"""Questions to single nodes: status and leadership. Unary calls, no quorum, no retries.
+"""Status and leadership requests to individual nodes. `dial` opens a stream to a node.
 
-``dial`` opens a stream to a node.
-
-These serve operators, who want to see what one node thinks even when the cluster as a whole has no
-answer; so they bypass the dispatcher and its search for a leader.
+Operators need a node's own view even when the cluster has no quorum, so these unary calls bypass
+the dispatcher, its retries and its search for a leader.
 """
 
 import asyncio
@@ -150,19 +148,17 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
 async def node_status(
     dial: Dial, endpoint: str, timeout: float, *, activity: bool = False
 ) -> NodeStatus:
-    """The status of one node. Raises Unavailable, and PermissionDenied or Unauthenticated."""
+    """Return one node's status. Raises `Unavailable`, `PermissionDenied` or `Unauthenticated`."""
     question = wire.StatusRequest(activity=activity).SerializeToString()
     try:
-        answer = await request(dial, endpoint, "Cluster/Status", question, timeout)
+        response = await request(dial, endpoint, "Cluster/Status", question, timeout)
     except StreamBroken as broken:
         raise failure_of(broken, f"{endpoint} gave no status: {broken}") from None
-    return _node(endpoint, wire.StatusResponse.FromString(answer))
+    return _node(endpoint, wire.StatusResponse.FromString(response))
 
 
 def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str:
-    """What is told of a node of another cluster; empty for one that belongs to this one, or to none
-    yet.
-    """
+    """Describe a node of another cluster; empty if it belongs to this cluster or to none yet."""
     if not cluster_id or node.cluster_id in (b"", cluster_id):
         return ""
     return f"belongs to another cluster, {node.cluster_id.hex()}"
@@ -176,36 +172,35 @@ async def cluster_status(
     *,
     activity: bool = False,
 ) -> ClusterStatus:
-    """The status of every node that answers: of the endpoints, asked all at once, then of the
-    members that they name and nobody has asked.
+    """Query all `endpoints` concurrently, then the other members that they report.
 
-    All of one cluster: ``cluster_id``, or that of the first endpoint that belongs to one. Others
-    are strangers, and count as unreachable. Raises PermissionDenied or Unauthenticated when no node
-    will answer us.
+    The cluster is `cluster_id`, or that of the first endpoint that has one. Nodes of other clusters
+    count as unreachable. Raises `PermissionDenied` or `Unauthenticated` if a node rejects the
+    client and none responds.
     """
-    refusal: KvorumError | None = None
+    auth_error: KvorumError | None = None
     nodes: dict[int, NodeStatus] = {}
     unreachable: dict[str, str] = {}
-    asked: set[str] = set()
-    while endpoints := [endpoint for endpoint in endpoints if endpoint not in asked]:
-        asked.update(endpoints)
-        answers = await asyncio.gather(
+    queried: set[str] = set()
+    while endpoints := [endpoint for endpoint in endpoints if endpoint not in queried]:
+        queried.update(endpoints)
+        responses = await asyncio.gather(
             *(node_status(dial, endpoint, timeout, activity=activity) for endpoint in endpoints),
             return_exceptions=True,
         )
-        for endpoint, answer in zip(endpoints, answers, strict=True):
-            if isinstance(answer, NodeStatus):
-                cluster_id = cluster_id or answer.cluster_id
-                if reason := foreign_reason(answer, cluster_id):
+        for endpoint, response in zip(endpoints, responses, strict=True):
+            if isinstance(response, NodeStatus):
+                cluster_id = cluster_id or response.cluster_id
+                if reason := foreign_reason(response, cluster_id):
                     unreachable[endpoint] = f"{endpoint} {reason}"
                 else:
-                    nodes.setdefault(answer.identity, answer)
-            elif isinstance(answer, Unavailable):
-                unreachable[endpoint] = str(answer)
-            elif isinstance(answer, PermissionDenied | Unauthenticated):
-                unreachable[endpoint], refusal = str(answer), answer
+                    nodes.setdefault(response.identity, response)
+            elif isinstance(response, Unavailable):
+                unreachable[endpoint] = str(response)
+            elif isinstance(response, PermissionDenied | Unauthenticated):
+                unreachable[endpoint], auth_error = str(response), response
             else:
-                raise answer
+                raise response
         endpoints = sorted(
             {
                 member.address
@@ -214,8 +209,8 @@ async def cluster_status(
                 if member.identity not in nodes and not member.expected
             }
         )
-    if refusal is not None and not nodes:
-        raise refusal
+    if auth_error is not None and not nodes:
+        raise auth_error
     return ClusterStatus(tuple(nodes.values()), tuple(unreachable.items()))
 
 
@@ -226,29 +221,29 @@ async def compare_states(
     wait_timeout: float,
     cluster_id: bytes = b"",
 ) -> tuple[StateComparison, ...]:
-    """Has the replicas of every group compare their states. Nodes answer within ``timeout``
-    seconds; raises Unavailable when a group has no result within ``wait_timeout``.
+    """Compare the states of every group's replicas, retrying after leader changes.
 
-    A group without a leader, or with a new one, is asked again.
+    `timeout` limits each request. Raises `Unavailable` if a group has no result within
+    `wait_timeout`.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait_timeout
-    asked: dict[int, tuple[int, int]] = {}
-    """By group: the term of the leader that was asked, and where its log ended then."""
+    queried: dict[int, tuple[int, int]] = {}
+    """By group: the leader's term and last log index when the comparison was requested."""
     found: dict[int, StateComparison] = {}
     while True:
         status = await cluster_status(dial, endpoints, timeout, cluster_id)
         leaders = _leaders(status)
-        to_ask = set()
+        to_query = set()
         for group, (endpoint, name, replica) in leaders.items():
-            term, log_end = asked.get(group, (0, 0))
+            term, log_end = queried.get(group, (0, 0))
             if term != replica.term:
-                asked[group] = (replica.term, replica.log_last)
-                to_ask.add(endpoint)
+                queried[group] = (replica.term, replica.log_last)
+                to_query.add(endpoint)
             elif group not in found and _finding_index(replica) > log_end:
                 found[group] = _comparison(name, replica)
-        for endpoint in to_ask:
-            await _ask_to_compare(dial, endpoint, timeout)
+        for endpoint in to_query:
+            await _request_comparison(dial, endpoint, timeout)
         groups = {replica.group for node in status.nodes for replica in node.groups}
         if groups and groups <= found.keys():
             return tuple(found[group] for group in sorted(groups))
@@ -259,8 +254,8 @@ async def compare_states(
         await asyncio.sleep(COMPARE_POLL_SECONDS)
 
 
-async def _ask_to_compare(dial: Dial, endpoint: str, timeout: float) -> None:
-    """Who does not answer will lead no longer, and another one is asked then."""
+async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None:
+    """Request a comparison. An unreachable leader is ignored; the caller tries its successor."""
     question = wire.CompareRequest().SerializeToString()
     try:
         await request(dial, endpoint, "Cluster/CompareStates", question, timeout)
@@ -271,7 +266,7 @@ async def _ask_to_compare(dial: Dial, endpoint: str, timeout: float) -> None:
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """After which entry the states were compared that the newest finding speaks of; 0 = never."""
+    """Return the log index of the latest comparison, or 0 if there was none."""
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
 
@@ -284,14 +279,14 @@ def _comparison(leader: str, replica: GroupStatus) -> StateComparison:
 
 
 def _leaders(status: ClusterStatus) -> dict[int, tuple[str, str, GroupStatus]]:
-    """Endpoint and name of the leader of each group, and what it says of the group."""
+    """Return the leader's endpoint, name and group status for each group."""
     leaders = [
         (replica, node)
         for node in status.nodes
         for replica in node.groups
         if replica.role == "leader"
     ]
-    # Of two that believe to lead, the one of the later term does.
+    # If two nodes claim to lead, the one with the higher term wins.
     leaders.sort(key=lambda leader: leader[0].term)
     return {replica.group: (node.endpoint, node.name, replica) for replica, node in leaders}
 
@@ -304,8 +299,9 @@ async def transfer_leadership(
     timeout: float,
     cluster_id: bytes = b"",
 ) -> None:
-    """Tells the leader of a group to hand over. Raises Unavailable when no leader is found within
-    ``timeout`` seconds: a group may be between two of them.
+    """Send a transfer request to the leader of `group`, waiting for an election if necessary.
+
+    Raises `Unavailable` if no leader is found within `timeout` seconds.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
@@ -321,10 +317,10 @@ async def transfer_leadership(
     try:
         await request(dial, leader, "Cluster/TransferLeadership", question, timeout)
     except StreamBroken as broken:
-        raise failure_of(broken, f"{leader} did not take the transfer: {broken}") from None
+        raise failure_of(broken, f"{leader} did not accept the transfer: {broken}") from None
 
 
 def leader_of(group: int, status: ClusterStatus) -> str | None:
-    """The endpoint of the node that leads a group; None when nobody says so."""
+    """Return the endpoint of the leader of `group`, or None if no node claims to lead."""
     leader = _leaders(status).get(group)
     return None if leader is None else leader[0]

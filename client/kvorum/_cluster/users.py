@@ -1,8 +1,8 @@
-"""Who may do what: methods of AsyncClient.
+"""The methods of `AsyncClient` that manage users, roles and authentication.
 
-They take the capability ``users`` where rights count. Like those for members they return when the
-catalog has noted the change, and may be repeated, though what is gone already is refused; every
-node goes by it within two seconds.
+When auth is enabled they require the `users` capability. A call returns once the catalog has
+recorded the change, and every node enforces it within two seconds. Calls can be retried, but
+removing something that no longer exists is rejected.
 """
 
 import asyncio
@@ -31,7 +31,22 @@ class UserMethods(KeyValue):
     """User, role and authentication methods of `AsyncClient`."""
 
     async def accounts(self, *, timeout: float | None = None) -> Accounts:
-        """The users and roles of the cluster, and whether rights count there."""
+        """Return the users and roles of the cluster, and whether auth is enabled.
+
+        When auth is enabled, this and the other account methods require the `users` capability.
+        Every node enforces a change within two seconds.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The users, roles and revoked certificates.
+
+        Example::
+
+            await kv.add_role("readers")
+            assert "readers" in [role.name for role in (await kv.accounts()).roles]
+        """
         caller = self._caller
         await caller.table("accounts", timeout)
         query = Query()
@@ -46,9 +61,23 @@ class UserMethods(KeyValue):
         roles: Sequence[str] = (),
         timeout: float | None = None,
     ) -> None:
-        """A new user. Without a password a certificate of this common name proves who it is.
+        """Create a user.
 
-        Raises InvalidRequest when the name is taken or a role is not there.
+        Args:
+            name: The name of the user.
+            password: The password. Without one, the user authenticates with a certificate whose
+                common name is `name`.
+            roles: The names of existing roles to assign.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The name is in use, a role does not exist, or the password is empty or
+                too long.
+
+        Example::
+
+            await kv.add_role("readers")
+            await kv.add_user("ada", password="correct horse", roles=["readers"])
         """
         submission = Submission()
         submission.add_user.name = as_text(name, "the name of the user")
@@ -60,18 +89,23 @@ class UserMethods(KeyValue):
     async def set_password(
         self, name: str, password: str | None, *, timeout: float | None = None
     ) -> None:
-        """Change or remove a user's password, which ends the tokens and connections of the old one.
+        """Change or remove a user's password, invalidating the old tokens and connections.
 
-        A user who has a password may replace it without the capability ``users``. If this client logs
+        A user who has a password may replace it without the `users` capability. If this client logs
         in as that user, it continues with the new password.
 
         Args:
-            name: The user.
+            name: The name of the user.
             password: The new password, or None to remove it.
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
             InvalidRequest: The user does not exist, or the password is empty or too long.
+
+        Example::
+
+            await kv.add_user("grace")
+            await kv.set_password("grace", "battery staple")
         """
         submission = Submission()
         submission.set_password.name = as_text(name, "the name of the user")
@@ -83,8 +117,20 @@ class UserMethods(KeyValue):
             login.password = password
 
     async def remove_user(self, name: str, *, timeout: float | None = None) -> None:
-        """A user may do nothing any more. Raises InvalidRequest when there is none of this name, or
-        when nobody would be left who may change users.
+        """Delete a user.
+
+        Args:
+            name: The name of the user.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The user does not exist, or is the last one with the `users` capability.
+
+        Example::
+
+            await kv.add_user("guest")
+            await kv.remove_user("guest")
+            assert "guest" not in [user.name for user in (await kv.accounts()).users]
         """
         known = await self.accounts(timeout=timeout)
         _check_known("user", name, [user.name for user in known.users])
@@ -93,13 +139,38 @@ class UserMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def add_role(self, name: str, *, timeout: float | None = None) -> None:
-        """A role that may do nothing yet; one that is there stays as it is."""
+        """Create a role without permissions. An existing role is left unchanged.
+
+        Args:
+            name: The name of the role.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Example::
+
+            await kv.add_role("writers")
+            assert "writers" in [role.name for role in (await kv.accounts()).roles]
+        """
         submission = Submission()
         submission.add_role.name = as_text(name, "the name of the role")
         await _change(self._caller, submission, timeout)
 
     async def remove_role(self, name: str, *, timeout: float | None = None) -> None:
-        """Takes a role from all who have it. Raises InvalidRequest as :meth:`remove_user` does."""
+        """Delete a role and remove it from all users.
+
+        Args:
+            name: The name of the role.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The role does not exist, or no user with the `users` capability would
+                remain.
+
+        Example::
+
+            await kv.add_role("guests")
+            await kv.remove_role("guests")
+            assert "guests" not in [role.name for role in (await kv.accounts()).roles]
+        """
         known = await self.accounts(timeout=timeout)
         _check_known("role", name, [role.name for role in known.roles])
         submission = Submission()
@@ -120,11 +191,31 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: float | None = None,
     ) -> None:
-        """Gives a role the right to ``read`` or ``write`` a key, [start, end), or all with a prefix,
-        capabilities (``members``, ``backup``, ``users``, ``status``), and users who have the role.
+        """Add key permissions, capabilities or users to a role.
 
-        ``prefix=""`` stands for all keys. Locks, queues and other recipes are judged by their names, as
-        if these were keys; they take both rights.
+        Locks, queues and other recipes are authorized by name, as if the name were a key. They
+        require both read and write permission.
+
+        Args:
+            role: The name of the role.
+            key: A single key, instead of a range.
+            start: The first key of the range.
+            end: The end of the range (exclusive).
+            prefix: Select the keys with this prefix; `""` selects all keys.
+            read: Allow reading the keys.
+            write: Allow writing the keys.
+            capabilities: Any of `"members"`, `"backup"`, `"users"` and `"status"`.
+            users: The users to assign the role to.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The role or a user does not exist, or keys are given without `read` or
+                `write` (or the reverse).
+
+        Example::
+
+            await kv.add_role("web")
+            await kv.grant("web", prefix="config/", read=True, capabilities=["status"])
         """
         change = ChangeRole(
             name=as_text(role, "the name of the role"),
@@ -148,9 +239,32 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: float | None = None,
     ) -> None:
-        """Takes away what :meth:`grant` gave: the same ranges, not parts of them. Raises InvalidRequest
-        and changes nothing when a range, a capability or a user is named that the role does not have.
-        Of ``read`` and ``write`` together it is enough that it has one.
+        """Remove key permissions, capabilities or users from a role.
+
+        A range must match a granted range exactly. If both `read` and `write` are set, the role
+        needs to have only one of them.
+
+        Args:
+            role: The name of the role.
+            key: A single key, instead of a range.
+            start: The first key of the range.
+            end: The end of the range (exclusive).
+            prefix: Select the keys with this prefix; `""` selects all keys.
+            read: Remove read permission.
+            write: Remove write permission.
+            capabilities: The capabilities to remove.
+            users: The users to remove the role from.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The role does not have a given range, capability or user. Nothing is
+                changed.
+
+        Example::
+
+            await kv.add_role("batch")
+            await kv.grant("batch", prefix="jobs/", read=True, write=True)
+            await kv.revoke("batch", prefix="jobs/", write=True)
         """
         change = ChangeRole(
             name=as_text(role, "the name of the role"),
@@ -163,16 +277,34 @@ class UserMethods(KeyValue):
         await _change(self._caller, Submission(change_role=change), timeout)
 
     async def enable_auth(self, *, timeout: float | None = None) -> None:
-        """From now on rights count, and whoever has none may do nothing.
+        """Enable authentication, so that every request requires a permission.
 
-        Raises InvalidRequest with the reason when that would lock everybody out, or nobody: without
-        TLS, without a user who may change users, or while a member accepts plaintext or cannot be
-        reached.
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: Auth would be ineffective or would lock out all users. This is the case
+                without TLS, without a user who has the `users` capability, or while a member
+                accepts plaintext or is unreachable.
+
+        Example::
+
+            await kv.enable_auth()
+            assert (await kv.accounts()).enabled
         """
         await _change(self._caller, _set_auth(enabled=True), timeout)
 
     async def disable_auth(self, *, timeout: float | None = None) -> None:
-        """Whoever reaches the cluster may do everything again; users and roles stay."""
+        """Disable authentication, giving every client full access. Users and roles are kept.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Example::
+
+            await kv.disable_auth()
+            assert not (await kv.accounts()).enabled
+        """
         await _change(self._caller, _set_auth(enabled=False), timeout)
 
     async def revoke_certificate(
@@ -180,17 +312,22 @@ class UserMethods(KeyValue):
     ) -> None:
         """Revoke a certificate; nodes close its connections within two seconds.
 
-        The revocation applies whether or not auth is enabled. :meth:`accounts` lists it.
+        The revocation applies whether or not auth is enabled. `accounts` lists it.
 
         Args:
             serial: The certificate's serial number in hexadecimal, with or without colons.
             name: A label for the list, usually the name in the certificate.
             undo: Remove the revocation instead.
-            timeout: The time limit in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
             InvalidRequest: `serial` is invalid, the cluster is below feature level 5, or `undo` is
                 given for a certificate that is not revoked.
+
+        Example::
+
+            await kv.revoke_certificate("5f:3a:9c", name="old-laptop")
+            assert (await kv.accounts()).revoked_certificates[0].name == "old-laptop"
         """
         try:
             serial = parse_serial(as_text(serial, "the serial number"))
@@ -209,10 +346,14 @@ class UserMethods(KeyValue):
         Clients with a password log in again automatically.
 
         Args:
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
             InvalidRequest: The cluster is below feature level 5.
+
+        Example::
+
+            await kv.rotate_token_key()
         """
         submission = Submission()
         submission.rotate_token_key.SetInParent()
@@ -237,22 +378,25 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """The grant that the arguments describe, if they describe one."""
+    """Return the grant that the arguments describe, or an empty list."""
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")
     if key is None and start is None and end is None and prefix is None:
         if read or write:
-            raise InvalidRequest("to read or write what? give a key, a prefix, or start and end")
+            raise InvalidRequest(
+                "read and write require keys; give a key, a prefix, or start and end"
+            )
         return []
     if not read and not write:
-        raise InvalidRequest("a right to keys is to read, to write, or both")
+        raise InvalidRequest("a grant must allow read, write or both")
     first, range_end = (as_key(key), b"") if key is not None else range_of(start, end, prefix)
     return [Grant(key=first, range_end=range_end, read=read, write=write)]
 
 
 def _check_granted(change: ChangeRole, known: Accounts) -> None:
-    """Raises InvalidRequest when something is to be revoked that is not there: whoever has mistyped
-    would believe that a right is gone.
+    """Raise `InvalidRequest` if `change` revokes something that the role does not have.
+
+    Otherwise a typo would look like a successful revocation.
     """
     roles = {role.name: role for role in known.roles}
     _check_known("role", change.name, list(roles))
@@ -268,7 +412,7 @@ def _check_granted(change: ChangeRole, known: Accounts) -> None:
         if not same:
             raise lacks("grant of exactly this range")
         if not any((one.read and revoked.read) or (one.write and revoked.write) for one in same):
-            raise lacks(f"right to {'read' if revoked.read else 'write'} this range")
+            raise lacks(f"permission to {'read' if revoked.read else 'write'} this range")
     for capability in change.capabilities_revoked:
         if capability not in role.capabilities:
             raise lacks(f"capability {capability!r}")
@@ -290,7 +434,7 @@ def _check_known(kind: str, name: str, names: Sequence[str]) -> None:
 
 
 async def _hashed(password: str) -> PasswordHash:
-    """Only its hash leaves this process."""
+    """Validate and hash a password. Only the hash is sent to the cluster."""
     if not password:
         raise InvalidRequest("the password is empty")
     if len(as_text(password, "the password").encode()) > PASSWORD_BYTES_MAX:

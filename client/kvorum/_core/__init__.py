@@ -1,1 +1,1 @@
-"""What decides in the client, without I/O: routes, retries, sessions, who serves a watch."""
+"""The sans-I/O core of the client: routing, retries, sessions and watch placement."""

@@ -1,13 +1,13 @@
-"""Which nodes get the requests that any replica may answer: the three choices of ``balancing=``.
+"""Load balancing for requests that any replica can serve.
 
-``"sticky"`` leaves them to the search that all routes have: one node answers until it fails.
-The others *spread* a route over all nodes that hold its group, those of the lowest DNS priority
-first: ``"round_robin"`` in turn, ``"least_loaded"`` to whoever owes this client the fewest answers.
-What waits together is divided at once, so that a thousand reads are one frame for each node.
+`"sticky"` uses the normal route search: one node serves until it fails. The other modes spread a
+route over the nodes that hold its group, preferring the lowest DNS priority. `"round_robin"` uses
+them in turn, and `"least_loaded"` prefers the node with the fewest pending requests from this
+client. Queued requests are divided in bulk, so a thousand reads become one frame per node.
 
-Only nodes in good standing have a share (``node_health``). One that was ejected gets a *probe*: a
-request that goes to another node as well, so that no caller waits for a node that is in doubt. When
-nobody is in good standing, the route searches like any other.
+Only healthy nodes get a share (see `node_health`). An ejected node gets a probe: a request that is
+also sent to another node, so that no caller depends on it. If no node is healthy, the route falls
+back to the normal search.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -22,7 +22,7 @@ Balancing: TypeAlias = Literal["sticky", "round_robin", "least_loaded"]
 
 
 class Balancer:
-    """A client's. ``now`` is seconds of a monotonic clock, ``jitter`` gives numbers of [0, 1)."""
+    """Divides requests among replicas. `now` is monotonic time; `jitter` returns [0, 1)."""
 
     def __init__(
         self, directory: Directory, balancing: Balancing, jitter: Callable[[], float]
@@ -33,13 +33,13 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """A new route of requests that any replica may answer. Each client begins elsewhere."""
+        """Set up a new route for stale reads. Each client starts at a random node."""
         if self._spreads:
             route.is_spread = True
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """The nodes of a route that are worth a stream and have none."""
+        """Return the unconnected replicas of `route` that are healthy or due for a probe."""
         return [
             link
             for link in self._directory.replicas(route.group)
@@ -47,18 +47,19 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """The nodes that get what waits in a route, one after the other; ``route.share`` says how
-        much of it goes to each. Ends when nothing waits, or nobody is in good standing.
+        """Yield the links to send to, setting `route.share` to the request count for each.
+
+        Stops when the route is empty or no node is healthy.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
-            at_hand = [one for one in links if one.state is LinkState.READY and not one.congested]
-            good = [link for link in at_hand if _is_good(route, link)]
+            ready = [one for one in links if one.state is LinkState.READY and not one.congested]
+            good = [link for link in ready if _is_good(route, link)]
             if not good:
                 route.share, route.is_probing = ALL_WAITING, False
                 return
             route.target, route.trusted = None, True
-            for link in at_hand:
+            for link in ready:
                 if link not in good and _probe(route, link, now):
                     route.share, route.is_probing = 1, True
                     yield link
@@ -66,11 +67,11 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, takers: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Whose turn it is comes first, unless load decides. ``links`` keep their order."""
+        """Yield `takers` by load, then in round-robin order. `links` defines that order."""
         turns = {link: (links.index(link) - route.cursor) % len(links) for link in takers}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in takers}
         takers = sorted(takers, key=lambda link: (loads[link], turns[link]))
-        # The first ones may get one more than the rest; who comes after them is the next to begin.
+        # The first nodes may get one extra request; the next division starts after them.
         route.cursor = links.index(takers[len(route.queries) % len(takers)])
         for position, link in enumerate(takers):
             if not route.has_work():
@@ -80,7 +81,7 @@ class Balancer:
             yield link
 
     def doubt_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Calls of spread routes that have waited for long leave the nodes that are silent."""
+        """Mark the silent carriers of slow `calls` as suspect, and requeue those calls."""
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.heard_at > SILENCE_SECONDS + link.round_trip:
@@ -97,7 +98,7 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Whether a node is to be probed now; then that is noted."""
+    """Start a probe of `link` if one is due, and return whether it was."""
     refusal = route.refusals.get(link)
     doubts = [one for one in (link.health, refusal) if one is not None and not one.is_good]
     if not doubts or not all(doubt.may_be_probed(now) for doubt in doubts):
@@ -108,8 +109,9 @@ def _probe(route: Route, link: Link, now: float) -> bool:
 
 
 def fair_share(count: int, loads: Sequence[int]) -> int:
-    """How many of ``count`` requests go to the first node, so that all come as near to the same
-    load as they can. ``loads`` are those of all nodes, the least first.
+    """Return how many of `count` requests to give the first node to even out the load.
+
+    `loads` lists the loads of all nodes in ascending order.
 
     >>> fair_share(1, [0, 0, 0]), fair_share(90, [0, 0, 0]), fair_share(10, [0, 0, 4])
     (1, 30, 5)

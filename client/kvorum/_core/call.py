@@ -1,10 +1,10 @@
-"""One request, from the call of a method to its answer.
+"""The state of one request, from the method call to the response.
 
-A call is *queued* until a link carries it. Each link that has sent it and has not answered yet is
-one of its *carriers*. An answer settles the call. After a refusal that says "this was never
-appended to the log" it is as if it had never been sent. A broken stream makes a write *uncertain*
-for good: only an answer to the same (session, sequence) can tell what happened, and without one the
-caller gets UnknownOutcome.
+A call is queued until a link sends it. Each link that has sent it and has not received a response
+is one of its carriers. A response settles the call. After a rejection that guarantees that the
+request was never appended to the log, the call counts as unsent. A broken stream makes a write
+permanently uncertain: only a response for the same (session, sequence) resolves it, and without one
+the caller gets `UnknownOutcome`.
 """
 
 from __future__ import annotations
@@ -34,9 +34,7 @@ SESSION_WINDOW_MAX = 4096
 
 
 class Promise(Protocol):
-    """Where an answer goes, an ``asyncio.Future`` for instance. ``done`` is true as soon as nobody
-    waits, for whatever reason.
-    """
+    """Receives a result, like `asyncio.Future`. `done` is true once there is no waiter."""
 
     def done(self) -> bool: ...
 
@@ -46,7 +44,7 @@ class Promise(Protocol):
 
 
 class Outcome:
-    """A promise that remembers: for the dispatcher's own calls, and for tests."""
+    """A promise that stores its result, for the dispatcher's own calls and for tests."""
 
     __slots__ = ("_done", "error", "result")
 
@@ -56,22 +54,19 @@ class Outcome:
         self.error: KvorumError | None = None
 
     def done(self) -> bool:
-        """Whether the outcome is known."""
         return self._done
 
     def set_result(self, result: Any, /) -> None:
-        """The answer."""
         assert not self._done, "an outcome is set once"
         self._done, self.result = True, result
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """The failure."""
         assert not self._done, "an outcome is set once"
         self._done, self.error = True, exception
 
 
 class Call:
-    """What queries and commands have in common. ``deadline`` and ``sent_at`` are seconds."""
+    """The state shared by queries and commands. Times are in seconds."""
 
     __slots__ = (
         "arm",
@@ -112,11 +107,11 @@ class Call:
         self.refusal: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
-        """The link has answered, or broken: it carries the call no longer."""
+        """Remove `link` from the carriers after it has responded or broken."""
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Stands for a copy whose answer nobody wants."""
+        """Return a settled placeholder for a sent copy whose response is to be ignored."""
         settled = copy(self)
         settled.promise = Outcome()
         settled.promise.set_result(None)
@@ -124,7 +119,7 @@ class Call:
 
 
 class QueryCall(Call):
-    """A question: repeatable without limit."""
+    """A read, which can always be retried."""
 
     __slots__ = ("query",)
 
@@ -143,27 +138,24 @@ class QueryCall(Call):
         self.query = query
 
     def size(self) -> int:
-        """The bytes that it takes in a frame."""
+        """Return the encoded size in bytes."""
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """It has met a lock. What is locked later need not be waited for: who asks again says when
-        it first came.
-        """
+        """Prepare a retry after LOCKED. It keeps its first arrival time, to skip later locks."""
         if not self.query.asked_at and error.log_time:
             query = wire.Query()
-            query.CopyFrom(self.query)  # others may ask the same of another group
+            query.CopyFrom(self.query)  # other calls may share this message
             query.asked_at = error.log_time
             self.query = query
 
 
 class CommandCall(Call):
-    """A write. ``encoded`` is empty until it is first sent; ``sequence`` 0 is no session.
+    """A write. `encoded` is empty until it is first sent, and `sequence` is 0 without a session.
 
-    ``repeatable``: it may be sent again when a carrier is lost. With a session it may, because the
-    group recognises the sequence and repeats its answer; without one at most once was asked for.
-
-    One that is ``urgent`` goes first, on its way and at the node: it keeps leases alive.
+    A `repeatable` command may be resent when a carrier is lost. That is safe with a session,
+    because the group recognizes the sequence and returns the stored result. An `urgent` command,
+    such as a lease renewal, has priority in the client and in the node.
     """
 
     __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
@@ -187,19 +179,17 @@ class CommandCall(Call):
         self.urgent = False
 
     def size(self) -> int:
-        """The bytes that it takes in a frame, but for what a session adds."""
+        """Return the encoded size in bytes. Before encoding, it excludes the session fields."""
         return len(self.encoded) or self.batch.ByteSize()
 
     @property
     def maybe_applied(self) -> bool:
-        """Whether a copy is out, or was lost, so that nobody can say that nothing happened."""
+        """Whether a copy is in flight or was lost, so that the write may have been applied."""
         return self.uncertain or bool(self.carriers)
 
     def encode_with(self, session: ClientSession) -> None:
-        """Takes the next sequence of a session, and makes the bytes, which a repetition sends
-        again. Invariant: a call is numbered before it is sent.
-        """
-        assert not self.encoded, "a repetition keeps its number"
+        """Assign the session's next sequence and encode the command. Retries resend these bytes."""
+        assert not self.encoded, "a retry keeps its sequence"
         assert not self.carriers, "a call cannot be sent before it has a number"
         submission = self.batch.submissions[0]
         self.session = session
@@ -212,21 +202,22 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Makes the bytes of a command without a session."""
+        """Encode the command without a session."""
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Nothing of the call was ever appended: it may start again under another session."""
+        """Detach a call that was never appended, so that it can use another session."""
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
         self.sequence = 0
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """It was refused and may be tried again: as another command, for a session repeats what it
-        has answered. Copies that are still out can bring nothing but the same refusal.
+        """Prepare a retry under a new sequence, because the session would repeat the rejection.
+
+        Copies that are still in flight can only get the same rejection, and are ignored.
         """
         if self.session is None:
             return
@@ -238,21 +229,21 @@ class CommandCall(Call):
 
 
 Request: TypeAlias = CommandCall | QueryCall
-"""Every call is one of the two."""
+"""Any call."""
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """The command that opens the session which another one needs."""
+    """Create the command that opens a session for `waiting`."""
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
     deadline, timeout = waiting.deadline, waiting.timeout
     call = CommandCall(waiting.route, batch, SESSION_OPEN, Outcome(), deadline, timeout)
-    call.encode_alone(repeatable=True)  # opened twice, one of them is idle and expires
+    call.encode_alone(repeatable=True)  # a duplicate session stays idle and expires
     return call
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """The session that was opened, for the user of this number."""
+    """Return the session that `opening` created for the user `principal`."""
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
     assert isinstance(answer, OpenedSession), "SessionOpen is answered with a session"
@@ -266,10 +257,10 @@ def opened_session(opening: CommandCall, principal: int) -> ClientSession:
 
 
 def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> KvorumError:
-    """What a caller is told when the time is over.
+    """Return the error for a call that reached its deadline.
 
-    ``circumstances`` is one line about the endpoints; ``reachable`` says whether one of them serves
-    the group as far as we know.
+    `circumstances` describes the endpoints. `reachable` is whether one of them is known to serve
+    the group.
     """
     name, seconds = call.request, f"{call.timeout:g} s"
     if isinstance(call, CommandCall) and call.maybe_applied:
@@ -280,7 +271,7 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
     refusal = call.refusal
     if refusal is not None:
         error = from_wire(refusal)
-        # Nobody who holds the group could be asked: that is no mistake of the caller.
+        # No node that holds the group was reachable, which is not the caller's error.
         kind = Unavailable if isinstance(error, WrongGroup) else type(error)
         return kind(
             f"{name} was refused until its deadline of {seconds}: {error} ({circumstances})"
@@ -293,14 +284,14 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
 
 
 def answer_lost(call: Request, reason: str) -> KvorumError:
-    """What a caller is told when a write was sent and its answer will never come."""
+    """Return the error for a write that was sent and whose response will never arrive."""
     return UnknownOutcome(
         f"{call.request} was sent and its answer is lost ({reason}); it may or may not be applied"
     )
 
 
 def too_large(request: str, size: int) -> LimitExceeded:
-    """What a caller is told whose request no node would take."""
+    """Return the error for a request that exceeds the nodes' size limit."""
     return LimitExceeded(
         f"{request} takes {size} bytes; a request holds at most {REQUEST_BYTES_MAX}"
     )

@@ -1,10 +1,10 @@
-"""All endpoints of a client, what the cluster says of them, and which of them a route should try.
+"""The client's endpoints, what is known about them, and the search for a group's leader.
 
-Three sources say who leads a group, in this order of trust: an answer from the leader itself, the
-hint in a refusal, the partition table of a hello. The last two may be old. So hints to endpoints
-that are down or silent are passed over, only a few are followed in a row, and then one endpoint
-after the other is asked: those that hold the group according to the table, and after LOST_STEPS
-all, for the table may be wrong.
+Three sources identify a leader, in order of trust: a response from the leader, the hint in a
+rejection, and the partition table in a hello. The last two may be outdated. The search therefore
+skips hints to nodes that are down or silent, and follows only a few hints in a row. It then tries
+the nodes that hold the group one by one, and after `LOST_STEPS` all nodes, because the table may be
+wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,15 +18,15 @@ from kvorum_proto.kv_pb2 import ServerHello
 from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
 
 SEARCH_SECONDS = 0.010
-"""A step of the search for a leader takes this long, and up to twice as long by jitter."""
+"""The delay between steps of a leader search. Jitter adds up to the same amount."""
 LOST_STEPS = 24
-"""After so many steps in vain a search asks those as well who should not hold the group."""
+"""After this many failed steps, a search includes nodes that are not known to hold the group."""
 PROBE_SECONDS = 0.250
-"""How long an untrusted target may take to answer its probe, and an endpoint to be opened."""
+"""The time allowed for an untrusted target to respond to a probe, or for a link to open."""
 
 
 class Directory:
-    """The links, in the order in which they became known."""
+    """The links to all known nodes, in order of discovery."""
 
     def __init__(self, endpoints: Sequence[Endpoint], jitter: Callable[[], float]) -> None:
         assert endpoints, "a client needs an endpoint"
@@ -34,10 +34,10 @@ class Directory:
         self._links = {one: Link(one) for one in endpoints if isinstance(one, str)}
         self.names = Resolution([one for one in endpoints if isinstance(one, DnsName)], jitter)
         self._priorities: dict[str, int] = {}
-        """Of the addresses that DNS names."""
+        """The DNS priority of each resolved address."""
         self._members: set[str] = set()
         self._may_forget = False
-        """Somebody may be named no more."""
+        """Whether some endpoints may no longer be listed by any source."""
         self._jitter = jitter
         self._leaders: dict[int, str] = {}
         self._holders: dict[int, tuple[str, ...]] = {}
@@ -45,12 +45,10 @@ class Directory:
         """The highest feature level that any node has reported."""
         self._catalog_index = -1
 
-    # --- What the cluster says ---
+    # --- Cluster information ---
 
     def learn(self, hello: ServerHello) -> dict[int, str]:
-        """Takes in what a node knows: all nodes, who holds which group, who leads it. The leaders
-        that it names.
-        """
+        """Record the nodes, replicas and leaders in `hello`; return its leaders by group."""
         self.level = max(self.level, hello.level)
         table = hello.table
         if table.catalog_index > self._catalog_index:
@@ -66,7 +64,7 @@ class Directory:
         return named
 
     def looked_up(self, name: DnsName, answer: Answer, now: float) -> None:
-        """DNS has answered, or failed to: takes in the addresses that it names now."""
+        """Record the result of a DNS lookup and add its addresses."""
         self.names.answered(name, answer, now)
         self._priorities = self.names.priorities()
         for address in self._priorities:
@@ -74,23 +72,21 @@ class Directory:
         self._may_forget = True
 
     def reset(self) -> None:
-        """All streams are gone, and nobody will say so: new links for all endpoints."""
+        """Replace all links, because their streams were lost without notification."""
         for link in self._links.values():
             link.state, link.in_flight = LinkState.IDLE, {}
         self._links = {address: Link(address) for address in self._links}
         self.names.reset()
 
     def end_dead_streams(self, now: float) -> None:
-        """Ends the streams that owe answers and have been silent for long; who is asked next
-        dials again.
-        """
+        """Close streams that have pending requests and have been silent for too long."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Drops the endpoints that nobody names any more and that owe nothing; their streams end.
+        """Remove idle endpoints that no source lists any more, and return their links.
 
-        The answer is whom no route may aim at any more.
+        The caller must remove these links from its routes.
         """
         if not self._may_forget:
             return []
@@ -105,32 +101,36 @@ class Directory:
 
     @staticmethod
     def another_at(link: Link, hello: ServerHello) -> str:
-        """Not empty: where a member ought to be is another one, which a name leads to for as long
-        as DNS is old, or an address whose owner has moved. A stream to it would hide the member.
+        """Return a reason to close the stream if a different member responded at this address.
+
+        This happens with outdated DNS records or after a member has moved. Keeping the stream would
+        hide the member that the address belongs to.
         """
         is_right = hello.address in ("", link.address) or link.address not in hello.addresses
-        return "" if is_right else f"is {hello.name} at the moment, another node than it should be"
+        return (
+            "" if is_right else f"currently leads to {hello.name}, which is not the expected node"
+        )
 
     def leader_of(self, group: int) -> str:
-        """Who leads a group, or should; empty when nobody has said anything."""
+        """Return the known or preferred leader of `group`, or an empty string."""
         return self._leaders.get(group) or next(iter(self.holders_of(group)), "")
 
     def holders_of(self, group: int) -> tuple[str, ...]:
-        """The nodes that hold a group, the one that should lead first; empty when unknown."""
+        """Return the nodes known to hold `group`, with the preferred leader first."""
         return self._holders.get(group, ())
 
     def may_hold(self, group: int, address: str) -> bool:
-        """Whether a node holds a group, as far as is known; the catalog is everywhere."""
+        """Return whether `address` may hold `group`. Every node holds the catalog."""
         holders = self.holders_of(group)
         return not holders or address in holders
 
     def replicas(self, group: int) -> list[Link]:
-        """The links to the nodes that hold a group; all links while nobody has said which do."""
+        """Return the links to the nodes that hold `group`, or all links if that is unknown."""
         holders = self.holders_of(group)
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Those to which DNS gives the lowest priority. Whom it does not name is as near as any."""
+        """Return the links with the lowest DNS priority, and those that DNS does not list."""
         priorities = self._priorities
         if not priorities:
             return links
@@ -138,11 +138,10 @@ class Directory:
         return [link for link in links if priorities.get(link.address, lowest) <= lowest]
 
     def addresses(self) -> tuple[str, ...]:
-        """Every endpoint known."""
         return tuple(self._links)
 
     def link(self, address: str) -> Link:
-        """The link to an address; new ones are learned."""
+        """Return the link to `address`, creating it if necessary."""
         link = self._links.get(address)
         if link is None:
             link = self._links[address] = Link(address)
@@ -150,15 +149,15 @@ class Directory:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether a stream to any node stands."""
+        """Whether a stream to any node is open."""
         return any(link.state is LinkState.READY for link in self._links.values())
 
     def all_foreign(self) -> bool:
-        """Whether every endpoint belongs to another cluster."""
+        """Return whether every endpoint belongs to another cluster."""
         return all(link.state is LinkState.FOREIGN for link in self._links.values())
 
     def describe(self) -> str:
-        """One line about all endpoints, and one clause for those that are alike."""
+        """Describe all endpoints in one line, grouping those in the same state."""
         alike: dict[str, list[str]] = {}
         for link in self._links.values():
             alike.setdefault(link.condition(), []).append(link.address)
@@ -166,23 +165,21 @@ class Directory:
         return "; ".join([*clauses, *self.names.describe()])
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
-        """Aims a searching route at the next endpoint worth asking; None: all must rest a while."""
+        """Point a searching route at the next candidate; return None if all are backing off."""
         assert route.target is None, "the route has a target"
         if self.suggest(route, hint, now):
             return route.target
         links = list(self._links.values())
         if route.any_replica:
             for link in links:
-                is_awake = link.state is LinkState.READY and not link.suspect
-                if is_awake and self.may_hold(route.group, link.address):
+                is_responsive = link.state is LinkState.READY and not link.suspect
+                if is_responsive and self.may_hold(route.group, link.address):
                     route.aim(link, now, trusted=True)
                     return link
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Those that were silent a moment ago come last: asking one costs the time of a
-            probe.
-            """
+            """Sort recently silent nodes last, because trying one costs a probe timeout."""
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
             return link.doubtful(now), has_no_replica
@@ -196,12 +193,12 @@ class Directory:
                 route.steps += 1
                 route.aim(link, now, trusted=False)
                 return link
-        resting = [link.retry_at for link in links if link.state is LinkState.IDLE]
-        route.search_at = max(min(resting, default=0.0), now + SEARCH_SECONDS)
+        retry_times = [link.retry_at for link in links if link.state is LinkState.IDLE]
+        route.search_at = max(min(retry_times, default=0.0), now + SEARCH_SECONDS)
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """A link cannot serve the route: follow its hint, or search."""
+        """Handle a link that cannot serve `route`: follow its hint, or start a search."""
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
             others = [one for one in self.holders_of(route.group) if one != link.address]
@@ -223,22 +220,22 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Somebody names the leader: aims the route there, unless it is down or silent."""
+        """Point `route` at a reported leader unless it is down or silent; return success."""
         if not address or route.any_replica:
             return False
         leader = self.link(address)
-        awake = leader.state in (LinkState.READY, LinkState.OPENING) or leader.dialable(now)
-        if leader.suspect or not awake:
+        usable = leader.state in (LinkState.READY, LinkState.OPENING) or leader.dialable(now)
+        if leader.suspect or not usable:
             return False
         route.aim(leader, now, trusted=True)
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Any replica may answer, this one did not: the next one that can be asked."""
+        """Point a route for stale reads at the next usable replica after `link`."""
         links = list(self._links.values())
         after = links.index(link) + 1
         for other in links[after:] + links[: after - 1]:
-            awake = other.state is LinkState.READY or other.dialable(now)
-            if awake and self.may_hold(route.group, other.address):
+            usable = other.state is LinkState.READY or other.dialable(now)
+            if usable and self.may_hold(route.group, other.address):
                 route.aim(other, now, trusted=True)
                 return

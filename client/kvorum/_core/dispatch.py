@@ -1,12 +1,13 @@
-"""The life of a client without sockets and clock: calls in, frames out.
+"""The sans-I/O state machine that turns calls into frames and responses into results.
 
-The shell reports what happens (a call, an opened or broken stream, a frame, the passing of time)
-and fetches what is to be done (frames to write, links to open). So tests and simulators drive the
-very object that runs in production. ``now`` is seconds of a monotonic clock; ``jitter`` gives
-numbers of [0, 1).
+The shell reports events (a call, an opened or broken stream, a frame, a tick) and fetches actions
+(frames to write, links to open). Tests and simulators therefore drive the same object as
+production. `now` is a monotonic time in seconds, and `jitter` returns numbers in [0, 1).
+
+Invariants:
 
 * A pending call is queued in its route, waits for a retry, or has a carrier.
-* A command is sent under one (session, sequence) for ever, or under none.
+* A command that may have been applied is always resent with the same (session, sequence).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -41,18 +42,18 @@ from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
 
 SWEEP_SECONDS = 0.050
-"""How often all deadlines are looked at; a timer for each call would cost more than the call."""
+"""The interval between deadline checks. A timer per call would cost more than the call."""
 
 CONTACT_GROUP = -1
-"""Calls on this route are never sent: the first hello of any node settles them."""
+"""Calls on this route are never sent; the first hello from any node settles them."""
 
 
 class ProtocolViolation(Exception):
-    """A node answered with something that was not asked for; its stream must end."""
+    """A node sent an unexpected response, so its stream must be closed."""
 
 
 class Dispatcher:
-    """Calls in, frames out. Not thread-safe; belongs to one event loop at a time."""
+    """Routes and retries calls. Not thread-safe; belongs to one event loop at a time."""
 
     def __init__(
         self,
@@ -74,17 +75,17 @@ class Dispatcher:
         self._next_sweep = 0.0
         self._wrong_cluster = ""
         self._principal = 0
-        """For whom the nodes take us."""
+        """The number of the user that the nodes authenticated this client as."""
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
         self.contact = self.route(CONTACT_GROUP, any_replica=True)
-        self.contact.is_spread = False  # one endpoint after the other: the first hello is enough
+        self.contact.is_spread = False  # try endpoints one by one; one hello is enough
 
-    # --- What the shell asks ---
+    # --- Shell interface ---
 
     def route(self, group: int, *, any_replica: bool = False) -> Route:
-        """The route to a group; ``any_replica`` for reads that allow staleness."""
+        """Return the route to `group`. `any_replica` selects the route for stale reads."""
         key = (group, any_replica)
         route = self._routes.get(key)
         if route is None:
@@ -94,27 +95,27 @@ class Dispatcher:
         return route
 
     def addresses(self) -> tuple[str, ...]:
-        """Every endpoint known: those given and those that the cluster named."""
+        """Return all known endpoints, both configured and discovered."""
         return self.directory.addresses()
 
     def leader_of(self, group: int) -> str:
-        """The address that commands of a group are sent to, or would be; empty when unknown."""
+        """Return the address that commands for `group` go to, or an empty string if unknown."""
         route = self._routes.get((group, False))
         if route is not None and route.target is not None:
             return route.target.address
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """What a client should close before it closes its streams."""
+        """Return the sessions to close before the client closes its streams."""
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """The endpoints to dial now; each must be answered with ``opened`` or ``broken``."""
+        """Return the links to open. The shell must report each through `opened` or `broken`."""
         links, self._to_open = self._to_open, []
         return links
 
     def wake_at(self) -> float | None:
-        """When ``tick`` and ``flush`` are due if nothing happens before; None = never."""
+        """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         if not self.pending.calls:
             return None
         wake = min(self._next_sweep, self._retries.next_at())
@@ -124,20 +125,17 @@ class Dispatcher:
         return wake
 
     def describe(self) -> str:
-        """One line about all endpoints."""
+        """Describe all endpoints in one line."""
         return self.directory.describe()
 
     # --- Calls ---
 
     def submit(self, call: Request) -> None:
-        """Queues a call for ``flush``. Raises Busy (too many are pending) and WrongCluster.
-
-        One that is too large ends at once: a node ends the stream that brings it such a frame, and
-        every other call of the client would wait for the next stream.
-        """
+        """Queue a call. Raises `Busy` if too many are pending, and `WrongCluster`."""
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
         self.pending.check_room()
+        # A node closes the stream on an oversized frame, which would delay all other calls.
         if (size := call.size()) > REQUEST_BYTES_MAX:
             call.promise.set_exception(too_large(call.request, size))
             return
@@ -145,17 +143,15 @@ class Dispatcher:
         call.route.enqueue(call)
 
     def give_up(self, call: Request) -> None:
-        """Nobody waits for the call any more; a copy may be on its way all the same."""
+        """Abandon a call. A copy may still be in flight."""
         self.pending.give_up(call)
 
     def abandon(self, error: KvorumError) -> None:
-        """The client closes: settles every call, UnknownOutcome for writes that may be applied."""
+        """Fail all calls with `error`, or `UnknownOutcome` for writes that may be applied."""
         self.pending.fail_all(error)
 
     def reset(self) -> None:
-        """The event loop is closed, and with it all streams and all who waited. What is known of
-        the cluster stays, and so do the sessions: another loop goes on with them.
-        """
+        """Drop all streams and calls of a closed event loop; keep sessions and cluster state."""
         for call in list(self.pending.calls):
             self.give_up(call)
         self._retries = RetryQueue(self._jitter)
@@ -164,10 +160,10 @@ class Dispatcher:
         for route in self._routes.values():
             route.reset()
 
-    # --- What happens ---
+    # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """A node has said hello; not empty: why its stream must be dropped."""
+        """Handle a node's hello; return a reason to close the stream, or an empty string."""
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
         if self.cluster_id and hello.cluster_id != self.cluster_id:
@@ -188,7 +184,7 @@ class Dispatcher:
             return "is not part of a complete cluster yet"
         named = self.directory.learn(hello)
         if another := self.directory.another_at(link, hello):
-            return another  # which has named all others, itself included
+            return another  # its hello has supplied all addresses, including its own
         link.become_ready(now)
         for call in self.contact.queries:
             self.pending.succeed(call, None)
@@ -201,12 +197,12 @@ class Dispatcher:
         return ""
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """A stream ended, or could not be opened."""
+        """Handle a stream that ended or failed to open."""
         if not link.unwanted:
             self.directory.names.doubt(now)
         lost = link.become_idle(reason, now, self._jitter())
         self._drop_target(link, now)
-        again: list[Request] = []
+        to_resend: list[Request] = []
         for call in lost:
             call.drop_carrier(link)
             if call.promise.done():
@@ -216,20 +212,16 @@ class Dispatcher:
                 if not call.repeatable:
                     self.pending.fail(call, answer_lost(call, f"no session, {link.describe()}"))
                     continue
-            again.append(call)
-        requeue(again)
+            to_resend.append(call)
+        requeue(to_resend)
 
     def unknown(self, reason: str) -> None:
-        """A node does not know who we are: time does not help. Nobody waits for that, unless
-        another node has let us in.
-        """
+        """Fail all calls after a node rejected the credentials, unless another accepted them."""
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
     def received(self, link: Link, frame: ServerFrame, now: float) -> None:
-        """Answers, and what a node tells of the cluster. Raises ProtocolViolation when one is no
-        answer to what was asked.
-        """
+        """Handle a frame. Raises `ProtocolViolation` if a response does not match its request."""
         link.suspect, link.heard_at = False, now
         if frame.HasField("hello"):
             self.directory.learn(frame.hello)
@@ -239,7 +231,7 @@ class Dispatcher:
             numbers, results = replies.ids[:], replies.results[:]
             if len(numbers) != len(results):
                 raise ProtocolViolation("answered with more or fewer results than ids")
-            again: list[Request] = []
+            to_resend: list[Request] = []
             served: dict[Route, None] = {}
             for number, result in zip(numbers, results, strict=True):
                 call = in_flight.pop(number, None)
@@ -259,11 +251,11 @@ class Dispatcher:
                     raise ProtocolViolation(f"answered {call.arm} with {arm}")
                 call.drop_carrier(link)
                 if self._refused(call, link, result.error, now):
-                    again.append(call)
+                    to_resend.append(call)
             if numbers and call is not None and call.carriers == (link,):
                 link.round_trip = min(link.round_trip, now - call.sent_at)
-            if again:
-                requeue(again)
+            if to_resend:
+                requeue(to_resend)
             for route in served:
                 route.confirm(link, now)
                 route.tell_time(link, replies.log_time, now)
@@ -271,9 +263,7 @@ class Dispatcher:
                     self._session_opened(route)
 
     def tick(self, now: float) -> None:
-        """Time has passed: repeats calls whose pause is over, ends overdue ones, leaves silent
-        targets.
-        """
+        """Requeue due retries, fail overdue calls, and move routes away from silent targets."""
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:
@@ -309,13 +299,13 @@ class Dispatcher:
             self._drop_target(link, now)
 
     def stalled(self, since: float, now: float) -> None:
-        """The program did other things than to run its loop, or started very many calls."""
+        """Extend the deadlines after the event loop was blocked or overloaded."""
         self.pending.extend(since, now)
 
     # --- Sending ---
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """The frames to write now. Everything of one loop pass for one node goes in one frame."""
+        """Yield the frames to write now, combining all requests for one node."""
         packer = Packer()
         for route in filter(Route.has_work, self._routes.values()):
             for link in self._takers(route, now):
@@ -329,7 +319,7 @@ class Dispatcher:
         yield from packer.rest()
 
     def _takers(self, route: Route, now: float) -> Iterator[Link]:
-        """The links that take what waits in a route, frame by frame."""
+        """Yield the link for each frame of the requests queued in `route`."""
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
                 self._dial(link, now)
@@ -338,7 +328,7 @@ class Dispatcher:
             yield target
 
     def _aim(self, route: Route, now: float) -> Link | None:
-        """The READY link that a route may send to; None: somebody is dialled, or we wait."""
+        """Return the ready link for `route`, or None while connecting or backing off."""
         target = route.target
         if target is None:
             if now < route.search_at:
@@ -358,7 +348,7 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Gives a command its bytes, and with sessions on its sequence; False: it has to wait."""
+        """Encode a command, with a sequence if sessions are on; return False if it must wait."""
         if not self.has_sessions:
             call.encode_alone(repeatable=False)
         else:
@@ -375,7 +365,7 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Asks for a session, ahead of the commands that wait for it. One request at a time."""
+        """Queue a request for a session ahead of the waiting commands, unless one is pending."""
         if route.opening is not None:
             return
         route.opening = session_opening(waiting)
@@ -387,20 +377,20 @@ class Dispatcher:
         route.session = opened_session(route.opening, self._principal)
         route.opening = None
 
-    # --- Refusals ---
+    # --- Rejections ---
 
     def _refused(self, call: Request, link: Link, error: wire.Error, now: float) -> bool:
-        """Judges a refusal; True: send the call again, to whatever its route aims at now."""
+        """Handle a rejection; return whether to resend the call immediately."""
         route = call.route
         if route.target is link:
             route.probe_sent_at = 0.0
         match error.code:
             case wire.NOT_LEADER | wire.UNAVAILABLE | wire.WRONG_GROUP | wire.UNCERTAIN:
                 self.directory.redirect(route, link, error, now)
-                return self._refused_by_node(call, link, error)
+                return self._rejected_by_node(call, link, error)
             case wire.BUSY if call.attempts and route.silent(now, SILENCE_SECONDS):
-                # A node whose disk is stuck is full of what it cannot answer, and says nothing else
-                # any more, even when others could answer or lead.
+                # A node with a stuck disk fills up and returns only BUSY, while other nodes could
+                # serve the request or lead.
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
             case wire.BUSY | wire.DISK_FULL | wire.WINDOW_EXCEEDED:
@@ -409,7 +399,7 @@ class Dispatcher:
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
             case wire.FUTURE_REVISION if _is_optimistic(call):
-                # A new leader has not applied yet what the one before had.
+                # A new leader has not yet applied all entries of its predecessor.
                 self._retries.add(call, error, now)
             case wire.FUTURE_REVISION if route.any_replica:
                 self.directory.redirect(route, link, error, now)
@@ -421,12 +411,11 @@ class Dispatcher:
             case wire.LIMIT_EXCEEDED | wire.REQUEST_IDS_FULL | wire.PERMISSION_DENIED if (
                 isinstance(call, CommandCall) and call.maybe_applied
             ):
-                # These are no stored answers: another copy may be applied, or have been before the
-                # user lost the right.
+                # Sessions do not store these errors, so another copy may have been applied, for
+                # example before the user lost the permission.
                 self.pending.fail(call, answer_lost(call, error.message))
             case wire.UNAUTHENTICATED:
-                # Rights have begun to count, or the password is a new one: the next stream begins
-                # with a login.
+                # Auth was enabled or the password changed. A new stream logs in again.
                 link.unwanted = True
                 self._retries.add(call, error, now)
             case wire.SESSION_EXPIRED if isinstance(call, CommandCall) and call.session:
@@ -434,14 +423,14 @@ class Dispatcher:
                     route.session = None
                 if not call.session.expired:
                     self.pending.expire(call.session)
-                return self._again_without_session(call)
+                return self._retry_without_session(call)
             case _:
                 route.confirm(link, now)
                 self.pending.fail(call, from_wire(error))
         return False
 
-    def _again_without_session(self, call: CommandCall) -> bool:
-        """Whether a call whose session has expired can be sent again: no copy may be applied."""
+    def _retry_without_session(self, call: CommandCall) -> bool:
+        """Handle a call whose session expired; return whether it is safe to resend."""
         if call.promise.done():
             return False
         if call.maybe_applied:
@@ -450,8 +439,11 @@ class Dispatcher:
         call.leave_session()
         return True
 
-    def _refused_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Never appended, or appended by a leader that lost its office (UNCERTAIN)."""
+    def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
+        """Handle a node that cannot serve the group; return whether to resend the call.
+
+        The command was never appended, or, for UNCERTAIN, was appended by a deposed leader.
+        """
         if call.promise.done():
             return False
         call.refusal = error
@@ -463,9 +455,10 @@ class Dispatcher:
                 return False
         return all(carrier.suspect for carrier in call.carriers)
 
-    def _review_target(self, route: Route, owes: bool, now: float) -> None:
-        """Turns away from a target that cannot be opened, or that owes answers and is silent: a
-        stopped process looks like a slow one, and asking twice is harmless.
+    def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:
+        """Leave a target that does not connect, or that is silent while requests are pending.
+
+        A stopped process is indistinguishable from a slow one, and resending is harmless.
         """
         target = route.target
         if target is None:
@@ -475,7 +468,9 @@ class Dispatcher:
                 route.search(now)
             return
         probe_lost = not route.trusted and 0.0 < route.probe_sent_at < now - PROBE_SECONDS
-        if (owes or (probe_lost and route.has_work())) and route.silent(now, _silence_max(route)):
+        if (has_overdue or (probe_lost and route.has_work())) and route.silent(
+            now, _silence_max(route)
+        ):
             target.doubt(now)
             route.search(now)
             route.requeue(

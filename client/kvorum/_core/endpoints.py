@@ -1,9 +1,8 @@
-"""From what a user writes to the endpoints of a client: addresses of nodes, and names behind which
-DNS has some.
+"""Parse the configured endpoints into node addresses and DNS names.
 
-An address is ``host:port``. It is also the identity of a link, so each is kept once. What cannot be
-an endpoint is refused here, where the user still sees which part of the text it was; whether a node
-answers there is found out later. The forms are those of ``kvorum_proto.net.endpoints``.
+An address is `host:port` and identifies a link, so duplicates are removed. Syntax errors are
+reported here, with the offending part; reachability is checked later. `kvorum_proto.net.endpoints`
+defines the syntax.
 """
 
 from collections.abc import Sequence
@@ -12,11 +11,11 @@ from kvorum._errors import InvalidRequest
 from kvorum_proto.net.endpoints import Endpoint, parse_endpoint
 
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
-"""Where ``kvorum up`` starts a cluster."""
+"""The addresses of a local cluster started by `kvorum up`."""
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[Endpoint, ...]:
-    """Endpoints, each once, in their order. Raises InvalidRequest and names the part that is wrong.
+    """Return the distinct endpoints in order; raise `InvalidRequest` for an invalid one.
 
     >>> parse_endpoints("127.0.0.1:7400, [::1]:7401")
     ('127.0.0.1:7400', '[::1]:7401')
@@ -34,7 +33,7 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[Endpoint, ...]:
 
 
 def parse_address(text: str) -> str:
-    """The address of a single node. Raises InvalidRequest.
+    """Parse the address of a single node. Raises `InvalidRequest`.
 
     >>> parse_address("n1:7400")
     'n1:7400'

@@ -1,10 +1,9 @@
-"""From the queues of a route to the bytes of a frame.
+"""Build frames from the queues of a route.
 
-Everything that waits for one group goes out together, and with it what waits for other groups of
-the same node: the cost of a system call, of a wake-up and of an fsync is paid per frame. A frame
-closes at 1 MiB or 1,024 requests (the most that a log entry holds), a larger request travels alone.
-Commands are bytes already when they get here (``call``), so a batch is a join. What is urgent goes
-first and in a proposal of its own, so that a busy node can let it pass.
+All queued requests for one node are sent together, because system calls, wake-ups and fsyncs are
+paid per frame. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
+request is sent alone. Commands are already encoded (see `call`), so a batch is a concatenation.
+Urgent commands go first, in a separate proposal, so that a busy node can admit them.
 """
 
 from collections import deque
@@ -23,10 +22,10 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """One frame of what waits in a route, booked on the link; None when nothing of it may be sent.
+    """Build one frame from `route` and register its calls on `link`; None if there is none.
 
-    ``prepare`` makes a command's bytes; it may also settle the command, put another one in front
-    of it (a SessionOpen), or answer False: then commands wait, and queries overtake them.
+    `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
+    or return False, in which case commands wait and queries overtake them.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
@@ -51,7 +50,7 @@ def next_frame(
 
 
 class Packer:
-    """Joins frames for the same node: encoded messages that follow each other are one message."""
+    """Merges frames for the same node. Concatenated protobuf messages parse as one message."""
 
     __slots__ = ("_frames",)
 
@@ -59,7 +58,7 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Takes a frame; what should be written before more comes, empty for nothing."""
+        """Add a frame; return a full frame that must be written first, or empty bytes."""
         waiting = self._frames.get(link)
         if waiting is None:
             self._frames[link] = frame
@@ -71,7 +70,7 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """All that is left."""
+        """Return the remaining frames."""
         return self._frames.items()
 
 
@@ -121,7 +120,7 @@ def _take_queries(
 
 
 def _carry(call: Request, link: Link, now: float) -> int:
-    """Books a call on a link; the id of the request on that link."""
+    """Register `call` as in flight on `link`, and return its request id."""
     number = link.last_id = link.last_id + 1
     link.in_flight[number] = call
     call.carriers = (*call.carriers, link) if call.carriers else (link,)

@@ -1,8 +1,8 @@
-"""One endpoint as the dispatcher sees it: its stream, what travels there, when to dial again.
+"""The state of one endpoint: its stream, its requests in flight and its reconnect backoff.
 
-A link is IDLE, OPENING or READY; FOREIGN is final: the node belongs to another cluster. A link
-that is READY but owes answers is *suspect*: a stopped process or a dead cable looks exactly like
-that, and only a frame from the other side clears it.
+A link is IDLE, OPENING or READY. FOREIGN is final and means that the node belongs to another
+cluster. A READY link whose responses are overdue is suspect, because the process may be stopped or
+the network may be down. Only a received frame clears that flag.
 """
 
 import enum
@@ -11,20 +11,22 @@ from kvorum._core.call import Request
 from kvorum._core.node_health import NodeHealth
 
 RETRY_MIN, RETRY_MAX = 0.010, 1.0
-"""Bounds of the pause before an endpoint is dialled again, seconds."""
+"""The bounds of the reconnect delay, in seconds."""
 SILENCE_SECONDS = 0.5
-"""How long a node that owes answers may say nothing: the shortest election timeout of a cluster
-with default options, before which there can be no other leader to ask."""
+"""How long a node with pending requests may be silent. This is the shortest default election
+timeout, before which there can be no other leader.
+"""
 ROUND_TRIP_SECONDS_MAX = 1.0
 DEAD_STREAM_SECONDS = 3.0
-"""After so long without a frame that was owed another stream is tried: this one may be broken in a
-way that nobody notices, by a process that was forked from this one, for instance."""
+"""A suspect stream is replaced after this much silence. It may be broken without any error, for
+example by a forked process.
+"""
 DOUBT_SECONDS = 1.0
-"""How long a search asks everybody else before an endpoint that was silent."""
+"""How long a search prefers other endpoints to one that was silent."""
 
 
 def backoff(attempts: int, jitter: float) -> float:
-    """Full jitter: anything up to a bound that doubles with each attempt.
+    """Return an exponential backoff delay with full jitter.
 
     >>> backoff(1, 1.0), backoff(3, 0.5), backoff(40, 1.0)
     (0.02, 0.04, 1.0)
@@ -34,8 +36,6 @@ def backoff(attempts: int, jitter: float) -> float:
 
 
 class LinkState(enum.Enum):
-    """Where a link is in its life."""
-
     IDLE = enum.auto()
     OPENING = enum.auto()
     READY = enum.auto()
@@ -43,7 +43,7 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """One endpoint. Invariant: only a READY link carries calls."""
+    """One endpoint. Only a READY link has calls in flight."""
 
     __slots__ = (
         "address",
@@ -71,15 +71,16 @@ class Link:
         self.failures = 0
         self.heard_at = 0.0
         self.round_trip = 0.0
-        """An upper bound of the network's round trip to the node, seconds: the shortest time in
-        which it has answered on this stream. It is added to every silence timeout."""
+        """An upper bound of the network round trip in seconds: the fastest response on this stream.
+        It is added to every silence timeout.
+        """
         self.health = NodeHealth()
         self.suspect = False
         self.doubted_until = 0.0
         self.congested = False
         self.reason = ""
         self.unwanted = False
-        """Whoever decides about this link wants the stream to end."""
+        """Requests that the shell close the stream."""
         self.last_id = 0
         self.in_flight: dict[int, Request] = {}
 
@@ -87,23 +88,25 @@ class Link:
         return f"<Link {self.address} {self.state.name}>"
 
     def dialable(self, now: float) -> bool:
-        """Whether a stream may be opened now."""
+        """Return whether a stream may be opened now."""
         return self.state is LinkState.IDLE and self.retry_at <= now
 
     def doubt(self, now: float) -> None:
-        """The node owes answers and has been silent for too long."""
-        assert self.state is LinkState.READY, f"{self!r} owes nothing"
+        """Mark the link as suspect, because its responses are overdue."""
+        assert self.state is LinkState.READY, f"{self!r} is not ready"
         self.suspect = True
         self.doubted_until = now + DOUBT_SECONDS
         self.health.eject(now)
 
     def doubtful(self, now: float) -> bool:
-        """Whether anybody else should be asked first. Not for ever: an answer may be lost."""
+        """Return whether to prefer other links. This expires, because a response may be lost."""
         return self.suspect and now < self.doubted_until
 
     def is_dead(self, now: float) -> bool:
-        """Whether to give up a stream on which answers are owed. Not while a command travels there
-        that must not be sent again: its answer may come yet.
+        """Return whether to close a silent stream.
+
+        It stays open while it carries a command that cannot be resent, whose response may still
+        arrive.
         """
         return (
             self.suspect
@@ -112,15 +115,14 @@ class Link:
         )
 
     def become_opening(self, now: float) -> None:
-        """Somebody dials."""
         assert self.dialable(now), f"{self!r} must not be dialled now"
         self.state = LinkState.OPENING
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:
-        """The node has said hello."""
+        """Record that the node's hello has arrived."""
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
-        assert not self.in_flight, "nothing travels before the hello"
+        assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY
         self.round_trip = min(now - self.changed_at, ROUND_TRIP_SECONDS_MAX)
         self.changed_at = self.heard_at = now
@@ -129,13 +131,13 @@ class Link:
         self.reason = ""
 
     def become_foreign(self, reason: str) -> None:
-        """The node belongs to another cluster."""
-        assert self.state is LinkState.OPENING, "only a hello tells"
+        """Record that the node belongs to another cluster."""
+        assert self.state is LinkState.OPENING, "only a hello identifies the cluster"
         self.state = LinkState.FOREIGN
         self.reason = reason
 
     def become_idle(self, reason: str, now: float, jitter: float) -> list[Request]:
-        """The stream broke or never stood; gives back what it carried, oldest first."""
+        """Record that the stream ended or failed to open; return its calls, oldest first."""
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
         self.state = LinkState.IDLE
         self.changed_at = now
@@ -149,17 +151,17 @@ class Link:
         return lost
 
     def disown(self, call: Request) -> None:
-        """Answers to the copies of a call that travel here mean nothing any more."""
+        """Ignore the responses to all copies of `call` that are in flight on this link."""
         for number, carried in self.in_flight.items():
             if carried is call:
                 self.in_flight[number] = call.settled_copy()
 
     def describe(self) -> str:
-        """One clause for an error message."""
+        """Describe the address and its state, for an error message."""
         return f"{self.address} {self.condition()}"
 
     def condition(self) -> str:
-        """The same without the address."""
+        """Describe the state without the address."""
         match self.state:
             case LinkState.READY if self.suspect:
                 return "does not answer"

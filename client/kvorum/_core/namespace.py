@@ -1,9 +1,9 @@
-"""Keys as the user of a namespace writes them, and as the cluster has them. No I/O.
+"""Translate keys between a client's namespace and the cluster's key space. No I/O.
 
-A namespace ``team-a`` is the keys that begin with ``team-a/``. Above the messages nobody knows of
-it: requests get the prefix on their way out, answers and events lose it on their way in, and the
-partition table is asked with it. Keys of recipes begin with a zero byte and pass as they are,
-because there the *name* has the prefix (``_recipes.recipe``).
+The namespace `team-a` consists of the keys that start with `team-a/`. Higher layers are unaware of
+it: the prefix is added to requests and partition lookups, and stripped from responses and events.
+Recipe keys start with a zero byte and pass unchanged, because their name already contains the
+prefix (see `_recipes.recipe`).
 """
 
 from collections.abc import Iterable
@@ -20,8 +20,7 @@ NAMESPACE_BYTES_MAX = 256
 
 
 class Namespace:
-    """Takes messages from one spelling to the other. Those that it is given to send stay as they
-    are, for their senders may use them again.
+    """Adds and strips the prefix. Outgoing messages are copied, because callers reuse them.
 
     >>> Namespace("team-a").key(b"greeting"), Namespace("team-a").range(b"\\x01", b"\\x00")
     (b'team-a/greeting', (b'team-a/\\x01', b'team-a0'))
@@ -42,35 +41,35 @@ class Namespace:
         if any(byte in encoded for byte in (b"\x00", b"{", b"}")):
             raise InvalidRequest(f"the namespace {name!r} has a brace or a zero byte")
         self.prefix = encoded + SEPARATOR
-        """What all its keys begin with."""
+        """The prefix of all keys in the namespace."""
         self._end = prefix_end(self.prefix)
         self._length = len(self.prefix)
 
     # --- Keys ---
 
     def key(self, key: bytes) -> bytes:
-        """A key as the cluster has it. One that is empty stays so, and is refused there."""
+        """Add the prefix to `key`. An empty key stays empty, so that the cluster rejects it."""
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """The same for a range, which ends with the namespace at the latest."""
+        """Add the prefix to a range, and limit the range to the namespace."""
         if not range_end or key.startswith(RESERVED):
             return self.key(key), range_end
         return self.prefix + key, self._end if range_end == TO_THE_END else self.prefix + range_end
 
-    def _own(self, key: bytes) -> bytes:
+    def _strip(self, key: bytes) -> bytes:
         return key if key.startswith(RESERVED) else key[self._length :]
 
-    def _has(self, key: bytes) -> bool:
-        """Whether a key of the cluster, or the recipe that it belongs to, is in the namespace."""
+    def _contains(self, key: bytes) -> bool:
+        """Return whether a cluster key, or the recipe that it belongs to, is in the namespace."""
         if key.startswith(RESERVED):
             key = b"".join(key.split(b"\x00", 3)[2:3]).removeprefix(b"{")
         return key.startswith(self.prefix)
 
-    # --- What is sent ---
+    # --- Requests ---
 
     def command(self, batch: wire.CommandBatch) -> wire.CommandBatch:
-        """Commands for the cluster."""
+        """Return a copy of `batch` with prefixed keys."""
         sent = wire.CommandBatch()
         sent.CopyFrom(batch)
         for submission in sent.submissions:
@@ -84,7 +83,7 @@ class Namespace:
         return sent
 
     def query(self, query: wire.Query) -> wire.Query:
-        """A question for the cluster."""
+        """Return a copy of `query` with prefixed keys."""
         sent = wire.Query()
         sent.CopyFrom(query)
         match sent.WhichOneof("query"):
@@ -96,12 +95,12 @@ class Namespace:
                 self._send_part(sent.validate.part)
             case "reserve":
                 self._send_part(sent.reserve.part)
-            case _:  # a page of a lease begins where the last answer said, see ``answer``
+            case _:  # a lease query's `key` is an untranslated cursor; see `answer`
                 pass
         return sent
 
     def watch(self, create: WatchCreate) -> WatchCreate:
-        """A watch for the cluster."""
+        """Return a copy of `create` with a prefixed range."""
         sent = WatchCreate()
         sent.CopyFrom(create)
         self._send_range(sent)
@@ -146,52 +145,52 @@ class Namespace:
     ) -> None:
         message.key, message.range_end = self.range(message.key, message.range_end)
 
-    # --- What comes back ---
+    # --- Responses ---
 
     def answer(self, result: wire.Result) -> wire.Result:
-        """An answer of the cluster, changed in place."""
+        """Strip the prefix from the keys in `result`, in place."""
         match result.WhichOneof("result"):
             case "put":
-                result.put.key = self._own(result.put.key)
+                result.put.key = self._strip(result.put.key)
                 if result.put.HasField("previous"):
-                    self._take([result.put.previous])
+                    self._strip_items([result.put.previous])
             case "delete" if result.delete.HasField("previous"):
-                self._take([result.delete.previous])
+                self._strip_items([result.delete.previous])
             case "delete_range":
-                self._take(result.delete_range.previous)
-                result.delete_range.next_key = self._own(result.delete_range.next_key)
+                self._strip_items(result.delete_range.previous)
+                result.delete_range.next_key = self._strip(result.delete_range.next_key)
             case "get" if result.get.HasField("item"):
-                self._take([result.get.item])
+                self._strip_items([result.get.item])
             case "range":
-                self._take(result.range.items)
-                result.range.next_key = self._own(result.range.next_key)
+                self._strip_items(result.range.items)
+                result.range.next_key = self._strip(result.range.next_key)
             case "txn":
                 for step in result.txn.results:
                     self.answer(step)
-            case "lease":  # which may have keys elsewhere; where its next page begins is no secret
+            case "lease":  # hide keys of other namespaces; `next_key` stays untranslated
                 result.lease.keys[:] = [
-                    self._own(key) for key in result.lease.keys if self._has(key)
+                    self._strip(key) for key in result.lease.keys if self._contains(key)
                 ]
             case _:
                 pass
         return result
 
     def event(self, event: WatchEvent) -> WatchEvent:
-        """An event of a watch, changed in place."""
-        self._take([event.item])
+        """Strip the prefix from the keys in `event`, in place."""
+        self._strip_items([event.item])
         if event.HasField("previous"):
-            self._take([event.previous])
+            self._strip_items([event.previous])
         return event
 
-    def _take(self, items: Iterable[wire.Item]) -> None:
+    def _strip_items(self, items: Iterable[wire.Item]) -> None:
         for item in items:
-            item.key = self._own(item.key)
+            item.key = self._strip(item.key)
 
 
 class NamespacedTable(RoutingTable):
-    """A partition table that is asked for keys of a namespace.
+    """A partition table that accepts keys without their namespace prefix.
 
-    A namespace has no braces, so only keys without a ``{tag}`` lie elsewhere because of it.
+    A namespace has no braces, so it changes the partition only of keys without a `{tag}`.
     """
 
     __slots__ = ("_namespace",)
@@ -201,5 +200,4 @@ class NamespacedTable(RoutingTable):
         self._namespace = namespace
 
     def group_of(self, key: bytes) -> int:
-        """The group that serves a key."""
         return super().group_of(self._namespace.key(key))

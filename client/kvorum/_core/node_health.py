@@ -1,11 +1,11 @@
-"""How far a node is trusted with requests that others could serve as well.
+"""Outlier ejection for requests that any replica can serve.
 
-A node that fails is *ejected*: it gets none of them for a while, and for twice as long each time,
-up to EJECTION_SECONDS_MAX. After that a single request is its *probe*: if that is answered, the
-node has its share again, if not, it is as if it had failed once more. A node that has been well for
-FORGIVEN_SECONDS begins from the start.
+A node that fails is ejected: it gets no such requests for a period that doubles with each failure,
+up to `EJECTION_SECONDS_MAX`. It then gets one probe. A response restores the node, and no response
+counts as another failure. The period is reset after the node has been healthy for
+`FORGIVEN_SECONDS`.
 
-Nothing of this concerns requests that only a leader can serve: there is nobody else to ask.
+This does not apply to requests that only a leader can serve.
 """
 
 EJECTION_SECONDS_MIN, EJECTION_SECONDS_MAX = 0.25, 10.0
@@ -13,19 +13,19 @@ FORGIVEN_SECONDS = 30.0
 
 
 class NodeHealth:
-    """Of one node. ``now`` is seconds of a monotonic clock."""
+    """The ejection state of one node. `now` is a monotonic time in seconds."""
 
     __slots__ = ("_ejections", "_restored_at", "_until", "is_good")
 
     def __init__(self) -> None:
         self.is_good = True
-        """Whether the node has its share."""
+        """Whether the node gets its share of requests."""
         self._ejections = 0
         self._until = 0.0
         self._restored_at = 0.0
 
     def eject(self, now: float) -> None:
-        """The node has failed. That it fails again while it is ejected is no news.
+        """Record a failure. Failures during an ejection are ignored.
 
         >>> health = NodeHealth()
         >>> health.eject(100.0)
@@ -42,15 +42,15 @@ class NodeHealth:
         self._until = now + min(pause, EJECTION_SECONDS_MAX)
 
     def may_be_probed(self, now: float) -> bool:
-        """Whether an ejected node may show that it is well again."""
+        """Return whether the node is ejected and due for a probe."""
         return not self.is_good and now >= self._until
 
     def probe(self, now: float) -> None:
-        """A probe leaves: until it is answered it counts as a failure."""
+        """Record that a probe was sent. It counts as a failure until the node responds."""
         assert self.may_be_probed(now), "it is not time for a probe"
         self.eject(now)
 
     def restore(self, now: float) -> None:
-        """The node has answered as it should."""
+        """Record a successful response."""
         if not self.is_good:
             self.is_good, self._until, self._restored_at = True, 0.0, now

@@ -1,4 +1,4 @@
-"""The calls of a client that have no end yet, and how each of them ends."""
+"""Track a client's unfinished calls and settle them."""
 
 from kvorum._core.call import CommandCall, Request, answer_lost
 from kvorum._core.session import ClientSession
@@ -8,9 +8,9 @@ PENDING_CALLS_MAX = 65_536
 
 
 class PendingCalls:
-    """``calls`` are in the order of asking, so that what fails or is asked again together keeps it.
+    """The unfinished calls in submission order, which bulk failures and retries preserve.
 
-    What ends leaves it at once; queues and carriers drop it when they come across it.
+    A settled call is removed immediately. Queues and links drop it lazily.
     """
 
     __slots__ = ("calls",)
@@ -19,34 +19,35 @@ class PendingCalls:
         self.calls: dict[Request, None] = {}
 
     def check_room(self, calls: int = 1) -> None:
-        """Raises Busy when so many more would be too many. Who looks before a call is made refuses
-        a hundred thousand at little cost to those that are under way.
+        """Raise `Busy` if `calls` more calls would exceed the limit.
+
+        Checking before a request is built keeps mass rejections cheap.
         """
         if len(self.calls) + calls > PENDING_CALLS_MAX:
             raise Busy(f"{PENDING_CALLS_MAX} calls are pending in this client; await some of them")
 
     def extend(self, since: float, now: float) -> None:
-        """Gives all calls back the time in which none could be sent or answered. Else all would be
-        overdue before the first of them was sent.
-        """
+        """Extend all deadlines by a stall, so that calls do not expire before they are sent."""
         for call in self.calls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
     def give_up(self, call: Request) -> None:
-        """Nobody waits for the call any more; a copy may be on its way all the same."""
+        """Remove a call that has no waiter. A copy may still be in flight."""
         self.calls.pop(call, None)
         if isinstance(call, CommandCall) and call.session is not None:
             call.session.finish(call.sequence)
 
     def succeed(self, call: Request, value: object) -> None:
-        """The call ends with its answer."""
+        """Settle a call with a result."""
         self.give_up(call)
         if not call.promise.done():
             call.promise.set_result(value)
 
     def fail(self, call: Request, error: KvorumError) -> None:
-        """The call ends with an error. Who waits for the session that it should have opened fares
-        no better, unless another attempt may succeed.
+        """Settle a call with an error.
+
+        If it was opening a session and the error is permanent, the commands that wait for the
+        session fail too.
         """
         self.give_up(call)
         if call.promise.done():
@@ -61,7 +62,7 @@ class PendingCalls:
                         self.fail(waiting, error)
 
     def fail_all(self, error: KvorumError, reason: str = "the client was closed") -> None:
-        """Nobody is asked any more: writes that may be applied end with UnknownOutcome."""
+        """Fail all calls with `error`, or `UnknownOutcome` for writes that may be applied."""
         for call in list(self.calls):
             if isinstance(call, CommandCall) and call.maybe_applied:
                 self.fail(call, answer_lost(call, reason))
@@ -70,8 +71,9 @@ class PendingCalls:
         assert not self.calls, "a closed client has no calls"
 
     def expire(self, session: ClientSession) -> None:
-        """The group has forgotten a session, or it is not ours any more. What was sent in it hears
-        that by its own answer; the rest can do without.
+        """Mark a session as expired and detach its calls that cannot have been applied.
+
+        The other calls learn of the expiry from their own responses.
         """
         session.expired = True
         for call in self.calls:

@@ -1,8 +1,7 @@
-"""From Result messages to the values of ``_types``.
+"""Convert `Result` messages to the types in `_types`.
 
-A :class:`Decoder` names the arm of the Result that a request must be answered with, and turns it
-into a value. An answer with another arm (errors aside) means that client and node do not speak
-the same protocol, and ends the stream.
+A `Decoder` names the oneof field (the arm) that a response must have, and converts it. Any other
+arm except an error is a protocol violation and closes the stream.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,12 +37,11 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """The arm that the answer must have, and what it means.
+    """The expected arm of a response, and the function that converts it.
 
-    ``waits_for_locks``: who is refused because a transaction has locked something asks again, until
-    the deadline. Not so a transaction: it lets go of its own locks and begins anew.
-
-    ``request`` is what errors call the request where the arm does not say it.
+    With `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
+    Transactions turn this off, because they must release their own locks first. `request` is the
+    name of the request in error messages, if it differs from `arm`.
     """
 
     arm: str
@@ -54,7 +52,7 @@ class Decoder(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class OpenedSession:
-    """The answer to SessionOpen."""
+    """The result of `SessionOpen`."""
 
     session: int
     idle_ms: int
@@ -62,7 +60,6 @@ class OpenedSession:
 
 
 def item_of(message: wire.Item) -> Item:
-    """An Item from its message."""
     return Item(
         message.key,
         message.value,
@@ -74,7 +71,6 @@ def item_of(message: wire.Item) -> Item:
 
 
 def event_of(message: WatchEvent) -> Event:
-    """An Event from its message."""
     item = message.item
     previous = item_of(message.previous) if message.HasField("previous") else None
     if not item.version:
@@ -172,7 +168,7 @@ def _membership(result: wire.Result) -> Membership:
 def _group_members(
     placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str]
 ) -> GroupMembers:
-    """A group that never changed may have reported nothing yet: it is as it was born."""
+    """Return a group's target members. A group that never changed needs no report to be settled."""
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}
     if report is None:
@@ -200,14 +196,14 @@ def _lease_info(message: wire.LeaseInfo, keys: Sequence[bytes] = ()) -> LeaseInf
 
 
 def _lease(result: wire.Result) -> tuple[LeaseInfo | None, bytes]:
-    """A lease with some of its keys, None when there is none, and where its other keys begin."""
+    """Return a lease with one page of its keys (None if absent), and the next page's key."""
     message = result.lease
     info = _lease_info(message.lease, message.keys) if message.HasField("lease") else None
     return info, message.next_key
 
 
 def _leases(result: wire.Result) -> tuple[list[LeaseInfo], bool]:
-    """Some leases, and whether there are more."""
+    """Return one page of leases, and whether there are more."""
     return [_lease_info(info) for info in result.leases.leases], result.leases.more
 
 
@@ -259,14 +255,14 @@ SESSION_CLOSE: Decoder[None] = Decoder("session_close", lambda result: None)
 
 
 def deleted_range(message: wire.DeleteRangeResult) -> DeleteRangeResult:
-    """One command's part of a delete_range."""
+    """Convert the result of one `delete_range` command."""
     return DeleteRangeResult(
         message.revision, message.deleted, tuple(map(item_of, message.previous))
     )
 
 
 def txn_result(message: wire.TxnResult, txn: Txn) -> TxnResult:
-    """A txn's answer; the txn says what each result was asked as."""
+    """Convert the result of a txn. `txn` distinguishes gets from scans."""
     branch = txn.then if message.succeeded else txn.otherwise
     return TxnResult(message.succeeded, message.revision, _results(message.results, branch))
 
@@ -293,7 +289,7 @@ def _operation_result(result: wire.Result, operation: Operation) -> OperationRes
                 return page.items[0] if page.items else None
             return page
         case "txn":
-            assert isinstance(operation, Txn), "a txn answers a txn"
+            assert isinstance(operation, Txn), "only a txn has a txn result"
             return txn_result(result.txn, operation)
         case _:
             return None

@@ -1,9 +1,8 @@
-"""Calls that were refused for a moment, and go again after a pause.
+"""Delay the retries of calls that were rejected temporarily.
 
-The pause grows with the attempts of a call and is never shorter than the node wants it to be.
-Calls that were refused together come back spread out, or they would be refused together again.
-
-``now`` is seconds of a monotonic clock; ``jitter`` gives numbers of [0, 1).
+The delay grows with each attempt and is at least the node's `retry_after_ms`. Jitter spreads out
+calls that were rejected together. `now` is a monotonic time in seconds, and `jitter` returns
+numbers in [0, 1).
 """
 
 import heapq
@@ -15,7 +14,7 @@ from kvorum_proto.command_pb2 import Error
 
 
 class RetryQueue:
-    """All of a client."""
+    """The calls of one client that wait for a retry."""
 
     def __init__(self, jitter: Callable[[], float]) -> None:
         self._jitter = jitter
@@ -23,7 +22,7 @@ class RetryQueue:
         self._added = 0
 
     def add(self, call: Request, error: Error, now: float) -> None:
-        """A call was refused; nobody waits any more for one that is settled."""
+        """Schedule a retry for a rejected call, unless the call is already settled."""
         if call.promise.done():
             return
         call.refusal = error
@@ -34,11 +33,11 @@ class RetryQueue:
         heapq.heappush(self._calls, (now + pause, self._added, call))
 
     def next_at(self) -> float:
-        """When the first pause ends; infinity when nobody rests."""
+        """Return the time of the next retry, or infinity if there is none."""
         return self._calls[0][0] if self._calls else float("inf")
 
     def due(self, now: float) -> Iterator[Request]:
-        """The calls that go again now."""
+        """Remove and yield the calls that are due."""
         while self._calls and self._calls[0][0] <= now:
             call = heapq.heappop(self._calls)[2]
             if not call.promise.done():

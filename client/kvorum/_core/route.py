@@ -1,14 +1,13 @@
-"""The way to one group: what waits for it, and which link we believe leads there.
+"""The route to one group: its queued calls and the link that they are sent to.
 
-A route with a *target* sends to it. A *trusted* target gets everything: it has answered for the
-group, or a node named it as the leader. An untrusted one gets a single call, the *probe*, until
-it answers; so the search for a new leader costs one refused request a step, however many calls
-wait. Without a target the route searches: one candidate after the other, round robin, every 10 to
-20 ms.
+A route sends to its target. A target is trusted if it has responded for the group or was reported
+as the leader. An untrusted target gets a single call, the probe, until it responds, so a leader
+search costs one rejected request per step however many calls wait. Without a target, the route
+tries candidates in round-robin order every 10 to 20 ms.
 
-Commands and linearizable queries of a group share a route, since both need its leader. Queries that
-allow staleness have a route of their own, on which any replica is trusted. Such a route may be
-*spread* over all of them (``balancing``): then it has a target only while none is well.
+A group's commands and linearizable queries share a route, because both need the leader. Stale reads
+have a separate route on which any replica is trusted. That route may be spread over all replicas
+(see `balancing`); it then has a target only while no replica is healthy.
 """
 
 from collections import deque
@@ -20,16 +19,16 @@ from kvorum._core.node_health import NodeHealth
 from kvorum._core.session import ClientSession
 
 REDIRECTS_MAX = 3
-"""Leader hints followed in a row before the route searches by itself."""
+"""The number of consecutive leader hints to follow before searching."""
 LOG_TIME_SECONDS = 3.0
-"""How long the log time that a leader has told is reckoned on from."""
+"""How long a reported log time may be extrapolated."""
 NEVER = float("-inf")
 ALL_WAITING = 1 << 30
-"""The share of a node that gets all that waits."""
+"""The share that includes all queued requests."""
 
 
 class Route:
-    """Queues and aim of one group. Times are seconds."""
+    """The queues and the target of one group. Times are in seconds."""
 
     __slots__ = (
         "aimed_at",
@@ -73,23 +72,23 @@ class Route:
         self.redirects = 0
         self.cursor = 0
         self.steps = 0
-        """How many endpoints were asked in vain since somebody answered for the group."""
+        """The number of endpoints tried since the group last responded."""
         self.log_time = 0
         self.told_at = NEVER
         self.is_spread = False
         self.refusals: dict[Link, NodeHealth] = {}
-        """Of a spread route: how the nodes stand that would not serve this group."""
+        """For a spread route: the health of the nodes that rejected requests for this group."""
         self.share = ALL_WAITING
-        """How many requests go to the next node."""
+        """The number of requests to send to the next node."""
         self.is_probing = False
-        """The next request is a probe: another node gets it, too."""
+        """Whether the next request is a probe, which is also sent to another node."""
 
     def has_work(self) -> bool:
-        """Whether anything waits to be sent."""
+        """Return whether any call is queued."""
         return bool(self.commands or self.queries or self.urgent)
 
     def enqueue(self, call: Request) -> None:
-        """Puts a call behind those of its kind."""
+        """Append a call to its queue."""
         call.queued = True
         self._queue_of(call).append(call)
 
@@ -99,7 +98,7 @@ class Route:
         return self.urgent if call.urgent else self.commands
 
     def aim(self, link: Link, now: float, *, trusted: bool) -> None:
-        """Sends to this link from now on."""
+        """Make `link` the target."""
         self.target = link
         self.trusted = trusted or self.any_replica
         self.aimed_at = now
@@ -107,7 +106,7 @@ class Route:
         self.told_at = NEVER
 
     def search(self, at: float) -> None:
-        """Nobody to send to: look for somebody, not before then."""
+        """Clear the target, and start a search no earlier than `at`."""
         self.target = None
         self.trusted = False
         self.told_at = NEVER
@@ -115,7 +114,7 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Whoever waits in it, and whomever it aims at, is gone. Its session stays."""
+        """Drop the queued calls and the target, but keep the session."""
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
@@ -123,7 +122,7 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """A link has answered for the group."""
+        """Record that `link` has responded for the group."""
         if self.is_spread:
             link.health.restore(now)
             if link in self.refusals:
@@ -139,34 +138,32 @@ class Route:
             self.steps = 0
 
     def tell_time(self, link: Link, log_time: int, now: float) -> None:
-        """A link has said what the log time of the group is, milliseconds."""
+        """Record the log time, in milliseconds, that the target reported."""
         if link is self.target:
             self.log_time, self.told_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """About what the log time is now; None when the present leader has not told it lately.
+        """Estimate the log time; return None if the current leader has not reported it recently.
 
-        Another leader may be behind the one before, since it goes on from the last entry.
+        A previous leader's time is unusable, because a new leader continues from the last entry.
         """
         elapsed = now - self.told_at
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None
 
     def requeue(self, calls: list[Request]) -> None:
-        """Puts calls in front of their queues, keeping their order."""
+        """Put calls at the front of their queues, keeping their order."""
         for call in reversed(calls):
             if not call.queued:
                 call.queued = True
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Whether the target has said nothing for this long. The caller knows that it owes
-        answers.
-        """
+        """Return whether the target has not responded for `wait_timeout` seconds."""
         return now - max(self.aimed_at, self.answered_at) > wait_timeout
 
 
 def requeue(calls: list[Request]) -> None:
-    """Puts calls in front of the queues of their routes."""
+    """Put calls at the front of their routes' queues."""
     routes: dict[Route, list[Request]] = {}
     for call in calls:
         routes.setdefault(call.route, []).append(call)

@@ -1,9 +1,8 @@
-"""Which groups serve a key, a range, or the keys of a txn.
+"""Map keys, ranges and txns to groups.
 
-The table comes from the nodes, which partition a key belongs to from its token
-(``kvorum_proto.wire.tokens``). Since no key ever changes its partition, and each partition is
-served by one group for ever, a table that was read once stays right: only where the replicas are
-changes, and that is known to ``directory``.
+A key's token (see `kvorum_proto.wire.tokens`) selects its partition in the table from the nodes.
+Keys never change partition and partitions never change group, so the table never becomes stale.
+Only the placement of replicas changes, which `directory` tracks.
 """
 
 from bisect import bisect_right
@@ -14,11 +13,11 @@ from kvorum_proto.kv_pb2 import PartitionTable
 from kvorum_proto.wire.tokens import TOKENS, TokenRange, tag_of, token_of
 
 CATALOG_GROUP = 0
-"""The group of members and settings; it owns no keys."""
+"""The group that stores members and settings. It has no keys."""
 
 
 def share_a_tag(start: bytes, range_end: bytes) -> bool:
-    """Whether all keys of [start, range_end) have one tag, because they all begin with it.
+    """Return whether all keys in `[start, range_end)` share a prefix that contains a tag.
 
     >>> share_a_tag(b"user/{42}", b"user/{42~"), share_a_tag(b"user/{42}/a", b"user/{42}/c")
     (True, True)
@@ -28,7 +27,7 @@ def share_a_tag(start: bytes, range_end: bytes) -> bool:
     length = 0
     for one, other in zip(start, range_end, strict=False):
         if one != other:
-            if other == one + 1 and len(range_end) == length + 1:  # all keys with a prefix
+            if other == one + 1 and len(range_end) == length + 1:  # a prefix range
                 length += 1
             break
         length += 1
@@ -37,7 +36,7 @@ def share_a_tag(start: bytes, range_end: bytes) -> bool:
 
 
 def keys_of(txn: wire.Txn) -> set[bytes]:
-    """Every key that a Txn message names; ranges count with their first key."""
+    """Return all keys in `txn`, with the first key for each range."""
     keys = {compare.key for compare in txn.compares}
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("operation")
@@ -49,7 +48,7 @@ def keys_of(txn: wire.Txn) -> set[bytes]:
 
 
 def has_wide_range(txn: wire.Txn) -> bool:
-    """Whether a Txn message names a range anywhere that may lie in several partitions."""
+    """Return whether `txn` has a range that may span partitions."""
     ranges = [(compare.key, compare.range_end) for compare in txn.compares]
     for operation in (*txn.success, *txn.failure):
         match operation.WhichOneof("operation"):
@@ -65,9 +64,7 @@ def has_wide_range(txn: wire.Txn) -> bool:
 
 
 class RoutingTable:
-    """An immutable partition table. Raises InvalidRequest when the ranges leave a gap or
-    overlap.
-    """
+    """An immutable partition table. Raises `InvalidRequest` if it has a gap or an overlap."""
 
     __slots__ = ("_firsts", "_groups", "_single")
 
@@ -93,44 +90,41 @@ class RoutingTable:
 
     @property
     def groups(self) -> tuple[int, ...]:
-        """Every group that serves keys, in token order."""
+        """All groups that serve keys, in token order."""
         return tuple(self._groups)
 
     def known(self, group: int) -> int:
-        """The group of a number that a user has given. Raises InvalidRequest when it serves no
-        keys: no node would answer for it, and not every number fits into a frame.
-        """
+        """Validate a group number; raise `InvalidRequest` if it is not a partition."""
         if group not in self._groups:
             raise InvalidRequest(
                 f"no partition of this cluster is group {group!r}; 'kvorum ring' shows them"
             )
-        return self._groups[self._groups.index(group)]  # an int, whatever was equal to it
+        # normalizes equal values, such as 1.0, to int
+        return self._groups[self._groups.index(group)]
 
     def tokens_of(self, group: int) -> TokenRange:
-        """The tokens that a group serves."""
+        """Return the token range of `group`."""
         place = self._groups.index(group)
         return TokenRange(self._firsts[place], [*self._firsts[1:], TOKENS][place] - 1)
 
     def group_of(self, key: bytes) -> int:
-        """The group that serves a key."""
+        """Return the group that serves `key`."""
         if self._single:
             return self._single
         return self._groups[bisect_right(self._firsts, token_of(key)) - 1]
 
     def groups_of_range(self, start: bytes, range_end: bytes) -> tuple[int, ...]:
-        """Every group that may serve keys of [start, range_end), in token order."""
+        """Return the groups that may hold keys in `[start, range_end)`, in token order."""
         if self._single or not share_a_tag(start, range_end):
             return self.groups
         return (self.group_of(start),)
 
     def group_of_txn(self, txn: wire.Txn) -> int:
-        """The one group that serves all keys of a txn; raises SeveralPartitions when there is
-        none.
-        """
+        """Return the group that serves all keys of `txn`, or raise `SeveralPartitions`."""
         groups = {self.group_of(key) for key in keys_of(txn)}
         if len(groups) > 1 or (len(self._groups) > 1 and has_wide_range(txn)):
             raise SeveralPartitions(
-                "the keys of a txn must lie in one partition: give them a common {tag}, or use a "
-                "transaction; ranges without a tag lie in all of them"
+                "the keys of a txn must be in one partition: give them a common {tag}, or use a "
+                "transaction; a range without a tag spans all partitions"
             )
         return groups.pop() if groups else self._groups[0]

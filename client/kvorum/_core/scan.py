@@ -1,13 +1,12 @@
-"""Reading a range page by page, over one group or many.
+"""Read a range page by page from one or more groups.
 
-A group answers a page of items and the key at which it stopped. The first page fixes the
-revision; the following ones are read at that revision, so that writes in between neither appear
-nor tear the scan. A scan that allows staleness asks the following pages of any replica too: one
-that has not reached the revision yet is passed over by the dispatcher until one has.
+A group returns a page of items and the key at which to continue. The first page fixes the revision
+for the following ones, so concurrent writes are invisible. A stale scan may read later pages from
+any replica; the dispatcher skips replicas that have not reached the revision.
 
-Keys are spread over groups by hash, so a range lies in all of them: their items are merged by key.
-
-Items stay in pages up to whoever iterates. Between two threads a page costs as much as an item.
+Keys are distributed by hash, so a range generally spans all groups, and their items are merged by
+key. Items stay in pages until they are consumed, because a thread switch costs the same for a page
+as for an item.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -23,10 +22,9 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 
 
 class Paged(AsyncIterator[T]):
-    """What comes by the page, one by one; a blocking iterator takes it by the ``pages``.
+    """An async iterator over items that also exposes its `pages` to blocking iterators.
 
-    A page is gone through where its items are wanted, by a thread that is not the loop's if need
-    be.
+    A page is iterated by its consumer, which may run outside the loop's thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
@@ -40,7 +38,7 @@ class Paged(AsyncIterator[T]):
         return self._items.__anext__()
 
     async def aclose(self) -> None:
-        """Ends the iteration early, for ``contextlib.aclosing``."""
+        """Stop the iteration early, for `contextlib.aclosing`."""
         await self._items.aclose()
 
 
@@ -58,9 +56,9 @@ def items(
     *,
     first_pages: Sequence[ScanResult] = (),
 ) -> Paged[Item]:
-    """At most ``limit`` items (0 = all) of a range query, in its order.
+    """Iterate over up to `limit` items (0 for all) of a range query, in the query's order.
 
-    ``first_pages`` has the first page of each group, for who has read them all at once.
+    `first_pages` supplies each group's first page if the caller has already read them.
     """
     return Paged(_pages(read_page, groups, query, limit, first_pages))
 
@@ -109,9 +107,7 @@ async def _pages_of_group(
 async def _merge(
     streams: Sequence[AsyncIterator[Sequence[Item]]], *, reverse: bool
 ) -> AsyncIterator[Sequence[Item]]:
-    """Merges ordered streams: each time up to the end of the page that ends first, for what comes
-    after that is not known of its stream.
-    """
+    """Merge ordered streams. Each step stops at the earliest page end, the last known key."""
     unread: dict[AsyncIterator[Sequence[Item]], Sequence[Item]] = dict.fromkeys(streams, ())
     while True:
         for stream in [stream for stream, page in unread.items() if not page]:
@@ -133,7 +129,7 @@ async def _merge(
 
 
 def _up_to(end: bytes, page: Sequence[Item], *, reverse: bool) -> list[Item]:
-    """The items of a page up to a key, in the order of the scan."""
+    """Return the items of `page` up to and including `end`, in scan order."""
     if reverse:
         return list(takewhile(lambda item: item.key >= end, page))
     return list(takewhile(lambda item: item.key <= end, page))

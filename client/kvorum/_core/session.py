@@ -1,12 +1,11 @@
-"""The client's half of exactly-once: the sequences of a session, and which answers are still
-wanted.
+"""The client side of exactly-once writes: session sequences and their acknowledgement.
 
-A session belongs to one client and one group. Each command takes the next *sequence* when it is
-first sent and keeps it through every repetition, so the group answers a repetition with the stored
-result. ``acknowledged_below`` tells the group which results nobody wants any more, those of
-commands that their caller gave up included: late copies of these can no longer be applied.
+A session belongs to one client and one group. A command gets the next sequence when it is first
+sent and keeps it for every retry, so the group returns the stored result for a duplicate.
+`acknowledged_below` tells the group which results it can discard. This includes abandoned commands,
+whose delayed copies can then no longer be applied.
 
-``now`` is seconds of any monotonic clock.
+`now` is a monotonic time in seconds.
 """
 
 
@@ -28,11 +27,11 @@ class ClientSession:
     def __init__(
         self, identifier: int, *, idle_ms: int, window: int, now: float, principal: int = 0
     ) -> None:
-        assert identifier > 0, "0 is no session"
+        assert identifier > 0, "0 is not a valid session"
         assert window > 0, "a session without a window could send nothing"
         self.identifier = identifier
         self.principal = principal
-        """Number of the user to whom it belongs: the nodes would put it into each command."""
+        """The number of the session's user. Setting it here saves the nodes from adding it."""
         self.used_at = now
         self.expired = False
         self._idle = idle_ms / 1000
@@ -43,7 +42,7 @@ class ClientSession:
 
     @property
     def acknowledged_below(self) -> int:
-        """The lowest sequence whose answer somebody waits for; the next one when nobody does."""
+        """The lowest sequence that awaits a response, or the next sequence if none does."""
         low, upper, waiting = self._low, self._next, self._waiting
         while low < upper and low not in waiting:
             low += 1
@@ -52,26 +51,26 @@ class ClientSession:
 
     @property
     def waiting(self) -> int:
-        """How many sequences wait for an answer."""
+        """The number of sequences that await a response."""
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Whether a new command may be sent under this session; repetitions may be in any case.
+        """Return whether new commands may use this session. Retries always may.
 
-        The group forgets it after ``idle`` seconds of log time without a command. Log time never
-        runs faster than ours by more than an election timeout a turn, and we count from the sending
-        of the last answered command; half of the time is left for everything else.
+        The group expires a session after its idle timeout in log time. Log time can run ahead of
+        the client's clock by at most an election timeout per turn. The client counts from when it
+        sent the last answered command, and keeps half of the timeout as a safety margin.
         """
         return not self.expired and now - self.used_at < self._idle / 2
 
     def has_room(self) -> bool:
-        """Whether the window lets one more sequence out. What it does not waits in its route."""
+        """Return whether the window allows another sequence. Other commands wait in the route."""
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window
         )
 
     def take(self) -> int:
-        """The next sequence; it waits until :meth:`finish`."""
+        """Allocate the next sequence. It is pending until `finish`."""
         assert self.has_room(), "the window is full"
         sequence = self._next
         self._next = sequence + 1
@@ -79,12 +78,12 @@ class ClientSession:
         return sequence
 
     def finish(self, sequence: int) -> None:
-        """Nobody waits for the answer any more."""
+        """Mark a sequence as no longer awaited."""
         assert 0 < sequence < self._next, "a sequence that was never taken"
         self._waiting.discard(sequence)
 
     def answered(self, sequence: int, sent_at: float) -> None:
-        """The group answered a command that was sent then: the session lived at that time."""
+        """Record a response, which proves that the session was alive at `sent_at`."""
         self.finish(sequence)
         if sent_at > self.used_at:
             self.used_at = sent_at

@@ -1,12 +1,11 @@
-"""What a client holds of its watches: positions, streams, and what waits for readers. No I/O.
+"""The client-side state of watches: positions, streams and buffered events. No I/O.
 
-A watch of a user is one or more *feeds*, one for each group that holds keys of its range. A feed
-knows its position: a revision, and how many events of that revision it has had, for one revision
-may bring several. So any node can go on with it: it asks for all events from that revision on and
-passes over as many. *Progress marks* move a feed that has no events, so that compaction does not
-overtake it.
+A watch consists of one feed for each group that holds keys of its range. A feed's position is a
+revision and the number of events received for that revision. Any node can resume a feed: the client
+requests all events from that revision and skips those that it already has. Progress notifications
+(marks) advance an idle feed, so that compaction does not overtake it.
 
-Which stream carries which feed, and when, is decided in ``watch_registry``.
+`watch_registry` assigns feeds to streams.
 """
 
 from collections import deque
@@ -22,13 +21,11 @@ from kvorum._types import Event
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchFrame, WatchProgress
 
 EVENT_OVERHEAD_BYTES = 250
-"""What an event takes besides its bytes on the wire, about."""
+"""The approximate memory that an event uses in addition to its encoded size."""
 
 
 class Reader:
-    """What waits for the reader of a watch: the events of its feeds, in the order in which they
-    came.
-    """
+    """The buffered events of one watch, from all its feeds, in arrival order."""
 
     __slots__ = (
         "error",
@@ -44,27 +41,27 @@ class Reader:
 
     def __init__(self) -> None:
         self.event_of: Callable[[WatchEvent], Event] = event_of
-        """Makes of a message what the reader gets."""
+        """Converts a message to an `Event`."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
-        """With the feed that each came from, and its size."""
+        """Each entry also has the event's feed and size."""
         self.taken: deque[tuple[Feed, Event]] = deque()
-        """What comes before them, and is the reader's already."""
+        """The events already handed to the consumer, which precede `events`."""
         self.in_hand: Feed | None = None
-        """Where the last event came from, until the reader asks for the next one."""
+        """The feed of the last event read, until the next one is requested."""
         self.size_bytes = 0
         self.is_slow = False
-        """Too much waits: its feeds have left their streams."""
+        """Whether the buffer is full, so that the feeds were removed from their streams."""
         self.error: KvorumError | None = None
-        """Why nothing comes after what waits."""
+        """The error to raise after the buffered events."""
         self.wanted: Promise | None = None
-        """Settled when there is something to read, or the end."""
+        """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """The next event of those taken, which is in hand then; the one before has been read.
+        """Return the next event from `taken`, or None, and mark the previous one as processed.
 
-        May run beside the loop, in one thread. There no signal handler can make it lose an event:
-        Python calls them after calls, and there is none.
+        One thread may call this concurrently with the loop. A signal handler cannot make it lose an
+        event, because Python runs handlers only after calls and this method makes none.
         """
         self.in_hand = None
         if not self.taken:
@@ -77,13 +74,13 @@ class Reader:
         return event
 
     def wake(self) -> None:
-        """Tells who waits."""
+        """Wake the waiting consumer."""
         if self.wanted is not None and not self.wanted.done():
             self.wanted.set_result(None)
 
 
 class Feed:
-    """The part of a watch that one group serves, and its position there; a watch to KV.Watch."""
+    """One group's part of a watch, and its position. It is one watch in `KV.Watch`."""
 
     __slots__ = (
         "carrier",
@@ -101,28 +98,29 @@ class Feed:
     )
 
     def __init__(self, create: WatchCreate, reader: Reader, now: float) -> None:
-        assert create.from_revision > 0, "a feed has a place before it begins"
+        assert create.from_revision > 0, "a feed needs a start revision"
         self.create = create
         self.group = create.group
         self.reader = reader
         self.revision = create.from_revision
         self.seen = 0
-        """Events of ``revision`` that it has had."""
+        """The number of events received for `revision`."""
         self.received = 0
         self.read = 0
-        """Of the events received, those that the reader has had. Two counters, as two threads may
-        count."""
+        """The number of received events that were read. It is separate from `received`, because
+        different threads update the two.
+        """
         self.read_revision = create.from_revision
-        """Of the last event that the reader has taken."""
+        """The revision of the last event that was read."""
         self.carrier: NodeFeeds | None = None
         self.number = 0
         self.skip = 0
-        """Events of ``revision`` that its stream is going to repeat."""
+        """The number of events of `revision` that the stream will send again."""
         self.heard_at = now
-        """When a node that served it last said anything."""
+        """When a node that serves this feed last sent a frame."""
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
-        """Events in the order of the log. Raises ProtocolViolation when they cannot be the next."""
+        """Buffer events in log order. Raises `ProtocolViolation` if they are out of order."""
         for message in messages:
             revision = message.item.mod_revision
             if revision < self.revision or (self.skip and revision > self.revision):
@@ -141,13 +139,13 @@ class Feed:
             self.reader.events.append((self, self.reader.event_of(message), size))
 
     def advance(self, revision: int) -> None:
-        """It has had everything up to a revision."""
+        """Record that all events up to `revision` were received."""
         if revision >= self.revision:
             self.revision, self.seen, self.skip = revision + 1, 0, 0
 
 
 class NodeFeeds:
-    """One node: the feeds that it serves, and what it is still to be told."""
+    """The feeds that one node serves, and the pending messages to that node."""
 
     __slots__ = (
         "asked_at",
@@ -166,35 +164,35 @@ class NodeFeeds:
     def __init__(self, link: Link, rank: float) -> None:
         self.link = link
         self.rank = rank
-        """Decides between nodes that are as good: another order for each client."""
+        """A random tie-breaker between nodes, so that clients choose different ones."""
         self.refused_until: dict[int, float] = {}
-        """Groups that the node would not serve, and when it may be asked again."""
+        """The groups that the node rejected, and when each may be retried."""
         self.begin(0.0)
 
     def begin(self, now: float) -> None:
-        """A new stream stands, and nothing is on it."""
+        """Reset the state for a new stream."""
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
         self.cancelled: list[int] = []
         self.questions: set[int] = set()
-        """Groups of which a mark is wanted at once."""
+        """The groups for which to request a progress notification."""
         self.listeners: list[tuple[int, Promise]] = []
-        """Who waits for the next mark of a group, or for the end of the stream."""
+        """The waiters for a group's next progress notification or the end of the stream."""
         self.marks: dict[int, WatchProgress] = {}
-        """The newest of each group."""
+        """The latest progress notification of each group."""
         self.heard_at = now
         self.asked_at = now
 
     def put(self, feed: Feed) -> None:
-        """The node shall serve this feed, from its place on."""
-        assert self.link.state is LinkState.READY, f"{self.link!r} carries nothing"
+        """Assign `feed` to this node, starting at the feed's position."""
+        assert self.link.state is LinkState.READY, f"{self.link!r} is not ready"
         assert feed.carrier is None, "one stream serves a feed"
         self.link.last_id += 1
         feed.carrier, feed.number, feed.skip = self, self.link.last_id, feed.seen
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
-        """The feed leaves, with its place."""
+        """Remove `feed` from this node, keeping its position."""
         assert feed.carrier is self, "the feed is elsewhere"
         self.settle(feed)
         feed.carrier = None
@@ -203,10 +201,11 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def settle(self, feed: Feed) -> None:
-        """Brings a feed to where the newest mark says that it is. A mark counts for the feeds that
-        the node knew when it made it: the frame that begins a feed may cross it on its way.
+        """Advance `feed` to the latest progress notification.
 
-        Called when a position is wanted, so marks cost the same for one feed and for thousands.
+        A notification covers only the feeds that the node knew when sending it; the request for a
+        newer feed may have been in flight. This runs lazily, so a notification has constant cost
+        however many feeds exist.
         """
         mark = self.marks.get(feed.group)
         if mark is not None and feed.number <= mark.newest_watch:
@@ -214,7 +213,7 @@ class NodeFeeds:
             feed.advance(mark.revision)
 
     def mark(self, mark: WatchProgress) -> None:
-        """Takes a progress mark. One that is lower than the last is that of a new, older watch."""
+        """Record a progress notification. A new watch at an old revision can lower it."""
         last = self.marks.get(mark.group)
         if last is not None and mark.revision < last.revision:
             for feed in self.feeds.values():
@@ -223,7 +222,7 @@ class NodeFeeds:
         self.answer(mark.group)
 
     def answer(self, group: int | None = None) -> None:
-        """Tells who waits for a mark of a group; None: of any, for the stream has ended."""
+        """Wake the waiters for `group`, or all waiters if it is None (the stream has ended)."""
         listeners, self.listeners = self.listeners, []
         for wanted, promise in listeners:
             if group not in (None, wanted):
@@ -232,7 +231,7 @@ class NodeFeeds:
                 promise.set_result(None)
 
     def next_frame(self) -> bytes | None:
-        """What the node is to be told, at most a frame of it; None: nothing."""
+        """Return one frame of the pending messages, or None if there are none."""
         if not (self.created or self.cancelled or self.questions):
             return None
         frame = WatchFrame(cancelled=self.cancelled, progress=sorted(self.questions))

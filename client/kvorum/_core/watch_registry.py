@@ -1,11 +1,11 @@
-"""Which nodes serve the watches of a client. No I/O.
+"""Assign the watches of a client to nodes. No I/O.
 
-A feed (``subscriptions``) is carried by a stream to some node, or waits for one, or its reader is
-slow, or it has ended; never two of these. Any node that holds the group will do; others are asked
-when none of these can be, in case the table is old. The shell opens streams, carries frames and
-tells the time, as it does for the dispatcher.
+A feed (see `subscriptions`) is in exactly one state: on a stream, waiting for a stream, paused for
+a slow reader, or ended. Any node that holds the group can serve it. Other nodes are tried if none
+of those is available, because the table may be outdated. The shell drives this object like the
+dispatcher.
 
-``now`` is seconds of a monotonic clock; ``jitter`` gives numbers of [0, 1).
+`now` is a monotonic time in seconds, and `jitter` returns numbers in [0, 1).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -27,32 +27,35 @@ from kvorum_proto.kv_pb2 import (
 )
 
 FEEDS_MAX = 10_000
-"""Feeds of one client; a node allows as many on one stream."""
+"""The maximum number of feeds per client, which equals the nodes' limit per stream."""
 FEEDS_PER_STREAM = 100
-"""The next ones go to another node. A stream costs more than a feed, so the first ones share it; a
-client that balances has 1 here, and puts each feed where the fewest are."""
+"""The number of feeds on a stream before another node is used, because a stream costs more than a
+feed. A balancing client uses 1, so each feed goes to the node with the fewest.
+"""
 READER_BYTES_MAX = 1 << 20
-"""What may wait for one reader before it is slow: then its feeds leave their streams, and go on
-from their positions when it has read most of it."""
+"""The buffer limit of one reader. Above it, the reader's feeds are paused until most of the buffer
+has been read.
+"""
 UNREAD_BYTES_MAX = 64 << 20
-"""What may wait for all readers together; beyond, everybody is slow who gets more."""
+"""The buffer limit of all readers together. Above it, any reader that receives more is paused."""
 
 QUIET_SECONDS = 2.0
-"""After so long without a frame a node is asked for a progress mark, and has as long again to send
-it: a stopped process and a dead cable look like a range in which nothing happens."""
+"""The idle time before requesting a progress notification, and the time allowed for the response.
+This distinguishes an idle range from a stopped process or a dead network.
+"""
 OPENING_SECONDS = 0.250
-"""A node that takes longer to say hello is waited for only when there is no other."""
+"""If a node's hello takes longer, other nodes are preferred."""
 AVOID_SECONDS = 5.0
-"""How long others are preferred to a node whose stream broke, and to one that refused a group."""
+"""How long to avoid a node after its stream broke or it rejected a group."""
 IDLE_STREAM_SECONDS = 30.0
-"""How long a stream stands that carries nothing: the next watch will want it."""
-LOOK_SECONDS = 0.050
-"""How often somebody is looked for while feeds wait."""
+"""How long an unused stream stays open for the next watch."""
+ASSIGN_SECONDS = 0.050
+"""The interval between attempts to assign waiting feeds."""
 
-GO_ELSEWHERE = frozenset(
+RETRYABLE_CODES = frozenset(
     (wire.WRONG_GROUP, wire.NOT_LEADER, wire.BUSY, wire.UNAVAILABLE, wire.DISK_FULL, wire.TOO_STALE)
 )
-"""Why a node may end a feed that another one can go on with."""
+"""The errors after which another node can resume a feed."""
 
 
 class WatchRegistry:
@@ -74,15 +77,15 @@ class WatchRegistry:
         """Feeds of each group that nobody carries and somebody should."""
         self._feeds = 0
         self._unread_bytes = 0
-        self._looked_at = 0.0
+        self._assigned_at = 0.0
         self._to_open: list[Link] = []
 
     # --- Readers ---
 
     def begin(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """A watch begins: one message for each of its groups, each with a revision to begin at.
+        """Start a watch from one message per group, each with a start revision.
 
-        Raises Busy when the client has too many, and LimitExceeded.
+        Raises `Busy` if the client has too many watches, and `LimitExceeded`.
         """
         if (size := max(create.ByteSize() for create in creates)) > REQUEST_BYTES_MAX:
             raise too_large("watch", size)
@@ -97,7 +100,7 @@ class WatchRegistry:
         return reader
 
     def end(self, reader: Reader, error: KvorumError | None = None) -> None:
-        """Nothing comes any more, because of an error or because nobody wants it. Idempotent."""
+        """End a watch. Buffered events stay readable only if there is an `error`. Idempotent."""
         if reader not in self._readers:
             return
         del self._readers[reader]
@@ -112,14 +115,12 @@ class WatchRegistry:
         reader.wake()
 
     def abandon(self, error: KvorumError) -> None:
-        """The client closes, or has nobody to ask."""
+        """End all watches with `error`."""
         for reader in list(self._readers):
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Lets the reader read so many events more, at most; False: it must wait, or nothing comes
-        any more.
-        """
+        """Hand up to `count` buffered events to the consumer; return False if there are none."""
         if not reader.events:
             return False
         for _ in range(min(count, len(reader.events))):
@@ -130,12 +131,12 @@ class WatchRegistry:
         if reader.is_slow and reader.size_bytes <= READER_BYTES_MAX // 4:
             reader.is_slow = False
             if reader in self._readers:
-                for resting in reader.feeds:
-                    self._wait(resting)
+                for paused in reader.feeds:
+                    self._wait(paused)
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """The node that serves a feed is behind the others: one of them shall go on."""
+        """Move `feed` away from its node, which lags behind the others."""
         stream = feed.carrier
         if stream is not None:
             stream.refused_until[feed.group] = now + AVOID_SECONDS * self._jitter()
@@ -143,7 +144,7 @@ class WatchRegistry:
             self._wait(feed)
 
     def ask(self, feed: Feed, promise: Promise) -> None:
-        """Has the node say how far a feed is; settles the promise when it has or never will."""
+        """Request a progress notification; settle `promise` when it arrives or never can."""
         stream = feed.carrier
         if stream is None:
             promise.set_result(None)
@@ -152,9 +153,9 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """By group, the revision from which another watch would go on.
+        """Return the revision at which a new watch would resume, by group.
 
-        The event that was taken last counts as read when the next one is asked for.
+        The last event delivered counts as processed only when the next one is requested.
         """
         self._settle(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
@@ -164,7 +165,7 @@ class WatchRegistry:
         return places
 
     def heard_at(self, reader: Reader) -> float:
-        """When the last word came, for the feed that has waited longest for one."""
+        """Return the time of the last frame for the feed that has been silent longest."""
         self._settle(reader)
         return min(feed.heard_at for feed in reader.feeds)
 
@@ -173,26 +174,26 @@ class WatchRegistry:
             if feed.carrier is not None:
                 feed.carrier.settle(feed)
 
-    # --- What the shell asks ---
+    # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """The nodes to dial now; each must be answered with ``opened`` or ``broken``."""
+        """Return the links to open. The shell must report each through `opened` or `broken`."""
         links, self._to_open = self._to_open, []
         return links
 
     def wake_at(self) -> float | None:
-        """When ``tick`` and ``flush`` are due if nothing happens before; None = never."""
+        """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         wakes = [
             _due_at(stream)
             for stream in self._streams.values()
             if stream.link.state is LinkState.READY and not stream.link.unwanted
         ]
         if any(self._waiting.values()):
-            wakes.append(self._looked_at + LOOK_SECONDS)
+            wakes.append(self._assigned_at + ASSIGN_SECONDS)
         return min(wakes, default=None)
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """The frames to write now; everything of one loop pass for one node goes in one frame."""
+        """Yield the frames to write now, combining the messages for each node."""
         self._place(now)
         for stream in self._streams.values():
             link = stream.link
@@ -202,10 +203,10 @@ class WatchRegistry:
                     break
                 yield link, frame
 
-    # --- What happens ---
+    # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """A node has said hello; not empty: why its stream must be dropped."""
+        """Handle a node's hello; return a reason to close the stream, or an empty string."""
         ours = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
@@ -222,7 +223,7 @@ class WatchRegistry:
         return ""
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """A stream ended, or could not be opened: its feeds go elsewhere."""
+        """Handle a stream that ended or failed to open, and reassign its feeds."""
         if not link.unwanted:
             self._dispatcher.directory.names.doubt(now)
         link.become_idle(reason, now, self._jitter())
@@ -230,25 +231,25 @@ class WatchRegistry:
         self._streams[link.address].answer()
 
     def unknown(self, reason: str) -> None:
-        """A node does not know who we are: the watches end, unless another one has let us in."""
+        """End all watches after a node rejected the credentials, unless another accepted them."""
         if not any(one.link.state is LinkState.READY for one in self._streams.values()):
             self.abandon(Unauthenticated(reason))
 
     def received(self, link: Link, frame: WatchedFrame, now: float) -> None:
-        """Raises ProtocolViolation when a node tells what cannot be.
-
-        Ends come before marks: a mark says nothing of a watch that the node has ended, or refused.
-        """
+        """Handle a frame. Raises `ProtocolViolation` if it is invalid."""
         stream = self._streams[link.address]
         stream.heard_at = now
-        if frame.HasField("hello"):  # a client that only watches hears of new nodes nowhere else
+        if frame.HasField("hello"):  # a watch-only client learns of new nodes only here
             self._dispatcher.directory.learn(frame.hello)
         for events in frame.events:
             feed = stream.feeds.get(events.watch)
             if feed is not None:
                 self._deliver(feed, events.events)
             elif events.watch > link.last_id:
-                raise ProtocolViolation(f"sent events to watch {events.watch}, which never was")
+                raise ProtocolViolation(
+                    f"sent events to watch {events.watch}, which does not exist"
+                )
+        # Ends come first: a progress notification does not cover a watch that has ended.
         for ended in frame.ended:
             feed = stream.feeds.get(ended.watch)
             if feed is not None:
@@ -257,7 +258,7 @@ class WatchRegistry:
             stream.mark(mark)
 
     def tick(self, now: float) -> None:
-        """Time has passed: asks who is quiet, leaves who is silent, ends what nobody uses."""
+        """Probe idle streams, and close those that are unresponsive or unused."""
         for stream in self._streams.values():
             link = stream.link
             if link.state is not LinkState.READY or link.unwanted or now < _due_at(stream):
@@ -270,7 +271,7 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Nothing here has a deadline; who was silent meanwhile is asked before it is left."""
+        """Do nothing: watches have no deadlines, and a silent node is probed before it is left."""
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
         reader = feed.reader
@@ -285,13 +286,13 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """A node will not serve a feed any more, or nobody can."""
+        """Handle a feed that its node has ended: reassign it, or end the watch."""
         if ended.error.code == wire.UNAUTHENTICATED:
-            # A new stream logs in again; if that fails, ``unknown`` ends the watches.
+            # A new stream logs in again; if that fails, `unknown` ends the watches.
             stream.link.unwanted = True
             self._move(stream)
             return
-        if ended.error.code not in GO_ELSEWHERE:
+        if ended.error.code not in RETRYABLE_CODES:
             self.end(feed.reader, from_wire(ended.error))
             return
         pause = max(AVOID_SECONDS * self._jitter(), ended.error.retry_after_ms / 1000)
@@ -299,29 +300,29 @@ class WatchRegistry:
         stream.release(feed)
         self._wait(feed)
 
-    # --- Who carries what ---
+    # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """The feed wants a stream."""
+        """Queue `feed` for assignment to a stream."""
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None
 
     def _drop(self, reader: Reader) -> None:
-        """The feeds of a reader are neither carried nor wait."""
+        """Remove the reader's feeds from their streams and from the assignment queue."""
         for feed in reader.feeds:
             if feed.carrier is not None:
                 feed.carrier.release(feed)
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """All feeds of a stream want another one."""
+        """Queue all feeds of `stream` for reassignment."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
 
     def _place(self, now: float) -> None:
-        """Puts feeds that wait on streams, and dials when it takes another one."""
-        self._looked_at = now
+        """Assign the waiting feeds to streams, opening new streams as needed."""
+        self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:
                 stream = self._choose(group, now)
@@ -337,8 +338,8 @@ class WatchRegistry:
                     stream.put(feed)
 
     def _choose(self, group: int, now: float) -> NodeFeeds | None:
-        """The node that should serve the next feed of a group; None: all must rest a while."""
-        self._know(self._dispatcher.addresses())
+        """Return the best node for the next feed of `group`, or None if all are backing off."""
+        self._sync_endpoints(self._dispatcher.addresses())
 
         def is_usable(stream: NodeFeeds) -> bool:
             link = stream.link
@@ -362,8 +363,8 @@ class WatchRegistry:
 
         return min(filter(is_usable, self._streams.values()), key=cost, default=None)
 
-    def _know(self, addresses: Sequence[str]) -> None:
-        """Takes in new endpoints, and forgets those that are gone and have no stream."""
+    def _sync_endpoints(self, addresses: Sequence[str]) -> None:
+        """Add new endpoints, and remove former ones that have no stream."""
         for address in addresses:
             if address not in self._streams:
                 self._streams[address] = NodeFeeds(Link(address), self._jitter())
@@ -374,7 +375,7 @@ class WatchRegistry:
 
 
 def _is_doubtful(link: Link, now: float) -> bool:
-    """Whether anybody else should be tried first."""
+    """Return whether to prefer other nodes, because this one is slow to open or just failed."""
     if link.state is LinkState.OPENING:
         return now - link.changed_at > OPENING_SECONDS
     is_down = link.state is LinkState.IDLE and link.failures > 0
@@ -382,7 +383,7 @@ def _is_doubtful(link: Link, now: float) -> bool:
 
 
 def _due_at(stream: NodeFeeds) -> float:
-    """When a stream on which nothing comes needs attention."""
+    """Return when an idle stream must be probed or closed."""
     if not stream.feeds:
         return stream.heard_at + IDLE_STREAM_SECONDS
     return max(stream.heard_at, stream.asked_at) + QUIET_SECONDS

@@ -1,1 +1,1 @@
-"""What moves bytes and reads clocks for the core: streams, event loops, lookups."""
+"""The I/O layer around the sans-I/O core: streams, event loops, clocks and DNS lookups."""

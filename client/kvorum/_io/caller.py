@@ -1,7 +1,7 @@
-"""From a message to its answer: what all methods of a client share.
+"""Send requests and wait for responses; the layer below all client methods.
 
-Waiting for a call can be cancelled anywhere: it is given up then, and its session forgets it with
-the next command.
+Any wait can be cancelled. The call is then abandoned, and the session's next command tells the
+cluster to discard its result.
 """
 
 import asyncio
@@ -27,24 +27,25 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.net.endpoints import Endpoint
 
 STEP_CALLS_MAX = 16_384
-"""Of a method that makes many calls: how many it has under way. A node takes no more at once."""
+"""The maximum number of calls that a bulk method has in flight. Nodes accept no more."""
 
 BACK_OFF_SECONDS = 0.002
 BACK_OFF_DOUBLINGS_MAX = 8
-"""The first pauses are shorter than an attempt: who has lost a few times by chance should not sleep
-while the winners go on. The last ones, half a second, thin out a crowd at one key."""
+"""The first delays are shorter than one attempt, so a client that lost by chance retries quickly.
+The longest, half a second, spreads out many clients that contend for one key.
+"""
 
 K = TypeVar("K")
 T = TypeVar("T")
 Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
-"""A call on its way, and where its answer will be."""
+"""A call in flight and the future for its result."""
 
 
 class Caller:
-    """Makes calls. ``timeout`` is the deadline in seconds of those that bring none."""
+    """Starts and awaits calls. `timeout` is the default deadline in seconds."""
 
     name_prefix = b""
-    """What the names of all recipes begin with: the namespace of the client, if it has one."""
+    """The prefix of all recipe names: the client's namespace, if it has one."""
 
     def __init__(
         self,
@@ -79,27 +80,26 @@ class Caller:
         )
 
     def seconds(self, timeout: float | None) -> float:
-        """How long a call may take: what its caller says, else what the client does."""
+        """Return the validated `timeout`, or the client's default if it is None."""
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: float | None) -> RoutingTable:
-        """The partition table; the first callers wait for the first hello of any node."""
+        """Return the partition table, waiting for the first hello from any node if necessary."""
         table = self.dispatcher.table
         if table is None:
             contact: Decoder[None] = Decoder(purpose, lambda result: None)
             await self.query(self.dispatcher.contact, Query(), contact, timeout)
             table = self.dispatcher.table
-            assert table is not None, "contact means a table"
+            assert table is not None, "the first hello provides the table"
         return table
 
     async def revisions(
         self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
     ) -> dict[int, int]:
-        """The revision of each group, with everything in it that was acknowledged before and has
-        changed the range.
+        """Return a revision of each group that includes all acknowledged writes to the range.
 
-        The range itself is asked for: a transaction that is committed, and that a group has not
-        heard of yet, still has its keys locked there.
+        The query reads the range itself, so it waits for the locks of a committed transaction whose
+        outcome has not reached the group yet.
         """
         query = Query()
         query.range.key, query.range.range_end = key, range_end
@@ -111,9 +111,7 @@ class Caller:
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: float | None) -> int:
-        """About what the log time of a group is, milliseconds; asks its leader if it has not said
-        it lately.
-        """
+        """Estimate the log time of `group` in milliseconds, querying its leader if necessary."""
         route, loop = self.dispatcher.route(group), self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
@@ -122,25 +120,24 @@ class Caller:
         return log_time
 
     def route(self, table: RoutingTable, key: bytes, *, stale: bool = False) -> Route:
-        """The route to the group of a key."""
         return self.dispatcher.route(table.group_of(key), any_replica=stale)
 
     def start_command(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a command; it leaves by the end of this loop pass."""
+        """Queue a command. It is sent by the end of this event loop iteration."""
         return self._start(route, batch, decoder, timeout, idempotent=False)
 
     def start_idempotent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a command that may be applied twice: it needs no session to be sent again."""
+        """Queue a command that is safe to apply twice, and so can be retried without a session."""
         return self._start(route, batch, decoder, timeout, idempotent=True)
 
     def start_urgent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues an idempotent command ahead of all others: one that keeps leases alive."""
+        """Queue an idempotent command, such as a lease renewal, ahead of all others."""
         return self._start(route, batch, decoder, timeout, idempotent=True, urgent=True)
 
     def _start(
@@ -168,7 +165,7 @@ class Caller:
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a query; it leaves by the end of this loop pass."""
+        """Queue a query. It is sent by the end of this event loop iteration."""
         pump, timeout = self.connections.pump(), self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
         call = QueryCall(route, query, decoder, future, pump.loop.time() + timeout, timeout)
@@ -179,40 +176,40 @@ class Caller:
         return call, future
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Begins a watch: one message for each of its groups."""
+        """Start a watch, with one message for each of its groups."""
         return self.connections.watches.begin(creates, now)
 
     def send_and_forget(
         self, route: Route, command: Submission, decoder: Decoder[T]
     ) -> "asyncio.Future[T] | None":
-        """Sends an idempotent command for which nobody has to wait; None: nothing can be sent.
+        """Send an idempotent command in the background; return None if it cannot be sent.
 
-        It outlives whoever has asked for it, and closing the client leaves it a moment. Whatever
-        comes of it, the cluster cleans up by itself sooner or later, so errors are ignored.
+        The command outlives its caller, and closing the client waits briefly for it. Errors are
+        ignored, because the cluster eventually cleans up on its own.
         """
         batch = CommandBatch(submissions=[command])
         try:
             _, future = self.start_idempotent(route, batch, decoder, None)
-        except KvorumError:  # a closed or overfull client
+        except KvorumError:  # the client is closed or has too many pending calls
             return None
         self._keep_in_background(future)
         return future
 
     def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
-        """Send a query like ``send_and_forget``, ignoring its result."""
-        with contextlib.suppress(KvorumError):  # a closed or overfull client
+        """Send a query like `send_and_forget`, ignoring its result."""
+        with contextlib.suppress(KvorumError):  # the client is closed or has too many pending calls
             self._keep_in_background(self.start_query(route, query, decoder, None)[1])
 
     def _keep_in_background(self, future: "asyncio.Future[Any]") -> None:
         self.connections.background_calls.add(future)
-        future.add_done_callback(self._heard)
+        future.add_done_callback(self._background_call_done)
 
-    def _heard(self, future: "asyncio.Future[Any]") -> None:
+    def _background_call_done(self, future: "asyncio.Future[Any]") -> None:
         self.connections.background_calls.discard(future)
         ignore_error(future)
 
     async def finish(self, pending: Pending[T]) -> T:
-        """Waits for one call."""
+        """Wait for one call, and abandon it if the wait is cancelled."""
         call, future = pending
         try:
             return await future
@@ -251,9 +248,9 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Starts a call for each subject and waits for all, STEP_CALLS_MAX at a time.
+        """Run one call per subject, in steps of `STEP_CALLS_MAX`, and return the results.
 
-        Like ``finish_all``; after a step in which something failed there is no other.
+        Errors are raised as in `finish_all`. A failed step ends the method.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
@@ -264,26 +261,26 @@ class Caller:
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
-        """Lets those go first who were faster: a random while that doubles on average each time."""
+        """Sleep for a random time whose average doubles with each conflict."""
         longest = BACK_OFF_SECONDS * 2 ** min(conflicts - 1, BACK_OFF_DOUBLINGS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
     async def command(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> T:
-        """One command to a route, and its answer."""
+        """Send a command and return its result."""
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 
     async def query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
     ) -> T:
-        """One query to a route, and its answer."""
+        """Send a query and return its result."""
         return await self.finish(self.start_query(route, query, decoder, timeout))
 
     async def command_on(
         self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> T:
-        """One command to the group of a key, and its answer."""
+        """Send a command to the group of `key` and return its result."""
         table = self.dispatcher.table
         if table is None:
             table = await self.table(decoder.arm, timeout)
@@ -302,6 +299,6 @@ def partly_applied(request: str, error: BaseException) -> UnknownOutcome:
 
 
 def ignore_error(future: "asyncio.Future[Any]") -> None:
-    """Nobody waits for it: its error, if it has one, need not be reported as forgotten."""
+    """Retrieve the error of an unawaited future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()

@@ -1,8 +1,7 @@
-"""How the library reaches nodes: a stream of frames, and calls to single nodes.
+"""Frame streams and unary calls to individual nodes.
 
-Bytes go in and out: messages are encoded and parsed elsewhere, and how frames travel is told in
-``kvorum_proto/wire/stream.py``. When a stream breaks, its connection goes with it, and the
-dispatcher alone decides when to dial again.
+This module handles only bytes; `kvorum_proto/wire/stream.py` defines the framing. A broken stream
+closes its connection, and only the dispatcher decides when to reconnect.
 """
 
 import asyncio
@@ -37,15 +36,15 @@ REMEDIES = {
     EXPIRED: "'kvorum cert node NAME --force' makes a new one",
     NOT_VALID_YET: "is the clock of this machine right?",
 }
-"""What to do about the reasons that time does not mend."""
+"""Remedies for connection errors that retrying cannot fix."""
 
 
 UNAUTHENTICATED = "UNAUTHENTICATED"
-"""The status with which a node ends the stream of somebody whom it does not know."""
+"""The status with which a node closes the stream of an unauthenticated client."""
 
 
 def failure_of(broken: StreamBroken, text: str) -> KvorumError:
-    """What somebody is told whose call a node has ended; ``text`` when it was not for who he is."""
+    """Convert a broken stream to an auth error, or else to `Unavailable` with `text`."""
     if broken.status == UNAUTHENTICATED:
         return Unauthenticated(str(broken))
     if broken.status == "PERMISSION_DENIED":
@@ -54,59 +53,60 @@ def failure_of(broken: StreamBroken, text: str) -> KvorumError:
 
 
 class FrameStream(Protocol):
-    """Frames out, frames in, each whole, once and in order, until it breaks.
+    """A bidirectional stream that delivers whole frames once and in order.
 
-    One task may read and another write at the same time. Close it whatever happens.
+    One task may read while another writes. The stream must always be closed.
     """
 
     async def write(self, frame: bytes, /) -> None:
-        """Sends a frame; waits while the other side is slow to take them. Raises StreamBroken."""
+        """Send a frame, waiting if the peer applies backpressure. Raises `StreamBroken`."""
         ...
 
     async def read(self) -> bytes:
-        """The next frame. Raises StreamBroken, also when the node has ended the stream."""
+        """Return the next frame. Raises `StreamBroken`, also at the end of the stream."""
         ...
 
     async def close(self) -> None:
-        """Ends the stream and its connection; idempotent."""
+        """Close the stream and its connection. Idempotent."""
         ...
 
 
 Transport: TypeAlias = Literal["frames", "grpc"]
-"""Over what frames travel: plain TCP, or gRPC where only HTTP/2 gets through."""
+"""The wire transport: `"frames"` over TCP, or `"grpc"` for networks that allow only HTTP/2."""
 
 
 class Dialled(Protocol):
-    """One end of an open stream, see ``kvorum_proto/wire/stream.py``."""
+    """The client's end of an open stream; see `kvorum_proto/wire/stream.py`."""
 
     async def read(self) -> bytes | None:
-        """The next frame; None when the node has nothing more to say. Raises StreamBroken."""
+        """Return the next frame, or None at the end of the stream. Raises `StreamBroken`."""
         ...
 
     async def write(self, frame: bytes, /) -> None:
-        """Sends a frame. Raises StreamBroken."""
+        """Send a frame. Raises `StreamBroken`."""
         ...
 
     async def close(self) -> None:
-        """Drops the connection; idempotent."""
+        """Close the connection. Idempotent."""
         ...
 
 
 Dial: TypeAlias = Callable[[str, str], Awaitable[Dialled]]
-"""Opens a stream to an address for a method. Raises StreamBroken."""
+"""Opens a stream, given an address and a method. Raises `StreamBroken`."""
 
 
 LookUp: TypeAlias = Callable[[DnsName], Awaitable[Answer]]
-"""Asks DNS for the addresses behind a name. Trouble is an answer, too, and no exception."""
+"""Resolves a DNS name. A failure is reported in the `Answer`, not raised."""
 
 
 Connect: TypeAlias = Callable[[str, str], FrameStream]
-"""Opens a stream to an address ("host:port") for a method ("KV/Session", "KV/Watch"). Nothing
-blocks or fails at that moment; the first read or write says what is wrong."""
+"""Creates a stream, given an address ("host:port") and a method ("KV/Session", "KV/Watch"). It
+never blocks or fails; the first read or write reports connection errors.
+"""
 
 
 class Stream:
-    """A FrameStream over a connection of its own, which is made with the first write."""
+    """A `FrameStream` with its own connection, which the first write opens."""
 
     __slots__ = ("_address", "_dial", "_method", "_stream")
 
@@ -117,39 +117,36 @@ class Stream:
         self._stream: Dialled | None = None
 
     async def write(self, frame: bytes) -> None:
-        """Sends a frame; waits while the other side is slow to take them."""
         if self._stream is None:
             self._stream = await self._dial(self._address, self._method)
         await self._stream.write(frame)
 
     async def read(self) -> bytes:
-        """The next frame."""
-        assert self._stream is not None, "who opens a stream speaks first"
+        assert self._stream is not None, "a stream is written before it is read"
         frame = await self._stream.read()
         if frame is None:
             raise StreamBroken("the node ended the stream")
         return frame
 
     async def close(self) -> None:
-        """Ends the stream and its connection; idempotent."""
         if self._stream is not None:
             await self._stream.close()
 
     @property
     def connection(self) -> Connection | None:
-        """What carries the frames, if it does so without a task; not before the first write."""
+        """The connection, if it can transfer frames without a task; None before the first write."""
         return self._stream if isinstance(self._stream, Connection) else None
 
 
 def explain(broken: StreamBroken) -> str:
-    """Why a stream is not there, and what to do about it if time alone does not help."""
+    """Return the reason for a broken stream, followed by a remedy if one is known."""
     reason = str(broken)
     remedy = REMEDIES.get(reason)
     return f"{reason}: {remedy}" if remedy else reason
 
 
 async def request(dial: Dial, address: str, method: str, message: bytes, timeout: float) -> bytes:
-    """One question and its answer, for example ``Cluster/Status``. Raises StreamBroken."""
+    """Make a unary call, such as `Cluster/Status`. Raises `StreamBroken`."""
     try:
         async with asyncio.timeout(timeout):
             async with contextlib.aclosing(responses(dial, address, method, message)) as answers:
@@ -163,10 +160,10 @@ async def request(dial: Dial, address: str, method: str, message: bytes, timeout
 async def responses(
     dial: Dial, address: str, method: str, message: bytes
 ) -> AsyncGenerator[bytes, None]:
-    """The answers of a call that streams them, for example ``Cluster/Backup``, as they come.
+    """Yield the responses of a streaming call, such as `Cluster/Backup`.
 
-    Little is on its way while nobody asks for the next one. Close it. Raises StreamBroken, and
-    LimitExceeded for a message that no node would read.
+    Little data is buffered ahead of the consumer. The caller must close the generator. Raises
+    `StreamBroken`, or `LimitExceeded` if `message` is too large.
     """
     if len(message) > MESSAGE_BYTES_MAX:
         raise LimitExceeded(f"{method} takes {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
@@ -174,8 +171,8 @@ async def responses(
     try:
         stream = await dial(address, method)
         await stream.write(message)
-        while (answer := await stream.read()) is not None:
-            yield answer
+        while (response := await stream.read()) is not None:
+            yield response
     except StreamBroken as broken:
         raise StreamBroken(explain(broken), broken.status) from None
     finally:

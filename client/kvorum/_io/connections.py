@@ -1,7 +1,7 @@
-"""The connections of a client: made by its first call on the running event loop, closed with it.
+"""The connections of a client, created by its first call on the running event loop.
 
-A child process would write to the connections of its parent. So a hook that runs after a fork marks
-all clients in the child as unusable.
+A child process must not write to its parent's connections, so a fork hook marks all clients in the
+child as unusable.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ CLOSING_SECONDS = 0.5
 
 
 class Connections:
-    """A pump for calls, one for watches, and the lookups that both need.
+    """One pump for calls, one for watches, and their shared DNS lookups.
 
-    When the event loop is closed on which they live, they begin anew on the next one.
+    If their event loop is closed, they are recreated on the next one.
     """
 
     def __init__(
@@ -39,10 +39,10 @@ class Connections:
         self._feeds_per_stream = feeds_per_stream
         self.watches = self._make_watches()
         self.on_new_loop: Callable[[], None] = lambda: None
-        """Called when the client goes on on another event loop."""
+        """Called when the client moves to another event loop."""
         self.background_calls: set[asyncio.Future[Any]] = set()
-        """Calls that nobody waits for, except ``close`` for a moment."""
-        self._why_unusable = ""
+        """Calls without a waiter. `close` waits briefly for them."""
+        self._unusable_reason = ""
         self._lookups: Lookups | None = None
         self._pump: Pump[ServerFrame] | None = None
         self._watch_pump: Pump[WatchedFrame] | None = None
@@ -50,7 +50,7 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """The running pump of the dispatcher; made by the first call. Raises ClientClosed."""
+        """Return the pump for calls, creating it on first use. Raises `ClientClosed`."""
         self._leave_closed_loop()
         pump = self._pump
         if pump is None:
@@ -63,7 +63,7 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """The running pump of the watches; made by the first of them. Raises ClientClosed."""
+        """Return the pump for watches, creating it on first use. Raises `ClientClosed`."""
         self._leave_closed_loop()
         pump = self._watch_pump
         if pump is None:
@@ -83,14 +83,14 @@ class Connections:
         )
 
     def check_loop(self) -> None:
-        """Raises WrongLoop when the client lives on another event loop than the running one."""
+        """Raise `WrongLoop` if the client is bound to a loop other than the running one."""
         self._leave_closed_loop()
         pump = self._pump or self._watch_pump
         if pump is not None:
             pump.check_loop()
 
     def _leave_closed_loop(self) -> None:
-        """Begins anew when the event loop is closed on which the client has lived."""
+        """Reset the connections if their event loop is closed."""
         pump = self._pump or self._watch_pump
         if pump is None or not pump.loop.is_closed():
             return
@@ -101,7 +101,7 @@ class Connections:
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:
-        """What both pumps share; None when all endpoints are addresses."""
+        """Return the shared lookups, or None if no endpoint is a DNS name."""
         directory = self._dispatcher.directory
         if self._lookups is None and directory.names:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)
@@ -113,7 +113,7 @@ class Connections:
                 pump.flush_soon()
 
     async def addresses(self) -> tuple[str, ...]:
-        """Every endpoint known, once DNS has answered what is due. Raises Unavailable: none is."""
+        """Finish the due DNS lookups and return all addresses; raise `Unavailable` if none."""
         self.pump()
         if self._lookups is not None:
             await self._lookups.settle()
@@ -123,8 +123,9 @@ class Connections:
         return addresses
 
     async def close(self) -> None:
-        """Settles every call, ends every watch, closes the sessions and ends all streams;
-        idempotent. Whoever cancels it leaves sessions open, which expire, and nothing else.
+        """End all calls and watches, then close the sessions and streams. Idempotent.
+
+        Cancelling this leaves only sessions open, and those expire.
         """
         try:
             if self.background_calls:
@@ -133,8 +134,8 @@ class Connections:
             await self._end()
 
     async def _end(self) -> None:
-        self._why_unusable = self._why_unusable or "the client is closed; make a new one"
-        closed = ClientClosed(self._why_unusable)
+        self._unusable_reason = self._unusable_reason or "the client is closed; create a new one"
+        closed = ClientClosed(self._unusable_reason)
         pump, watch_pump = self._pump, self._watch_pump
         self._pump = self._watch_pump = None
         self.watches.abandon(closed)
@@ -151,7 +152,7 @@ class Connections:
                 await asyncio.wait(ending)
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
-        """Best effort: a session that is not closed expires by itself."""
+        """Close the sessions on a best-effort basis; any that remain open expire."""
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS
         for route, session in self._dispatcher.open_sessions():
@@ -175,17 +176,18 @@ class Connections:
                     closing.exception()
 
     def become_inherited(self) -> None:
-        """This process is a child: the pump's streams stayed in the parent. Kept, never used."""
-        self._why_unusable = (
-            "this client was made before a fork, in another process; make a new one in the child"
+        """Disable the client after a fork. The parent's streams stay referenced but unused."""
+        self._unusable_reason = (
+            "this client was created before a fork, in another process; create a new one in the "
+            "child"
         )
         self._inherited = (self._pump, self._watch_pump, self._lookups)
         self._pump = self._watch_pump = self._lookups = None
 
     @property
     def unusable(self) -> ClientClosed | None:
-        """Why nothing can be asked any more, an error for whoever asks."""
-        return ClientClosed(self._why_unusable) if self._why_unusable else None
+        """The error to raise if the client can no longer be used, or None."""
+        return ClientClosed(self._unusable_reason) if self._unusable_reason else None
 
 
 _all: "weakref.WeakSet[Connections]" = weakref.WeakSet()

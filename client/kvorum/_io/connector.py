@@ -1,6 +1,4 @@
-"""How a client dials nodes: over what, with which certificates, and what is to be said when that
-fails for a reason that time does not mend.
-"""
+"""Open connections to nodes with the configured transport, TLS settings and login."""
 
 import contextlib
 import os
@@ -30,11 +28,15 @@ KEY_VARIABLE = "KVORUM_TLS_KEY"
 
 @dataclass(frozen=True, slots=True)
 class TLS:
-    """The certificates of a client, each the path of a PEM file.
+    """The TLS settings of a client, as paths of PEM files.
 
-    ``ca`` has those that nodes are judged by; without it the system's are. ``certificate`` and
-    ``key`` say who the client is, and clusters ask for them by default. Files that are replaced
-    count from the next connection on.
+    Construct it and pass it as the client's `tls` argument. Replaced files take effect with the
+    next connection.
+
+    Attributes:
+        ca: The CA certificates that verify nodes. Defaults to the system's CAs.
+        certificate: The client's certificate, which clusters require by default.
+        key: The private key of `certificate`.
     """
 
     __module__ = "kvorum"
@@ -45,13 +47,13 @@ class TLS:
 
 
 Security: TypeAlias = TLS | Path | bool | None
-"""What a client is told about TLS."""
+"""The accepted values of the client's `tls` argument."""
 
 
 class Connector:
-    """Opens streams to nodes: all connections of a client are made by one.
+    """Opens all streams of a client.
 
-    Called with an address and a method such as ``KV/Session``; raises StreamBroken.
+    Call it with an address and a method such as `KV/Session`. It raises `StreamBroken`.
     """
 
     def __init__(
@@ -61,7 +63,7 @@ class Connector:
         self._tls = tls
         self._login = login
         self._names: dict[str, tuple[str, ...]] = {}
-        """By address: names that a certificate may have in its place."""
+        """By address: other host names that the node's certificate may match."""
 
     async def __call__(self, address: str, method: str) -> Dialled:
         if self._login is None:
@@ -78,7 +80,7 @@ class Connector:
         return await self._dial(address, method, last, token)
 
     def names_of(self, address: str) -> tuple[str, ...]:
-        """Whom the certificate at an address may be for, one after the other; empty: its host."""
+        """Return the server names to try for `address`; an empty name means its own host."""
         return (*self._names.get(address, ()), "")
 
     async def _dial(self, address: str, method: str, server_name: str, token: str) -> Dialled:
@@ -86,7 +88,7 @@ class Connector:
         try:
             if self._transport == "frames":
                 return await dial(address, method, **options)
-            from kvorum_proto.wire import grpc_stream  # grpcio, which few programs need
+            from kvorum_proto.wire import grpc_stream  # optional dependency
 
             return await grpc_stream.dial(address, method, **options)
         except StreamBroken as broken:
@@ -95,11 +97,11 @@ class Connector:
             raise
 
     async def look_up(self, name: DnsName, ask: LookUp) -> Answer:
-        """Asks DNS, and remembers what the nodes are called there: their certificates may lack the
-        addresses.
+        """Resolve `name`, and record the host names to verify for its addresses.
 
-        That of the name which the user has written will do, without what SRV puts before it. DNS
-        may add names only where a CA of the user's own judges: others sign for anybody.
+        Certificates may not list IP addresses. The name that the user configured is always
+        accepted, without its SRV labels. Names from DNS responses are accepted only with a private
+        CA, because a public CA would sign an attacker's name too.
         """
         answer = await ask(name)
         written = ".".join(part for part in name.name.split(".") if part and part[0] != "_")
@@ -111,13 +113,13 @@ class Connector:
 
 
 class _OtherHost(StreamBroken):
-    """The certificate is for another host than the one that was dialled."""
+    """The certificate does not match the server name."""
 
 
 def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
-    """What a client was told about TLS, by argument or else by environment; None: to go without.
+    """Load the TLS settings from `choice` or else `environment`; return None for plaintext.
 
-    Raises InvalidRequest for files that cannot be used.
+    Raises `InvalidRequest` if a file is unusable.
     """
     match choice:
         case None:

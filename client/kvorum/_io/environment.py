@@ -1,10 +1,8 @@
-"""All that a client depends on besides its arguments and its loop: streams, DNS, random numbers, a
-clock for its leases.
+"""The injectable dependencies of a client: streams, DNS, randomness and the lease clock.
 
-A simulator that brings all of it runs the library as it is, recipes included, and one seed always
-gives the same run. That holds as long as nothing above ``pump`` takes time, random numbers or
-connections from anywhere else. Calls to single nodes (status, backup) are left out; they serve
-operators.
+A simulator that supplies them runs the unmodified library deterministically, including the recipes.
+This requires that no code above `pump` gets time, randomness or connections elsewhere. The operator
+calls to single nodes (status, backup) are exempt.
 """
 
 import dataclasses
@@ -23,32 +21,32 @@ from kvorum_proto.wire.stream import dial
 
 
 async def ask_dns(name: DnsName) -> Answer:
-    """Asks the servers of the system, or the one that the name comes with."""
-    from kvorum_proto.net.lookup import look_up  # dnspython, which few programs need
+    """Resolve `name` with the system's DNS servers, or the server that it specifies."""
+    from kvorum_proto.net.lookup import look_up  # dnspython is slow to import
 
     return await look_up(name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """Where a client gets its streams, addresses and random numbers; by default the real ones."""
+    """The dependencies of a client. The defaults are the real implementations."""
 
     connect: Connect = Stream
     dial: Dial = dial
-    """For questions to single nodes."""
+    """Opens streams for calls to single nodes."""
     look_up: LookUp = ask_dns
     randomness: random.Random = field(default_factory=random.SystemRandom)
-    """Not that of the module, whose numbers repeat in processes that were forked from one another:
-    ids that must be unique are drawn from it, too."""
+    """Unique ids come from this generator, so it must not repeat its numbers in forked processes.
+    """
     clock: Callable[[], float] = boot_time
-    """By which leases are counted, seconds. All else goes by the clock of the loop."""
+    """The clock for leases, in seconds. Everything else uses the event loop's clock."""
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""
 
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
     ) -> "Environment":
-        """The same, with streams over this transport, by TLS and after a login if there is one."""
+        """Return a copy whose streams use the given transport, TLS settings and login."""
         if transport == "frames" and tls is None and login is None:
             return self
         connector = Connector(transport, tls, login)

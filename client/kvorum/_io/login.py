@@ -1,10 +1,11 @@
-"""What a client shows on each of its connections: the token that its password was changed for.
+"""Exchange a password for the token that a client presents on every connection.
 
-One login serves all connections to all nodes, also those that a failed node makes necessary; the
-next one comes when half of the token's time is over. A connection waits only a moment for a login
-at another node, and then asks its own: a node that is dead or hangs holds up nobody else.
+One login serves all connections to all nodes, including reconnections. The token is renewed after
+half of its lifetime. A connection waits only briefly for a login at another node and then logs in
+at its own, so a dead or stalled node blocks no other connection.
 
-A client that names a user and has no token sends a claim instead (``kvorum_proto/user_claim.py``).
+A client that names a user and has no token sends a claim instead (see `user_claim.py` in
+`kvorum_proto`).
 """
 
 import asyncio
@@ -33,12 +34,12 @@ PASSWORD_FILE_VARIABLE = "KVORUM_PASSWORD_FILE"
 TOKEN_VARIABLE = "KVORUM_TOKEN"
 
 AUTH_DISABLED = "FAILED_PRECONDITION"
-"""The status of a login at a cluster that needs none."""
+"""The status of a login at a cluster with auth disabled."""
 UNIMPLEMENTED = "UNIMPLEMENTED"
 """The status of a call to a node whose release does not have the method."""
 LOGIN_SECONDS_MAX = 5.0
 ELSEWHERE_SECONDS_MAX = 0.5
-"""How long a connection waits for logins at other nodes: a few times what a check takes."""
+"""How long a connection waits for logins at other nodes: a few password checks."""
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
@@ -54,7 +55,7 @@ class Login:
         self, user: str = "", password: str | None = None, token: str = "", password_file: str = ""
     ) -> None:
         if not token.isascii():
-            raise InvalidRequest("the token has characters that are not ASCII: no node has made it")
+            raise InvalidRequest("the token has characters that are not ASCII, so it is invalid")
         self.user = as_text(user, "the name of the user")
         self.password = password and as_text(password, "the password")
         self._password_file = password_file
@@ -63,35 +64,35 @@ class Login:
         self._expects_token = password is not None
         """Whether a login at another node is worth waiting for."""
         self._logins: dict[str, asyncio.Task[str | None]] = {}
-        """By address; the first that brings a token ends the others."""
+        """The logins in flight by address. The first one that gets a token cancels the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
         """Return the token or the claim for a connection to `address`. Raise StreamBroken."""
-        patient_until = asyncio.get_running_loop().time() + ELSEWHERE_SECONDS_MAX
+        wait_until = asyncio.get_running_loop().time() + ELSEWHERE_SECONDS_MAX
         while boot_time() >= self._renew_at:
             try:
-                if (claim := await self._await_login(address, dial, patient_until)) is not None:
+                if (claim := await self._await_login(address, dial, wait_until)) is not None:
                     return claim
             except StreamBroken:
                 if boot_time() >= self._ends_at:
                     raise
-                break  # the present one is good for a while, and the next connection tries again
+                break  # the current token is still valid; the next connection retries
         return self._token
 
-    async def _await_login(self, address: str, dial: DialPlain, patient_until: float) -> str | None:
-        """Wait until a login ends or `patient_until`; return the result of the one at `address`.
+    async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
+        """Wait until a login ends or `wait_until`; return the result of the one at `address`.
 
         Raises StreamBroken if that login failed, or if any node rejected the password.
         """
-        logins = self._under_way()
-        patience = patient_until - asyncio.get_running_loop().time()
-        if address not in logins and (not logins or patience <= 0 or not self._expects_token):
+        logins = self._logins_in_flight()
+        wait_seconds = wait_until - asyncio.get_running_loop().time()
+        if address not in logins and (not logins or wait_seconds <= 0 or not self._expects_token):
             logins[address] = asyncio.ensure_future(self._log_in(address, dial))
-            logins[address].add_done_callback(_retrieve)  # who waits may have given up
+            logins[address].add_done_callback(_retrieve)  # the waiter may have been cancelled
         own = logins.get(address)
         ended, _ = await asyncio.wait(
             set(logins.values()),
-            timeout=patience if own is None else None,
+            timeout=wait_seconds if own is None else None,
             return_when=asyncio.FIRST_COMPLETED,
         )
         for task in ended:
@@ -100,8 +101,8 @@ class Login:
                 raise error
         return own.result() if own is not None and own.done() and not own.cancelled() else None
 
-    def _under_way(self) -> dict[str, "asyncio.Task[str | None]"]:
-        """Forgets the logins that have ended, or whose event loop has."""
+    def _logins_in_flight(self) -> dict[str, "asyncio.Task[str | None]"]:
+        """Return the logins in flight, dropping finished ones and those of other loops."""
         loop = asyncio.get_running_loop()
         self._logins = {
             address: task
@@ -116,9 +117,9 @@ class Login:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
                 if self.password is None:
                     # Only nodes that have this method can match a claim with a certificate.
-                    await _ask(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
+                    await _call(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
                     return claim_of(self.user)
-                answer = await self._send_password(address, dial)
+                response = await self._send_password(address, dial)
         except TimeoutError:
             raise StreamBroken("did not answer a login in time") from None
         except StreamBroken as broken:
@@ -126,10 +127,10 @@ class Login:
                 raise
             self._expects_token = False
             return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
-        self._token, self._expects_token = answer.token, True
-        self._ends_at = boot_time() + answer.seconds
-        self._renew_at = self._ends_at - answer.seconds / 2
-        for task in self._under_way().values():
+        self._token, self._expects_token = response.token, True
+        self._ends_at = boot_time() + response.seconds
+        self._renew_at = self._ends_at - response.seconds / 2
+        for task in self._logins_in_flight().values():
             if task is not asyncio.current_task():
                 task.cancel()
         return None
@@ -138,7 +139,7 @@ class Login:
         while True:
             request = LoginRequest(user=self.user, password=self.password)
             try:
-                return await _ask(address, dial, "Auth/Login", request, LoginResponse)
+                return await _call(address, dial, "Auth/Login", request, LoginResponse)
             except StreamBroken as broken:
                 # A pipe can be read only once, and opening it again would block.
                 if _is_about_password(broken) and os.path.isfile(self._password_file):
@@ -161,7 +162,7 @@ class Login:
 
 
 def _is_about_password(error: BaseException) -> bool:
-    """Whether every node would say the same; what one says about TLS has the same status."""
+    """Return whether the password was rejected. TLS errors have the same status."""
     is_refusal = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
     return is_refusal and WRONG_PASSWORD in str(error)
 
@@ -171,19 +172,19 @@ def _retrieve(task: "asyncio.Task[str | None]") -> None:
         task.exception()
 
 
-async def _ask(address: str, dial: DialPlain, method: str, request: Message, kind: type[M]) -> M:
+async def _call(address: str, dial: DialPlain, method: str, request: Message, kind: type[M]) -> M:
     stream = await dial(address, method)
     try:
         await stream.write(request.SerializeToString())
         return kind.FromString(await stream.read() or b"")
     except DecodeError:
-        raise StreamBroken("answered a login with something else") from None
+        raise StreamBroken("sent an invalid login response") from None
     finally:
         await stream.close()
 
 
 class LoggedIn:
-    """A stream that was opened with a token; `refused` is :meth:`Login.refused` for that token."""
+    """A stream that was opened with a token; `refused` is `Login.refused` for that token."""
 
     def __init__(self, stream: Dialled, refused: Callable[[], bool]) -> None:
         self._stream = stream
@@ -221,13 +222,13 @@ def login_of(
         user = None if token else environment.get(USER_VARIABLE) or None
     if token is not None:
         if user is not None or has_password:
-            raise InvalidRequest("a token is there in place of user and password: give one or two")
+            raise InvalidRequest("give either a token, or user and password, not both")
         if not token:
             raise InvalidRequest("the token is empty")
         return Login(token=token)
     if user is None:
         if has_password:
-            raise InvalidRequest("whose password is it? give user as well")
+            raise InvalidRequest("a password requires a user; give user as well")
         return None
     source = "password_file"
     if not has_password:

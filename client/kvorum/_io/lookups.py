@@ -1,8 +1,7 @@
-"""The lookups of a client: a task for each name that is due, and the answer for the directory.
+"""Run a client's DNS lookups, one task per name, and pass the results to the directory.
 
-Which names are due, and what becomes of an answer, is decided in ``_core.resolution``. What asks
-DNS is the ``look_up`` that the client was given (``environment``). Whoever waits for addresses goes
-on when ``on_answer`` is called, with those that there were before if DNS has failed.
+`_core.resolution` decides which names are due and how results are used. `on_answer` is called after
+every lookup; after a failure the previous addresses remain in use.
 """
 
 import asyncio
@@ -14,7 +13,7 @@ from kvorum_proto.net.endpoints import Answer, DnsName
 
 
 class Lookups:
-    """Of one client, on the running event loop."""
+    """The lookups of one client on the running event loop."""
 
     def __init__(
         self, directory: Directory, look_up: LookUp, on_answer: Callable[[], None]
@@ -27,7 +26,7 @@ class Lookups:
         self._is_stopped = False
 
     def begin(self) -> None:
-        """Looks up the names that are due."""
+        """Start a lookup for each name that is due."""
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):
@@ -36,7 +35,7 @@ class Lookups:
             task.add_done_callback(self._tasks.discard)
 
     async def _follow(self, name: DnsName) -> None:
-        answer = Answer(trouble="was not looked up to the end")
+        answer = Answer(trouble="lookup was interrupted")
         try:
             answer = await self._look_up(name)
         finally:
@@ -44,13 +43,13 @@ class Lookups:
             self._on_answer()
 
     async def settle(self) -> None:
-        """Looks up what is due, and waits for all answers."""
+        """Start the due lookups and wait for all lookups to finish."""
         self.begin()
         if self._tasks:
             await asyncio.wait(list(self._tasks))
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Ends all lookups and begins no more; the tasks that are still at it."""
+        """Cancel all lookups permanently, and return the tasks to wait for."""
         self._is_stopped = True
         for task in self._tasks:
             task.cancel()

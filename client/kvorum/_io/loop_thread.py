@@ -1,12 +1,12 @@
-"""The thread with an event loop in which the calls of a blocking client run.
+"""The event loop thread that runs the calls of a blocking client.
 
-A signal handler may raise in the thread that waits (Ctrl-C, an alarm, the soft time limit of a job
-queue): Python does that between any two calls, also when the answer is there. So every step of a
-Call can be repeated: who begins twice has begun once, and who waits again gets the same answer.
+A signal handler can raise in the waiting thread between any two calls, even when the result is
+ready (Ctrl-C, an alarm, a task queue's soft time limit). Every step of a `LoopCall` is therefore
+idempotent.
 
-There are no locks, because a signal handler may use the client that it has interrupted. The loop is
-told what to run by a queue and a socket of ours: asyncio's own way would swallow a TimeoutError
-that a handler raises.
+There are no locks, because a signal handler may use the client that it interrupted. Work reaches
+the loop through a private queue and socket, because `call_soon_threadsafe` would swallow a
+`TimeoutError` raised by a handler.
 """
 
 import asyncio
@@ -29,18 +29,19 @@ from kvorum._io.connections import Connections
 T = TypeVar("T")
 
 WAIT_SECONDS = 0.5
-"""No wait is longer: a signal that arrives just before one does not end it, and on Windows none
-does."""
+"""The longest single wait. A signal that arrives just before a wait does not interrupt it, and on
+Windows no signal does.
+"""
 WAKES_MAX = 4096
 
 Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """A coroutine that the loop runs on behalf of the thread that makes this object.
+    """A coroutine that the loop runs for the thread that created this object.
 
-    ``undo`` gives back what it has taken, which is nothing if it answers False, when the thread was
-    interrupted before it had the answer. What changes a Call runs in the loop.
+    If the thread is interrupted before it gets the result, `undo` releases what the coroutine
+    acquired, unless the result is False. Methods that change the state run in the loop.
     """
 
     def __init__(self, loop: "LoopThread", work: Work[T], undo: Work[object] | None = None) -> None:
@@ -49,17 +50,17 @@ class LoopCall(Generic[T]):
         self.is_over = False
         self.has_failed = False
         self.is_settled = False
-        """After ``abandon``: nothing goes on, and nothing is taken."""
+        """Set after `abandon`, once nothing is running or held."""
         self._work = work
         self._undo = undo
         self._context = contextvars.copy_context()
         self._callbacks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        """What the waiting thread shall run; None: look whether it is over."""
+        """Callbacks for the waiting thread to run. None makes it check for completion."""
         self._task: asyncio.Task[T] | None = None
         self._is_abandoned = False
 
     def begin(self) -> None:
-        """Idempotent."""
+        """Start the coroutine. Idempotent."""
         if self._task is None and not self._is_abandoned:
             self._context.run(_present.set, self)
             self._task = self._start(self._work, self._end)
@@ -75,23 +76,23 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Nobody waits for the answer any more; idempotent."""
+        """Cancel or undo the call, because its thread no longer waits. Idempotent."""
         if self._is_abandoned:
             return
         self._is_abandoned = True
         if self._task is not None and not self.is_over:
-            self._task.cancel()  # ``_end`` gives back, also when it has just ended
+            self._task.cancel()  # `_end` undoes it, even if it has just finished
         else:
-            self._give_back()
+            self._run_undo()
 
     def _end(self, task: asyncio.Task[T]) -> None:
         self.has_failed = task.cancelled() or task.exception() is not None
         self.is_over = True
         self._callbacks.put(None)
         if self._is_abandoned:
-            self._give_back()
+            self._run_undo()
 
-    def _give_back(self) -> None:
+    def _run_undo(self) -> None:
         task = self._task
         if self._undo is None or task is None or self.has_failed or task.result() is False:
             self._settle()
@@ -105,25 +106,25 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """In the waiting thread: returns when the call may be over."""
+        """In the waiting thread: run one callback, or return when the call may be finished."""
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
             if callback is None:
-                self._callbacks.put(None)  # there may be other threads
+                self._callbacks.put(None)  # other threads may be waiting too
             else:
                 callback()
 
     def wait_to_settle(self) -> None:
-        """The same for a thread that was interrupted: it runs nothing more for this call."""
+        """Wait like `run_callbacks`, but discard callbacks, because the thread was interrupted."""
         with suppress(Empty):
             self._callbacks.get(timeout=WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
-        """Has the waiting thread run something."""
+        """Schedule `callback` in the waiting thread."""
         self._callbacks.put(callback)
 
     def answer(self) -> T:
-        """What came of it, once it is over."""
+        """Return the result of the finished call, or raise its error."""
         if not self.is_over or self._task is None or self._task.cancelled():
             raise ClientClosed("the client was closed during the call")
         return self._task.result()
@@ -133,12 +134,12 @@ _present: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar("the ca
 
 
 def is_for_thread() -> bool:
-    """Whether what runs now was called without ``await``, by a thread."""
+    """Return whether the current coroutine runs on behalf of a blocking call."""
     return _present.get(None) is not None
 
 
 def current_owner() -> threading.Thread | asyncio.Task[Any]:
-    """Who has called the method that runs now, and will own what it gets: a thread or a task."""
+    """Return the thread or task that called the current method and owns what it acquires."""
     call = _present.get(None)
     if call is not None:
         return call.thread
@@ -148,8 +149,9 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """A user's function, to be run by the thread that waits for the present call. A method that
-    takes a function therefore awaits what it answers, if it can.
+    """Wrap a user's function in a coroutine that runs it in the waiting thread.
+
+    Methods that accept a function must therefore await its result if that is awaitable.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -178,9 +180,9 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 
 
 class LoopThread:
-    """A thread with an event loop, in which the calls of any number of threads run.
+    """A thread with an event loop that runs the calls of any number of threads.
 
-    ``close`` ends the asynchronous client in it.
+    The `close` argument closes the async client in that loop.
     """
 
     def __init__(self, connections: Connections, close: Callable[[], Awaitable[None]]) -> None:
@@ -189,50 +191,50 @@ class LoopThread:
         self._process = os.getpid()
         self.calls: set[asyncio.Task[Any]] = set()
         self.posted: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        """What the loop shall run when it is woken."""
+        """The callbacks that the loop runs when it is woken."""
         self._waker, self._woken = socket.socketpair()
         for end in (self._waker, self._woken):
             end.setblocking(False)
         self._closing = asyncio.Event()
         self._is_closed = False
         self._has_ended = False
-        """Not ``is_alive()``: a thread that is asked just when a signal comes seems to be dead."""
+        """Replaces `is_alive()`, which reports a live thread as dead if a signal interrupts it."""
         self._thread = threading.Thread(target=self._serve, name="kvorum client", daemon=True)
         self._thread.start()
 
-    # --- In the thread of the loop ---
+    # --- In the loop's thread ---
 
     def _serve(self) -> None:
-        async def life() -> None:
-            asyncio.get_running_loop().add_reader(self._woken, self._hear)
-            self._hear()
+        async def main() -> None:
+            asyncio.get_running_loop().add_reader(self._woken, self._run_posted)
+            self._run_posted()
             await self._closing.wait()
             await self._close_client()
-            for call in self.calls:  # they wait for something else than the cluster
+            for call in self.calls:  # these wait for something other than the cluster
                 call.cancel()
             await asyncio.gather(*self.calls, return_exceptions=True)
 
-        # On Windows the usual loop cannot wait for a socket.
+        # The default Windows loop does not support `add_reader`.
         factory = asyncio.SelectorEventLoop if sys.platform == "win32" else None
         try:
             with asyncio.Runner(loop_factory=factory) as runner:
-                runner.run(life())
+                runner.run(main())
         finally:
             self._has_ended = True
             self._waker.close()
             self._woken.close()
 
-    def _hear(self) -> None:
+    def _run_posted(self) -> None:
         with suppress(BlockingIOError):
             self._woken.recv(WAKES_MAX)
         with suppress(Empty):
             while True:
                 asyncio.get_running_loop().call_soon(self.posted.get_nowait())
 
-    # --- In others ---
+    # --- In other threads ---
 
     def close(self) -> None:
-        """Closes the client, ends all calls and then the thread; idempotent."""
+        """Close the client, end all calls and stop the thread. Idempotent."""
         self._is_closed = True
         try:
             self._end()
@@ -247,10 +249,10 @@ class LoopThread:
             self._thread.join()
 
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
-        """Runs a coroutine in the loop on behalf of this thread, and waits until it has ended.
+        """Run a coroutine in the loop and return its result.
 
-        An interrupt cancels it, undoes it if that comes too late, and waits for that, so nothing
-        goes on behind the back of the program; a second one does not wait.
+        An interrupt cancels the coroutine, or undoes it if it has finished, and waits for that so
+        that nothing continues in the background. A second interrupt does not wait.
         """
         self._check()
         call = self.call(work, undo)
@@ -260,7 +262,8 @@ class LoopThread:
         except BaseException:
             if not call.has_failed:
                 try:
-                    self.posted.put(call.abandon)  # the first call: another signal may have come
+                    # must be the first call: another signal may be pending
+                    self.posted.put(call.abandon)
                     self.wake()
                     while not (call.is_settled or self._is_gone):
                         call.wait_to_settle()
@@ -269,11 +272,11 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """To be begun by who waits for it."""
+        """Create a call without starting it."""
         return LoopCall(self, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
-        """Begins a call, unless it has begun, and returns when it is over, or the loop."""
+        """Start `call` if necessary, and wait until it finishes or the loop stops."""
         self._check()
         self._wait(call)
 
@@ -284,14 +287,12 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether this is the thread of the loop."""
+        """Whether the current thread is the loop's thread."""
         return threading.current_thread() is self._thread
 
     @property
     def _is_gone(self) -> bool:
-        """Whether the loop does nothing more: it has ended, or Python is about to, or this process
-        is a child of the one in which it runs.
-        """
+        """Whether the loop has stopped, the interpreter is exiting, or this is a forked child."""
         return self._has_ended or sys.is_finalizing() or os.getpid() != self._process
 
     def _check(self) -> None:
@@ -300,18 +301,18 @@ class LoopThread:
         if (unusable := self._connections.unusable) is not None:
             raise unusable
         if self._is_closed:
-            raise ClientClosed("the client is closed; make a new one")
+            raise ClientClosed("the client is closed; create a new one")
 
     def post(self, callback: Callable[[], object]) -> None:
-        """Has the loop run something, unless it ends before. Any thread may ask for that."""
+        """Schedule `callback` in the loop, unless the loop stops first. Thread-safe."""
         self.posted.put(callback)
         self.wake()
 
     def wake(self) -> None:
         try:
             self._waker.send(b"\0")
-        except BlockingIOError:  # it has not heard of so many others yet
+        except BlockingIOError:  # the socket is full of pending wake-ups
             pass
         except OSError:
-            if not self._is_gone:  # a signal handler has raised it
+            if not self._is_gone:  # raised by a signal handler
                 raise

@@ -1,4 +1,4 @@
-"""Calls of a client that lives in a namespace."""
+"""The caller of a client that has a namespace."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class NamespacedCaller(Caller):
-    """A Caller whose messages have keys of a namespace, which the cluster never sees like that."""
+    """A `Caller` that adds the namespace to outgoing keys and strips it from incoming ones."""
 
     def __init__(self, namespace: Bytes, *arguments: Any, **options: Any) -> None:
         self._namespace = Namespace(namespace)
@@ -48,13 +48,11 @@ class NamespacedCaller(Caller):
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queues a query; it leaves at the end of this loop pass."""
         return super().start_query(
             route, self._namespace.query(query), self._decoder(decoder), timeout
         )
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Begins a watch: one message for each of its groups."""
         reader = super().begin_watch([self._namespace.watch(create) for create in creates], now)
         reader.event_of = self._event_of
         return reader

@@ -1,11 +1,10 @@
-"""Sockets and clock for a core: the asyncio shell of the client.
+"""The asyncio shell that connects a sans-I/O core to sockets and the clock.
 
-A *core* decides what is sent where: the dispatcher for calls (``_core.dispatch``), another object
-for watches (``_core.watch_registry``). Who asks a core for something says ``flush_soon``; one
-callback at the end of the loop pass sends what the pass has gathered, so that concurrent calls
-share a frame. Each open link has one task that reads and one that writes, which only wait where a
-connection takes and gives frames without them; one timer serves a core. A pump belongs to the event
-loop it was made in.
+A core decides what to send where: `_core.dispatch` for calls and `_core.watch_registry` for
+watches. Code that changes a core calls `flush_soon`. One callback at the end of the loop iteration
+then sends everything, so concurrent calls share a frame. Each open link has a reader task and a
+writer task, which stay idle if the connection can transfer frames directly. A pump has one timer
+and belongs to the event loop that created it.
 """
 
 import asyncio
@@ -36,62 +35,64 @@ from kvorum_proto.wire.stream import StreamBroken
 WIRE_VERSION = 1
 OPENING_SECONDS = 2.0
 OUTBOX_BYTES_MAX = 4 << 20
-"""A link with more unwritten gets nothing until its node reads: what is to be sent waits in the
-core, where deadlines find it."""
+"""A link with more unwritten bytes is congested. Further requests wait in the core, where their
+deadlines are enforced.
+"""
 HEAD_START_CALLS = 128
-"""So many calls for one group do not wait for the end of the loop pass: its leader works on them
-while the program makes more. Else the two would take turns, and each be idle half of the time."""
+"""This many calls for one group are sent before the end of the loop iteration, so that the leader
+works while the program creates more. Otherwise each side would be idle half of the time.
+"""
 STALL_SECONDS = 0.25
-"""A loop that comes back so late has stood still: it had other things to do, or too many."""
+"""A callback that runs this late means that the event loop was stalled."""
 
 Frame = TypeVar("Frame", ServerFrame, WatchedFrame)
 Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=True)
 
 
 class Core(Protocol[Frame_contra]):
-    """What a pump drives. ``now`` is the time of the event loop, seconds."""
+    """The state machine that a pump drives. `now` is the event loop time in seconds."""
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
-        """The frames to write now."""
+        """Return the frames to write now."""
         ...
 
     def links_to_open(self) -> list[Link]:
-        """The endpoints to dial now; each is answered with ``opened`` or ``broken``."""
+        """Return the links to open. The pump reports each through `opened` or `broken`."""
         ...
 
     def wake_at(self) -> float | None:
-        """When ``tick`` and ``flush`` are due if nothing happens before; None = never."""
+        """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         ...
 
     def tick(self, now: float) -> None:
-        """Time has passed."""
+        """Process timeouts."""
         ...
 
     def stalled(self, since: float, now: float) -> None:
-        """Nothing could be sent or heard meanwhile, because of this program."""
+        """Handle a period in which the event loop was stalled."""
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """A node has said hello; not empty: why its stream must be dropped."""
+        """Handle a node's hello; return a reason to close the stream, or an empty string."""
         ...
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
-        """A frame came. Raises ProtocolViolation when it cannot be an answer."""
+        """Handle a frame. Raises `ProtocolViolation` if it is invalid."""
         ...
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """A stream ended, or could not be opened."""
+        """Handle a stream that ended or failed to open."""
         ...
 
     def unknown(self, reason: str) -> None:
-        """A node that has just been dialled does not know who we are, and no other would."""
+        """Handle a node's rejection of the client's credentials."""
         ...
 
 
 class FrameQueue:
-    """Frames on their way to one stream. A link with too many unwritten bytes is *congested*.
+    """The outgoing frames of one stream. Marks the link as congested when too much is queued.
 
-    They wait for a task to write them, unless there is a ``connection`` that takes them at once.
+    Frames wait for the writer task, unless `connection` can send them immediately.
     """
 
     __slots__ = ("_connection", "_frames", "_link", "_size", "_wanted")
@@ -105,10 +106,10 @@ class FrameQueue:
         link.congested = False
 
     def put(self, frame: bytes) -> None:
-        """Sends a frame, or queues it."""
+        """Send a frame, or queue it."""
         connection = self._connection
         if connection is not None and not self._frames and not connection.is_full:
-            with contextlib.suppress(StreamBroken):  # who reads will say why
+            with contextlib.suppress(StreamBroken):  # the reader reports the error
                 connection.post(frame)
             return
         self._frames.append(frame)
@@ -118,7 +119,7 @@ class FrameQueue:
             self._wanted.set_result(None)
 
     async def get(self) -> bytes:
-        """The next frame; waits for one."""
+        """Wait for the next frame and return it."""
         while not self._frames:
             self._wanted = asyncio.get_running_loop().create_future()
             await self._wanted
@@ -127,7 +128,7 @@ class FrameQueue:
         return frame
 
     def relieved(self) -> bool:
-        """Whether the link was congested and is no longer."""
+        """Clear the link's congestion if the queue has drained; return whether that happened."""
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
             return True
@@ -135,9 +136,9 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """Drives a core on the running event loop, over streams that ``connect`` opens to ``method``.
+    """Drives a core on the running event loop, over streams that `connect` opens to `method`.
 
-    ``frame`` is the type of what the nodes send. Names are looked up while the core is at work.
+    `frame` is the message type that nodes send. DNS names are resolved while the core is active.
     """
 
     def __init__(
@@ -164,42 +165,37 @@ class Pump(Generic[Frame]):
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
 
-    # --- What the client asks ---
+    # --- Client interface ---
 
     def flush_soon(self) -> None:
-        """The core may have something to send: looks at the end of this loop pass.
-
-        Raises WrongLoop on another event loop.
-        """
+        """Schedule a flush at the end of this loop iteration. Raises `WrongLoop`."""
         self.check_loop()
         if not self._flush_due:
             self._flush_due, self._flush_due_at = True, self.loop.time()
             self.loop.call_soon(self._flush)
 
     def give_head_start(self) -> None:
-        """Sends at once what has gathered, unless that was done in this loop pass: the rest makes
-        large frames.
-        """
+        """Send the queued calls now, at most once per loop iteration to keep later frames large."""
         if not (self._has_head_start or self._is_stopped):
             self._has_head_start = True
             self._send()
 
     def check_loop(self) -> None:
-        """Raises WrongLoop when another event loop runs than that of the pump.
+        """Raise `WrongLoop` if the running event loop is not the pump's.
 
-        Asking asyncio for it takes a system call. A thread runs one loop at a time, so mostly it is
-        enough that ours runs, and in this thread.
+        `get_running_loop` costs a system call. A thread runs one loop at a time, so it is usually
+        enough to check that the pump's loop is running in this thread.
         """
         if get_ident() != self._thread or not self.loop.is_running():
             if asyncio.get_running_loop() is not self.loop:
                 raise WrongLoop(
-                    "this client lives on another event loop, which is not closed; make one for "
-                    "each loop"
+                    "this client is bound to another event loop, which is not closed; create one "
+                    "client for each loop"
                 )
             self._thread = get_ident()
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Ends all streams and opens no more; the tasks that are still at it."""
+        """Cancel all streams permanently, and return the tasks to wait for."""
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -207,15 +203,15 @@ class Pump(Generic[Frame]):
             task.cancel()
         return list(self._tasks)
 
-    # --- The loop ---
+    # --- Event loop callbacks ---
 
     def _flush(self) -> None:
-        """Sends everything that may leave, opens and ends streams, sets the timer."""
+        """Send the pending frames, open and close streams, and set the timer."""
         self._flush_due = self._has_head_start = False
         if self._is_stopped:
             return
         core = self._core
-        self._look_at_clock(self._flush_due_at)
+        self._check_for_stall(self._flush_due_at)
         self._send()
         for task, link in self._tasks.items():
             if link.unwanted:
@@ -246,12 +242,12 @@ class Pump(Generic[Frame]):
 
     def _wake(self) -> None:
         self._timer = None
-        self._look_at_clock(self._timer_at)
+        self._check_for_stall(self._timer_at)
         self._core.tick(self.loop.time())
         self._flush()
 
-    def _look_at_clock(self, due_at: float) -> None:
-        """Tells the core when the loop has not run for long, though something was due."""
+    def _check_for_stall(self, due_at: float) -> None:
+        """Notify the core if a callback that was due at `due_at` ran much too late."""
         now, since = self.loop.time(), max(due_at, self._ran_at)
         self._ran_at = now
         if now - since > STALL_SECONDS:
@@ -260,15 +256,15 @@ class Pump(Generic[Frame]):
     # --- One link ---
 
     async def _serve(self, link: Link) -> None:
-        """Opens a stream and lives with it until it breaks; always reports back."""
-        reason = "the client gave up the stream"
-        is_unknown = False
+        """Open a stream and read it until it breaks; always report the end to the core."""
+        reason = "the client closed the stream"
+        is_unauthenticated = False
         stream = self._connect(link.address, self._method)
         connection: Connection | None = None
         writer: asyncio.Task[None] | None = None
         try:
             async with asyncio.timeout(OPENING_SECONDS):
-                # Names no cluster: the core compares that of the node before it sends anything.
+                # The hello has no cluster id; the core checks the node's before sending requests.
                 hello = ClientHello(wire_version=WIRE_VERSION)
                 await stream.write(ClientFrame(hello=hello).SerializeToString())
                 first = self._frame.FromString(await stream.read())
@@ -282,12 +278,12 @@ class Pump(Generic[Frame]):
             writer = self.loop.create_task(self._write(stream, outbox))
             self.flush_soon()
             if connection is not None:
-                connection.deliver_to(partial(self._take, link))
+                connection.deliver_to(partial(self._receive, link))
             while True:
-                self._take(link, await stream.read())
+                self._receive(link, await stream.read())
         except StreamBroken as broken:
             reason = explain(broken)
-            is_unknown = broken.status == UNAUTHENTICATED
+            is_unauthenticated = broken.status == UNAUTHENTICATED
         except TimeoutError:
             reason = f"did not say hello within {OPENING_SECONDS:g} s"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:
@@ -295,23 +291,23 @@ class Pump(Generic[Frame]):
         finally:
             if connection is not None:
                 connection.deliver_to(None)
-            if not self.loop.is_closed():  # else it ended without cancelling this task
+            if not self.loop.is_closed():  # a closed loop never cancelled this task
                 if link.state in (LinkState.OPENING, LinkState.READY):
                     self._core.broken(link, reason, self.loop.time())
-                if is_unknown:
+                if is_unauthenticated:
                     self._core.unknown(reason)
                 self.flush_soon()
                 if writer is not None:
                     writer.cancel()
                 await stream.close()
 
-    def _take(self, link: Link, data: bytes) -> None:
-        """Hands a frame to the core."""
+    def _receive(self, link: Link, data: bytes) -> None:
+        """Pass a received frame to the core."""
         self._core.received(link, self._frame.FromString(data), self.loop.time())
         self.flush_soon()
 
     async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
-        """Writes frames until the stream breaks; the reader then says why."""
+        """Write frames until the stream breaks. The reader reports the error."""
         with contextlib.suppress(StreamBroken):
             while True:
                 await stream.write(await outbox.get())

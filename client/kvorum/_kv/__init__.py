@@ -1,1 +1,1 @@
-"""Keys, watches and leases: what recipes and transactions are made of."""
+"""Keys, watches and leases, on which recipes and transactions are built."""

@@ -1,7 +1,7 @@
-"""The methods on keys: reading, writing, watching.
+"""The methods that read, write and watch keys.
 
-Reads are linearizable unless their caller allows staleness; then any replica may answer that is
-fresh enough, and the leaders have less to do.
+Reads are linearizable unless the caller allows staleness. Any sufficiently fresh replica can serve
+a stale read, which takes load off the leaders.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
 
 
 class KeyValue:
-    """The methods on keys, which AsyncClient offers its users and RecipeClient the recipes."""
+    """Key-value methods, shared by `AsyncClient` and `RecipeClient`."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -77,10 +77,30 @@ class KeyValue:
         previous: bool = False,
         timeout: float | None = None,
     ) -> PutResult:
-        """Stores a value. ``previous``: the result brings the item that was replaced.
+        """Store a value under a key.
 
-        With a ``lease`` the key goes when that ends; with a ``ttl``, after so many seconds. Without
-        them it stays, whatever it had before. Raises LeaseNotFound, LeaseLost.
+        Without `lease` or `ttl` the key does not expire, even if it had a lease before.
+
+        Args:
+            key: The key.
+            value: The value.
+            lease: A `Lease` or a lease id. The key is deleted when the lease expires or is revoked.
+            ttl: Delete the key after this many seconds. Cannot be combined with `lease`.
+            previous: Include the replaced item in the result.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The revision of the write and, if requested, the replaced item.
+
+        Raises:
+            LeaseNotFound: The lease does not exist.
+            LeaseLost: The `Lease` has been lost.
+
+        Example::
+
+            await kv.put("color", "red")
+            result = await kv.put("color", "blue", previous=True)
+            assert result.previous.value == b"red"
         """
         self._caller.dispatcher.pending.check_room()
         batch = CommandBatch()
@@ -98,12 +118,25 @@ class KeyValue:
     async def put_many(
         self, items: Mapping[str, Bytes] | Mapping[bytes, Bytes], *, timeout: float | None = None
     ) -> dict[bytes, PutResult]:
-        """Stores many values, each a write of its own: not atomic and in no order, but together.
+        """Store many values concurrently. The writes are neither atomic nor ordered.
 
-        If some writes fail, the error is raised after all have finished. It is UnknownOutcome if a
-        partition was unavailable and other values were stored. More than 16,384 values are written
-        in steps of that size: ``timeout`` applies to each step, and an error ends the call after
-        its step.
+        If some writes fail, the error is raised after all have finished. More than 16,384 values
+        are written in steps of that size, and an error ends the call after its step.
+
+        Args:
+            items: The values by key.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            The result of each write, by key.
+
+        Raises:
+            UnknownOutcome: A partition was unavailable, and other values were stored.
+
+        Example::
+
+            results = await kv.put_many({"a": "1", "b": "2"})
+            assert set(results) == {b"a", b"b"}
         """
         values = {as_key(key): as_bytes(value, "value") for key, value in items.items()}
         table = await self._caller.table("put", timeout)
@@ -120,7 +153,21 @@ class KeyValue:
     async def delete(
         self, key: Bytes, *, previous: bool = False, timeout: float | None = None
     ) -> DeleteResult:
-        """Deletes a key; an absent one is no error. ``previous``: the result brings the item."""
+        """Delete a key. Deleting an absent key is not an error.
+
+        Args:
+            key: The key.
+            previous: Include the deleted item in the result.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            Whether the key existed, the revision and, if requested, the deleted item.
+
+        Example::
+
+            await kv.put("color", "red")
+            assert (await kv.delete("color")).deleted
+        """
         self._caller.dispatcher.pending.check_room()
         batch = CommandBatch()
         message = batch.submissions.add().delete
@@ -138,20 +185,38 @@ class KeyValue:
         atomic: bool = False,
         timeout: float | None = None,
     ) -> DeleteRangeResult:
-        """Deletes the keys of [start, end), or all with a prefix; ``timeout`` is for each step.
+        """Delete the keys in a range. Without arguments, delete all keys.
 
-        A large range goes in steps, each atomic, in all its partitions at once; ``atomic=True``
-        insists on a single step, and raises RangeTooLarge when that cannot be, SeveralPartitions.
-        From several partitions the result has no revision: it is 0. After an error some steps may
-        have been done: repeat the call. The error is UnknownOutcome if a partition was unavailable
-        and other steps succeeded.
+        A large range is deleted in atomic steps, concurrently in all its partitions. After an
+        error, some steps may have been applied; retry the call.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            previous: Include the deleted items in the result.
+            atomic: Delete the whole range in a single step, or fail.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            The number of deleted keys. The revision is 0 if the range spans partitions.
+
+        Raises:
+            RangeTooLarge: `atomic` is set and the range has too many keys for one step.
+            SeveralPartitions: `atomic` is set and the range spans partitions.
+            UnknownOutcome: A partition was unavailable, and other steps succeeded.
+
+        Example::
+
+            await kv.put_many({"cache/1": "a", "cache/2": "b"})
+            assert (await kv.delete_range(prefix="cache/")).deleted == 2
         """
         key, range_end = range_of(start, end, prefix)
         table = await self._caller.table("delete_range", timeout)
         positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
         is_spread = len(positions) > 1
         if atomic and is_spread:
-            raise SeveralPartitions("the range lies in several partitions: give its keys one {tag}")
+            raise SeveralPartitions("the range spans several partitions: give its keys one {tag}")
         deleted, revision = 0, 0
         items: list[Item] = []
         while positions:
@@ -163,13 +228,13 @@ class KeyValue:
                 message.previous, message.atomic = previous, atomic
                 route = self._caller.dispatcher.route(group)
                 calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
-            answers = await self._caller.finish_all(calls, has_written=deleted > 0)
-            for answer in answers:
+            responses = await self._caller.finish_all(calls, has_written=deleted > 0)
+            for answer in responses:
                 deleted, revision = deleted + answer.deleted, answer.revision
                 items += map(item_of, answer.previous)
             positions = {
                 group: answer.next_key
-                for group, answer in zip(positions, answers, strict=True)
+                for group, answer in zip(positions, responses, strict=True)
                 if answer.next_key
             }
         items.sort(key=lambda item: item.key)
@@ -183,10 +248,20 @@ class KeyValue:
         expected: Item | Bytes | None,
         timeout: float | None = None,
     ) -> PutResult:
-        """Stores a value if the key is as expected; else raises Conflict with the current item.
+        """Store a value only if the key is in the expected state.
 
-        ``expected`` is an Item (nothing was written since it was read), a value (the key has it
-        now, whoever wrote it), or None (the key is absent).
+        Args:
+            key: The key.
+            value: The new value.
+            expected: An `Item` (the key was not written since that read), a value (the key
+                currently has that value), or None (the key is absent).
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            Conflict: The key is not in the expected state. `Conflict.current` is its item.
 
         Example::
 
@@ -216,10 +291,27 @@ class KeyValue:
         maximum: int | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Adds to the decimal integer under a key (absent = 0) and answers the sum.
+        """Atomically add to the decimal integer stored under a key.
 
-        Raises NotAnInteger for another value, and OutOfBounds, leaving the value as it is, when the
-        sum would be below ``minimum``, above ``maximum`` or more than a signed 64-bit integer.
+        Args:
+            key: The key. An absent key counts as 0.
+            by: The number to add; may be negative.
+            minimum: The lowest allowed result.
+            maximum: The highest allowed result.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The new value.
+
+        Raises:
+            NotAnInteger: The stored value is not a decimal integer.
+            OutOfBounds: The sum would exceed the bounds or the signed 64-bit range. The value is
+                unchanged.
+
+        Example::
+
+            assert await kv.increment("visits") == 1
+            assert await kv.increment("visits", by=10) == 11
         """
         self._caller.dispatcher.pending.check_room()
         batch = CommandBatch()
@@ -235,15 +327,28 @@ class KeyValue:
         otherwise: Iterable[Operation] = (),
         timeout: float | None = None,
     ) -> TxnResult:
-        """If all compares hold, does ``then``, else ``otherwise``, in one atomic step.
+        """Evaluate conditions and run one of two lists of operations, in one atomic step.
 
-        All keys must lie in one partition (share a ``{tag}``), else SeveralPartitions: for these
-        there is ``transaction``, as for more than 128 operations (LimitExceeded). Raises what its
-        operations raise; then none of them was done.
+        All keys must be in one partition; give them a common `{tag}`. Use `transaction` for keys in
+        several partitions or for more than 128 operations. If an operation fails, its error is
+        raised and no operation is applied.
 
-        The results share a limit of 1 MiB and 1000 items. A Scan that reaches it sets ``more``. A
-        Get that exceeds it raises LimitExceeded; below feature level 5 the client reads that value
-        from the history instead.
+        The results share a limit of 1 MiB and 1000 items. A `Scan` that reaches it sets `more`. A
+        `Get` that exceeds it raises `LimitExceeded`; below feature level 5 the client reads that
+        value from the history instead.
+
+        Args:
+            when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.
+            then: The operations to run if all conditions hold.
+            otherwise: The operations to run if any condition fails.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The branch that ran and the results of its operations.
+
+        Raises:
+            SeveralPartitions: The keys are in more than one partition.
+            LimitExceeded: There are too many operations, or the results are too large.
 
         Example::
 
@@ -270,7 +375,7 @@ class KeyValue:
         except LimitExceeded as error:
             if not any(option in str(error) for option in TXN_ONLY_LIMITS):
                 raise
-            raise LimitExceeded(f"{error}; kv.transaction() takes more") from None
+            raise LimitExceeded(f"{error}; kv.transaction() has a higher limit") from None
         await complete_reads(self._caller, route, submission.txn, response, deadline=deadline)
         return txn_result(response, txn)
 
@@ -284,10 +389,29 @@ class KeyValue:
         max_staleness: float | None = None,
         timeout: float | None = None,
     ) -> Item | None:
-        """The item under a key, None when it is absent.
+        """Read one key.
 
-        ``revision``: as it was then; raises Compacted or FutureRevision. ``max_staleness``: any
-        replica that is at most so many seconds behind may answer, 0 = however far behind it is.
+        Args:
+            key: The key.
+            revision: Read the key as of this revision; 0 reads the latest.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The item, or None if the key is absent.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRevision: `revision` does not exist yet.
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            first = await kv.put("color", "red")
+            await kv.put("color", "blue")
+            assert (await kv.get("color")).value == b"blue"
+            assert (await kv.get("color", revision=first.revision)).value == b"red"
         """
         self._caller.dispatcher.pending.check_room()
         query = Query()
@@ -310,19 +434,38 @@ class KeyValue:
         max_staleness: float | None = None,
         timeout: float | None = None,
     ) -> dict[bytes, Item | None]:
-        """Many keys at once; each read is linearizable, but they are no snapshot together.
+        """Read many keys concurrently.
 
-        More than 16,384 go in steps of so many, and ``timeout`` is for each step.
+        The reads are independent and do not form a snapshot. More than 16,384 keys are read in
+        steps of that size.
+
+        Args:
+            keys: The keys.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            The item for each key, or None for an absent key.
+
+        Raises:
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            await kv.put("a", "1")
+            items = await kv.get_many(["a", "b"])
+            assert items[b"a"].value == b"1" and items[b"b"] is None
         """
         names = list(dict.fromkeys(map(as_key, keys)))
-        question, stale = Query(), max_staleness is not None
+        template, stale = Query(), max_staleness is not None
         if max_staleness is not None:
-            _allow_staleness(question, max_staleness)
+            _allow_staleness(template, max_staleness)
         table = await self._caller.table("get", timeout)
 
         def start(name: bytes) -> Pending[Item | None]:
             query = Query()
-            query.CopyFrom(question)
+            query.CopyFrom(template)
             query.get.key = name
             return self._caller.start_query(
                 self._caller.route(table, name, stale=stale), query, GET, timeout
@@ -345,13 +488,31 @@ class KeyValue:
         page_size: int = 1000,
         timeout: float | None = None,
     ) -> AsyncIterator[Item]:
-        """The items of [start, end), or all with a prefix, or all, in the order of their keys.
+        """Iterate over the items of a range in key order.
 
-        Read page by page as you iterate, all pages at the revision of the first one: it shows one
-        moment of each partition however long it takes, and raises Compacted when that is not kept
-        any more. Moments of different partitions lie close together and are not the same. ``limit``
-        0 = no limit; ``timeout`` is for each page. ``revision``: as it was then, of a range in one
-        partition.
+        Pages are fetched during iteration, all at the revision of the first page, so the scan sees
+        a snapshot of each partition. The snapshots of different partitions are taken close
+        together, but not at the same instant.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            limit: The maximum number of items; 0 means no limit.
+            reverse: Iterate in descending key order.
+            keys_only: Omit the values.
+            revision: Read as of this revision; 0 reads the latest.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            page_size: The maximum number of items per request.
+            timeout: The deadline for each page, in seconds.
+
+        Returns:
+            An iterator over the items.
+
+        Raises:
+            Compacted: The scan's revision has been compacted.
+            SeveralPartitions: `revision` is given and the range spans partitions.
 
         Example::
 
@@ -374,7 +535,7 @@ class KeyValue:
             groups = table.groups_of_range(key, range_end)
             if revision and len(groups) > 1:
                 raise SeveralPartitions(
-                    "the range lies in several partitions, whose revisions differ: give its keys "
+                    "the range spans several partitions, whose revisions differ: give its keys "
                     "one {tag}, or leave out the revision"
                 )
 
@@ -401,10 +562,29 @@ class KeyValue:
         max_staleness: float | None = None,
         timeout: float | None = None,
     ) -> int:
-        """How many keys there are in [start, end), with a prefix, or at all.
+        """Count the keys in a range. Without arguments, count all keys.
 
-        Each partition counts at a moment of its own. That takes its node about 3 µs a key, in
-        slices between other work. The count of all keys is free, once a node has been asked for it.
+        Each partition counts at its own revision. Counting costs a node about 3 µs per key,
+        interleaved with other work. After the first request, the count of all keys is free.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The number of keys.
+
+        Raises:
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            await kv.put_many({"user/1": "Ada", "user/2": "Grace"})
+            assert await kv.count(prefix="user/") == 2
         """
         key, range_end = range_of(start, end, prefix)
         query = Query()
@@ -431,14 +611,27 @@ class KeyValue:
         only: Literal["put", "delete"] | None = None,
         timeout: float | None = None,
     ) -> Watch:
-        """The changes of a key, of all keys with a prefix, of [start, end), or of all: each once,
-        in order, for as long as you iterate.
+        """Watch a key or a range for changes. Without arguments, watch all keys.
 
-        It begins after everything that was acknowledged before you enter it or ask for the first
-        event; with ``from_revision`` it begins there, however long ago, or where an earlier watch
-        was (:attr:`Watch.places`). ``previous``: events bring the item that was there before,
-        unless that is compacted. ``only`` leaves out the other kind. ``timeout`` is for the
-        beginning: what follows may take as long as it takes.
+        The watch delivers each change once, in order. By default it starts after all writes that
+        were acknowledged before it is entered or first read.
+
+        Args:
+            key: A single key to watch, instead of a range.
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            from_revision: Start at this revision, or resume from an earlier `Watch.places`.
+            previous: Include the previous item in each event, unless it is compacted.
+            only: Deliver only `"put"` or only `"delete"` events.
+            timeout: The deadline for starting the watch, in seconds. It does not limit the wait for
+                events.
+
+        Returns:
+            A `Watch` to enter with `async with` and iterate over.
+
+        Raises:
+            InvalidRequest: Both a key and a range are given, or `only` is invalid.
 
         Example::
 
@@ -458,38 +651,87 @@ class KeyValue:
             raise InvalidRequest("give either a key or a range, not both")
         if only not in (None, "put", "delete"):
             raise InvalidRequest(f'only is {only!r}; it must be "put" or "delete"')
-        wanted = WatchCreate(
+        request = WatchCreate(
             key=first,
             range_end=range_end,
             previous=previous,
             without_puts=only == "delete",
             without_deletes=only == "put",
         )
-        return Watch(self._caller, wanted, from_revision, timeout)
+        return Watch(self._caller, request, from_revision, timeout)
 
-    # --- Fields for the compares of a txn ---
+    # --- Fields for txn conditions ---
 
     @staticmethod
     def value(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """The value of a key, to compare: ``kv.value("a") == "1"``; false while the key is absent.
+        """Select a key's value for a txn condition. The condition is false if the key is absent.
 
-        With ``end`` the compare must hold for every key of [key, end).
+        Args:
+            key: The key.
+            end: Require the condition for every key in `[key, end)`.
+
+        Returns:
+            A `Field` to compare with `str` or `bytes`.
+
+        Example::
+
+            await kv.put("state", "new")
+            assert (await kv.txn(when=[kv.value("state") == "new"])).succeeded
         """
         return Field("value", key, end)
 
     @staticmethod
     def version(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """The number of writes since creation, to compare: ``== 0`` means absent."""
+        """Select a key's number of writes for a txn condition. An absent key has version 0.
+
+        Args:
+            key: The key.
+            end: Require the condition for every key in `[key, end)`.
+
+        Returns:
+            A `Field` to compare with an integer.
+
+        Example::
+
+            result = await kv.txn(when=[kv.version("a") == 0], then=[Put("a", "1")])
+            assert result.succeeded
+        """
         return Field("version", key, end)
 
     @staticmethod
     def create_revision(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """The revision of the first write, to compare; 0 when absent."""
+        """Select the revision that created a key for a txn condition; 0 if the key is absent.
+
+        Args:
+            key: The key.
+            end: Require the condition for every key in `[key, end)`.
+
+        Returns:
+            A `Field` to compare with an integer.
+
+        Example::
+
+            created = await kv.put("a", "1")
+            assert (await kv.txn(when=[kv.create_revision("a") == created.revision])).succeeded
+        """
         return Field("create_revision", key, end)
 
     @staticmethod
     def mod_revision(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """The revision of the last write, to compare; 0 when absent."""
+        """Select the revision of a key's last write for a txn condition; 0 if the key is absent.
+
+        Args:
+            key: The key.
+            end: Require the condition for every key in `[key, end)`.
+
+        Returns:
+            A `Field` to compare with an integer.
+
+        Example::
+
+            written = await kv.put("a", "1")
+            assert (await kv.txn(when=[kv.mod_revision("a") == written.revision])).succeeded
+        """
         return Field("mod_revision", key, end)
 
 
@@ -501,7 +743,7 @@ def _allow_staleness(query: Query, seconds: float) -> None:
 
 
 def is_still(key: bytes, item: Item | None) -> Compare:
-    """Nothing was written since the item was read."""
+    """Return the condition that `key` was not written since `item` was read."""
     if item is None:
         return Field("version", key) == 0
     return Field("mod_revision", key) == item.mod_revision
@@ -516,7 +758,7 @@ async def exchange(
     *,
     keep_lease: bool = False,
 ) -> int:
-    """Writes a value under a condition and answers the revision; else raises Conflict."""
+    """Write `value` if `condition` holds and return the revision; otherwise raise `Conflict`."""
     batch = CommandBatch()
     message = batch.submissions.add().txn
     message.compares.append(condition.message)

@@ -1,8 +1,8 @@
-"""Leases as users have them: what belongs to a living process goes when it dies.
+"""Leases that the client renews automatically.
 
-A :class:`Lease` is one id in as many groups as it has keys in: each group grants it at its first
-use there. All parts are renewed by themselves; when one of them is lost, the lease is lost as a
-whole and the others are revoked, so that nobody has to think about parts.
+A `Lease` uses one id in every group that holds one of its keys; each group grants its part on first
+use. If one part is lost, the whole lease is lost and the other parts are revoked, so users never
+see the parts.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from kvorum_proto.command_pb2 import CommandBatch
 
 
 class Lease:
-    """A promise to be alive, renewed by itself: keys that are put with it go when it ends.
+    """An automatically renewed lease. Its keys are deleted when it ends.
 
-    Made by :meth:`AsyncClient.lease` and entered with ``async with``. ``lost`` is an event that is
-    set when the lease could not be kept; the ``async with`` then ends with LeaseLost, and with
-    ``cancel_on_loss`` its body is interrupted at once.
+    Created by `AsyncClient.lease`; do not construct it directly. Enter it with `async with`. If the
+    lease cannot be renewed, `lost` is set and the block raises `LeaseLost` on exit. With
+    `cancel_on_loss`, the block is also cancelled immediately.
 
     Example::
 
@@ -40,11 +40,13 @@ class Lease:
         self._leases = leases
         self._ttl_ms = as_ttl_ms(ttl)
         self._guard = LossGuard(LeaseLost, "the lease", cancel=cancel_on_loss)
-        self._reentry = ReentryCheck("the lease is entered already; make one for each body")
+        self._reentry = ReentryCheck(
+            "the lease is entered already; create one for each 'async with'"
+        )
         self._granting = asyncio.Lock()
         self._parts: dict[int, KeptAliveLease] = {}
-        self._doubtful: set[int] = set()
-        """Groups that may have granted the lease, and whose answer is lost."""
+        self._unconfirmed: set[int] = set()
+        """Groups that may have granted the lease, but whose response was lost."""
         self._is_open = False
         self._id = 0
 
@@ -54,7 +56,7 @@ class Lease:
 
     @property
     def id(self) -> int:
-        """The id that items name in ``lease``; 0 before the lease is entered."""
+        """The id of the lease, as in `Item.lease`; 0 before the lease is entered."""
         return self._id
 
     def __index__(self) -> int:
@@ -62,12 +64,12 @@ class Lease:
 
     @property
     def ttl(self) -> float:
-        """How long the lease outlives its client, seconds."""
+        """The time to live in seconds: how long the lease survives without renewal."""
         return self._ttl_ms / 1000
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the lease is lost."""
+        """An event that is set when the lease is lost."""
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
@@ -100,43 +102,49 @@ class Lease:
             raise failure from error
 
     async def revoke(self) -> None:
-        """Ends the lease now, and its keys with it; idempotent."""
+        """Revoke the lease now and delete its keys. Idempotent.
+
+        Example::
+
+            async with kv.lease() as lease:
+                await kv.put("worker/1", "busy", lease=lease)
+                await lease.revoke()
+                assert await kv.get("worker/1") is None
+        """
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Nothing can be put with the lease any more; the parts that are to be given up."""
+        """Close the lease for further puts, and return the parts to revoke."""
         self._is_open = False
-        while self._doubtful:
-            self._leases.revoke(self._doubtful.pop(), self._id)
+        while self._unconfirmed:
+            self._leases.revoke(self._unconfirmed.pop(), self._id)
         parts, self._parts = self._parts, {}
         return list(parts.values())
 
     async def _grant_in(self, group: int) -> int:
-        """The id, once the group knows the lease; a put there may name it then.
+        """Grant the lease in `group` if necessary, and return its id.
 
-        Raises LeaseLost when the lease is lost, InvalidRequest outside of its ``async with``.
+        Raises `LeaseLost` if the lease is lost, and `InvalidRequest` outside its `async with`.
         """
         if group not in self._parts:
             async with self._granting:
                 if group not in self._parts and self._is_open:
-                    await self._begin_part(group)
+                    await self._grant_part(group)
         if self.lost.is_set():
             raise self._guard.failure()
         if not self._is_open:
-            raise InvalidRequest("the lease is not open; use it inside of its 'async with'")
+            raise InvalidRequest("the lease is not open; use it inside its 'async with' block")
         return self._id
 
-    async def _begin_part(self, group: int) -> None:
-        """Begins a part. One that is there already was granted by an attempt whose answer is lost:
-        it is renewed.
-        """
+    async def _grant_part(self, group: int) -> None:
+        """Grant the lease in `group` and start renewing it."""
         caller, leases = self._leases.caller, self._leases
         route = caller.dispatcher.route(group)
         granting, renewing = CommandBatch(), CommandBatch()
         grant = granting.submissions.add().lease_grant
         grant.lease, grant.ttl_ms = self._id, self._ttl_ms
         renewing.submissions.add().lease_keep_alive.leases.append(self._id)
-        self._doubtful.add(group)
+        self._unconfirmed.add(group)
         is_granted = False
         try:
             while not is_granted:
@@ -145,6 +153,7 @@ class Lease:
                     await caller.command(route, granting, LEASE_GRANT, None)
                     is_granted = True
                 except LeaseExists:
+                    # An earlier attempt succeeded, but its response was lost.
                     since = leases.now()
                     renewal = caller.start_urgent(route, renewing, LEASE_KEEP_ALIVE, None)
                     (ttl_ms,) = await caller.finish(renewal)
@@ -154,24 +163,27 @@ class Lease:
                 leases.revoke(group, self._id)
         if not self._is_open:
             return
-        self._doubtful.remove(group)
+        self._unconfirmed.remove(group)
         self._parts[group] = leases.keep(
             group, self._id, ttl=self.ttl, since=since, ended=self._part_ended
         )
 
     def _loss(self) -> str:
-        """Why the lease is lost, although nobody has said so; empty: it is not."""
+        """Return why the lease has expired by the local clock, or an empty string."""
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
         return next(filter(None, overdue), "")
 
     def _part_ended(self, reason: str) -> None:
-        """One part is lost, and with it the lease."""
+        """End the whole lease, because one part was lost."""
         self._leases.drop(self._end())
         self._guard.lose(reason)
 
 
 class BlockingLease(BlockingContext[Lease]):
-    """A Lease for threads; see there."""
+    """Blocking version of `Lease`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -185,16 +197,14 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Has a group grant the lease that is about to be named there. One that is given by its number
-    its caller has granted.
-    """
+    """Grant a `Lease` in `group` before its use there. A plain id is already granted."""
     original = asynchronous(lease)
     if isinstance(original, Lease):
         await original._grant_in(group)
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """The same for every lease that a txn names."""
+    """Call `grant_in` for every lease that `txn` uses."""
     for operation in (*txn.then, *txn.otherwise):
         match operation:
             case Txn():

@@ -1,6 +1,4 @@
-"""Leases by their number, as methods of AsyncClient: for programs that renew by themselves, and for
-people.
-"""
+"""Methods that manage leases by id, for operators and for programs that renew manually."""
 
 import asyncio
 from collections.abc import Collection, Sequence
@@ -29,8 +27,8 @@ class LeaseMethods(KeyValue):
 
         Args:
             ttl: The time to live in seconds.
-            lease: The id, or 0 for a random one. Choose an id below 2**53; see `keep_alive`.
-            timeout: The deadline in seconds.
+            lease: The id, or 0 for a random one. Choose an id below `2**53`; see `keep_alive`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
             The id of the lease.
@@ -39,6 +37,12 @@ class LeaseMethods(KeyValue):
             LeaseExists: The id is in use.
             UnknownOutcome: Some partitions may have granted the lease. Grant one with another id;
                 this one expires after `ttl`.
+
+        Example::
+
+            lease = await kv.grant_lease(ttl=10)
+            await kv.put("worker/1", "busy", lease=lease)
+            assert (await kv.get("worker/1")).lease == lease
         """
         command = Submission()
         command.lease_grant.lease = lease = as_int64(lease, "lease") or _new_id(self._caller)
@@ -56,19 +60,25 @@ class LeaseMethods(KeyValue):
     async def keep_alive(self, lease: int, *, timeout: float | None = None) -> float:
         """Renew a lease once.
 
-        If the lease has ended in one partition, it is revoked in the others. Ids from 2**53 on are
-        exempt: `lease` and the locks use them, and grant them only in the partitions that need them.
+        If the lease has ended in one partition, it is revoked in the others. Ids of `2**53` and
+        above are exempt: `lease` and the locks use them, and grant them only in the partitions that
+        need them.
 
         Args:
             lease: The id of the lease.
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of seconds for which the lease lives from now.
+            The number of seconds until the lease expires.
 
         Raises:
             LeaseNotFound: The lease has expired or was revoked.
             UnknownOutcome: Some partitions did not confirm the renewal. Retry the call.
+
+        Example::
+
+            lease = await kv.grant_lease(ttl=10)
+            assert await kv.keep_alive(lease) == 10
         """
         command = Submission()
         command.lease_keep_alive.leases.append(as_int64(lease, "lease"))
@@ -82,23 +92,29 @@ class LeaseMethods(KeyValue):
             error = first_error(errors)
             raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error
         if not renewed:
-            raise LeaseNotFound(f"there is no lease {lease}; it was revoked or its time is over")
+            raise LeaseNotFound(f"there is no lease {lease}; it has expired or was revoked")
         return min(renewed.values()) / 1000
 
     async def revoke_lease(self, lease: int, *, timeout: float | None = None) -> int:
-        """End a lease and delete its keys.
+        """Revoke a lease and delete its keys.
 
         Args:
             lease: The id of the lease.
-            timeout: The deadline in seconds.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of keys that were deleted immediately. A lease with thousands of keys needs a
-            moment longer to delete the rest.
+            The number of keys that were deleted immediately. If the lease has thousands of keys,
+            the rest are deleted shortly afterwards.
 
         Raises:
             LeaseNotFound: No partition has the lease.
             UnknownOutcome: The lease may have ended in some partitions only. Retry the call.
+
+        Example::
+
+            lease = await kv.grant_lease(ttl=10)
+            await kv.put("worker/1", "busy", lease=lease)
+            assert await kv.revoke_lease(lease) == 1
         """
         command = Submission()
         command.lease_revoke.lease = as_int64(lease, "lease")
@@ -111,10 +127,24 @@ class LeaseMethods(KeyValue):
         return sum(deleted.values())
 
     async def lease_info(self, lease: int, *, timeout: float | None = None) -> LeaseInfo | None:
-        """What the cluster knows of a lease, its keys included; None when there is none."""
+        """Return the state of a lease, including its keys.
+
+        Args:
+            lease: The id of the lease.
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The state of the lease, or None if it does not exist.
+
+        Example::
+
+            lease = await kv.grant_lease(ttl=10)
+            await kv.put("worker/1", "busy", lease=lease)
+            assert (await kv.lease_info(lease)).keys == (b"worker/1",)
+        """
         table = await self._caller.table("lease", timeout)
         parts = [await self._lease_info_in_group(lease, group, timeout) for group in table.groups]
-        info = _as_one([part for part in parts if part is not None])
+        info = _merge_parts([part for part in parts if part is not None])
         if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
             return replace(info, ending=True)  # it has ended in some partitions
         return info
@@ -122,7 +152,7 @@ class LeaseMethods(KeyValue):
     async def _lease_info_in_group(
         self, lease: int, group: int, timeout: float | None
     ) -> LeaseInfo | None:
-        """What one group knows of a lease, with its keys from all pages."""
+        """Return the state of a lease in one group, with the keys from all pages."""
         route = self._caller.dispatcher.route(group)
         keys: list[bytes] = []
         next_key = b""
@@ -138,7 +168,19 @@ class LeaseMethods(KeyValue):
                 return replace(info, keys=tuple(keys))
 
     async def leases(self, *, timeout: float | None = None) -> tuple[LeaseInfo, ...]:
-        """All leases of the cluster in the order of their ids, without the names of their keys."""
+        """List all leases of the cluster.
+
+        Args:
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The leases ordered by id, without their keys.
+
+        Example::
+
+            lease = await kv.grant_lease(ttl=10)
+            assert lease in [info.id for info in await kv.leases()]
+        """
         table = await self._caller.table("leases", timeout)
         found: dict[int, list[LeaseInfo]] = {}
         for group in table.groups:
@@ -151,15 +193,15 @@ class LeaseMethods(KeyValue):
                     found.setdefault(info.id, []).append(info)
                     query = Query()
                     query.leases.after = info.id
-        return tuple(one for _, parts in sorted(found.items()) if (one := _as_one(parts)))
+        return tuple(one for _, parts in sorted(found.items()) if (one := _merge_parts(parts)))
 
 
 def _new_id(caller: Caller) -> int:
     return caller.environment.randomness.getrandbits(SHOWN_LEASE_BITS) or 1
 
 
-def _as_one(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
-    """What several groups say of the same lease."""
+def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
+    """Merge the states that several groups report for one lease."""
     if not parts:
         return None
     return replace(

@@ -1,8 +1,7 @@
-"""All leases of one client: renewed together, revoked when they are no longer needed.
+"""Renew all leases of one client together, and revoke them when they are released.
 
-Revoking is best effort. Whoever gives a lease up stops renewing it first, so that it ends by itself
-at the latest when its ttl is over, whatever becomes of the command. That is what makes every recipe
-safe to cancel at any await: there is nothing that must still be done.
+Revocation is best effort. Renewal stops first, so a lease expires after its TTL even if the
+revocation is lost. No cleanup is mandatory, which makes every recipe safe to cancel at any await.
 """
 
 import asyncio
@@ -14,14 +13,15 @@ from kvorum._io.caller import Caller
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 from kvorum_proto.command_pb2 import CommandBatch, Submission
 
-LOOK_SECONDS = 0.1
-"""The timer of the loop does not count the time for which a machine was suspended: a look at the
-clock so often tells of leases that were lost meanwhile."""
+POLL_SECONDS = 0.1
+"""The maximum timer interval. The event loop's clock stops while the machine is suspended, so the
+keeper polls its own clock to detect leases that expired during a suspend.
+"""
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
-"""Ids are positive int64. Drawn at random, they meet once in a thousand years."""
+"""Ids are random positive int64 values; collisions are negligible."""
 SHOWN_LEASE_BITS = 53
-"""Of the ids that people and programs handle: JavaScript and jq read larger numbers inexactly."""
+"""The size of ids that users handle. JavaScript and jq round larger integers."""
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
 """The lowest id of a lease that the library renews. Such a lease exists only in the partitions that
 have its keys, and `keep_alive` recognizes it by its id."""
@@ -39,24 +39,22 @@ class LeaseKeeper:
         caller.connections.on_new_loop = self._on_new_loop
 
     def new_id(self) -> int:
-        """An id for a lease that is to be granted. ClientClosed once the client closes: who
-        has just lost a lease by that, and would take another one, must not leave it behind.
-        """
+        """Return a random id for a new lease."""
         if self._is_closed:
-            raise ClientClosed("the client is closed; make a new one")
+            # A recipe that lost its lease to `close` must not acquire a new one and leak it.
+            raise ClientClosed("the client is closed; create a new one")
         return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:
-        """The time by which leases are counted, seconds."""
+        """Return the time of the lease clock in seconds."""
         return self.caller.environment.clock()
 
     def keep(
         self, group: int, lease: int, *, ttl: float, since: float, ended: Callable[[str], None]
     ) -> KeptAliveLease:
-        """Renews a lease that was granted by a command sent at ``since`` (see :meth:`now`).
+        """Start renewing a lease whose grant was sent at `since`, a time from `now`.
 
-        ``ended`` is called with the reason when the lease is lost: before the cluster can give
-        what it protects to anybody else.
+        If the lease is lost, `ended` is called with the reason before the cluster can expire it.
         """
         kept_lease = KeptAliveLease(group, lease, ttl=ttl, since=since, ended=ended)
         self._renewals.keep(kept_lease)
@@ -64,17 +62,17 @@ class LeaseKeeper:
         return kept_lease
 
     def remaining(self, kept_lease: KeptAliveLease) -> float:
-        """For how many seconds the lease lives for certain, even if nobody can renew it."""
+        """Return the seconds for which the lease is guaranteed to live without renewal."""
         if not kept_lease.is_kept:
             return 0.0
         return max(0.0, kept_lease.expires_at - self.now())
 
     def overdue(self, kept_lease: KeptAliveLease) -> str:
-        """Why the lease must be taken for lost although nobody has said so; empty: it need not."""
+        """Return why the lease must be considered expired, or an empty string."""
         return kept_lease.overdue(self.now())
 
     def drop(self, kept_leases: Iterable[KeptAliveLease]) -> "set[asyncio.Future[int]]":
-        """Renews leases no more and revokes them; nobody has to wait for it."""
+        """Stop renewing the leases and revoke them; return the revocations without waiting."""
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
             future
@@ -83,19 +81,20 @@ class LeaseKeeper:
         }
 
     def forget(self, kept_lease: KeptAliveLease) -> None:
-        """Renews a lease no more that a command of its holder has revoked."""
+        """Stop renewing a lease that its holder has already revoked."""
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> None:
-        """The same, and waits until the cluster has said yes, cannot be asked, or has ended the
-        leases by itself. Cancelling the wait does not stop the commands.
+        """Drop the leases, and wait until the revocations finish or the leases expire.
+
+        Cancelling the wait does not cancel the revocations.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
         if revoking := self.drop(kept_leases):
             await asyncio.wait(revoking, timeout=seconds)
 
     def revoke(self, group: int, lease: int) -> "asyncio.Future[int] | None":
-        """Revokes a lease that was perhaps granted; None: nothing can be sent."""
+        """Revoke a lease that may have been granted; return None if nothing can be sent."""
         command = Submission()
         command.lease_revoke.lease = lease
         return self.caller.send_and_forget(
@@ -103,7 +102,7 @@ class LeaseKeeper:
         )
 
     def close(self) -> None:
-        """Gives everything up."""
+        """Revoke all leases and notify their holders."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -112,15 +111,15 @@ class LeaseKeeper:
         for kept_lease in kept_leases:
             kept_lease.ended("the client was closed")
 
-    # --- The timer ---
+    # --- Timer ---
 
     def _on_new_loop(self) -> None:
-        """The client is on another event loop, and the timer was on the one before."""
+        """Recreate the timer after the client has moved to another event loop."""
         self._timer = None
         self._set_timer()
 
     def _set_timer(self) -> None:
-        """One timer for all; a wake-up that comes too early does no harm."""
+        """Schedule the single timer for all leases. Waking up early is harmless."""
         wake_at = self._renewals.wake_at
         if self._timer is not None:
             if self._timer_at <= wake_at:
@@ -129,7 +128,7 @@ class LeaseKeeper:
             self._timer = None
         if self._renewals:
             now = self.now()
-            seconds = min(max(0.0, wake_at - now), LOOK_SECONDS)
+            seconds = min(max(0.0, wake_at - now), POLL_SECONDS)
             self._timer = self.caller.connections.pump().loop.call_later(seconds, self._wake)
             self._timer_at = now + seconds
 
@@ -149,9 +148,7 @@ class LeaseKeeper:
         self._set_timer()
 
     def _renew(self, group: int, due: list[KeptAliveLease], now: float) -> None:
-        """By an urgent command, which a node under pressure takes as well: it must not lose its
-        locks.
-        """
+        """Send an urgent renewal. Overloaded nodes still accept it, so that locks are not lost."""
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.leases.extend(
             kept_lease.lease for kept_lease in due
@@ -168,7 +165,7 @@ class LeaseKeeper:
         wait_timeout = min(kept_lease.ttl for kept_lease in due) / 2
         try:
             _, future = self.caller.start_urgent(route, batch, LEASE_KEEP_ALIVE, wait_timeout)
-        except KvorumError:  # the client has no room for another call: soon again
+        except KvorumError:  # too many pending calls; retry soon
             self._renewals.failed(due, now)
         else:
             future.add_done_callback(settled)

@@ -1,7 +1,7 @@
-"""One body at a time, for objects that hand what they got to the body of their ``async with``.
+"""Prevent concurrent use of an object that supports only one `async with` block at a time.
 
-Entering takes a while. Threads or tasks that share the object by mistake would both get in, and one
-would leave with what the other still uses. So the second one is refused before anything is taken.
+Entering takes time, so two tasks that share the object by mistake could both enter, and one would
+release what the other still uses. The second entry is rejected before it acquires anything.
 """
 
 from types import TracebackType
@@ -10,7 +10,7 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Encloses all of ``__aenter__`` in a ``with``; :meth:`leave` ends the stay.
+    """Wrap all of `__aenter__` in this context manager, and call `leave` on exit.
 
     >>> check = ReentryCheck("the job is taken already")
     >>> with check:
@@ -23,13 +23,13 @@ class ReentryCheck:
     >>> check.leave()
     """
 
-    def __init__(self, refusal: str) -> None:
-        self._refusal = refusal
+    def __init__(self, message: str) -> None:
+        self._message = message
         self._is_taken = False
 
     def __enter__(self) -> None:
         if self._is_taken:
-            raise InvalidRequest(self._refusal)
+            raise InvalidRequest(self._message)
         self._is_taken = True
 
     def __exit__(
@@ -41,5 +41,5 @@ class ReentryCheck:
         self._is_taken = error is None
 
     def leave(self) -> None:
-        """The body has ended: another one may come."""
+        """Allow the next entry."""
         self._is_taken = False

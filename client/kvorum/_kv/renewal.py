@@ -1,27 +1,27 @@
-"""When to renew which lease, and from when on a lease must be taken for lost. No I/O.
+"""Decide when to renew each lease and when to consider it lost. No I/O.
 
-A lease lives ``ttl`` seconds from the moment at which its group last applied a grant or a renewal.
-The client cannot see that moment, so it counts from when it *sent* the command, and gives a lease
-up before the cluster can have ended it: log time never runs ahead of anybody's clock by more than
-the clocks drift. Leases that are due soon are renewed together with those that are due, so a
-thousand locks cost one command every third of their ttl.
+A lease lives for `ttl` seconds after its group applied the last grant or renewal. The client cannot
+observe that moment, so it counts from when it sent the command. It therefore gives a lease up
+before the cluster can expire it: log time never runs faster than any clock, apart from drift.
+Leases that are nearly due are renewed together with those that are due, so a thousand locks cost
+one command per third of their TTL.
 
-``now`` is seconds of a monotonic clock.
+`now` is always a monotonic time in seconds.
 """
 
 from collections.abc import Callable, Iterable
 
 RENEWALS_PER_TTL = 3
 EARLY_SHARE = 0.5
-"""Who would be due within this part of a renewal interval goes along."""
+"""A lease that is due within this fraction of its renewal interval joins the current batch."""
 RETRY_SHARE = 0.02
-"""The pause after a renewal that failed, as a part of the ttl."""
+"""The delay after a failed renewal, as a fraction of the TTL."""
 
 
 class KeptAliveLease:
-    """One lease of one group, as the client that holds it knows it. Times are seconds.
+    """The client's state for one lease in one group. Times are in seconds.
 
-    ``ended`` is called once, if the lease is lost, and never after :meth:`Renewals.drop`.
+    `ended` is called once if the lease is lost, and never after `Renewals.drop`.
     """
 
     __slots__ = (
@@ -49,19 +49,19 @@ class KeptAliveLease:
         self.renewed(since)
 
     def renewed(self, since: float) -> None:
-        """The group has granted or renewed the lease by a command that was sent at ``since``."""
+        """Record a successful grant or renewal that was sent at `since`."""
         if since + self.ttl > self.expires_at:
             self.expires_at = since + self.ttl
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str:
-        """Why the cluster may have ended the lease by now; empty: it cannot, or nobody cares."""
+        """Return why the lease may have expired; empty if it is valid or no longer kept."""
         if not self.is_kept or now < self.expires_at:
             return ""
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:
-        """Whether the lease should be renewed now, given that others are."""
+        """Return whether the lease should join a renewal that is sent now."""
         slack = EARLY_SHARE * self.ttl / RENEWALS_PER_TTL
         return not self.asking and self.renew_at - slack <= now
 
@@ -82,33 +82,32 @@ class Renewals:
     def __init__(self) -> None:
         self._kept: dict[KeptAliveLease, None] = {}
         self.wake_at = float("inf")
-        """When :meth:`take_due` and :meth:`end_overdue` want to be called; may be too early."""
+        """When to call `take_due` and `end_overdue` next; may be earlier than necessary."""
 
     def __len__(self) -> int:
         return len(self._kept)
 
     def keep(self, kept_lease: KeptAliveLease) -> None:
-        """Renews a lease from now on."""
+        """Start renewing a lease."""
         assert not kept_lease.is_kept, "a lease is kept once"
         kept_lease.is_kept = True
         self._kept[kept_lease] = None
         self.wake_at = min(self.wake_at, kept_lease.renew_at)
 
     def drop(self, kept_lease: KeptAliveLease) -> bool:
-        """Renews a lease no more; False when it was lost or dropped before."""
+        """Stop renewing a lease; return False if it was already lost or dropped."""
         was_kept, kept_lease.is_kept = kept_lease.is_kept, False
         self._kept.pop(kept_lease, None)
         return was_kept
 
     def kept_leases(self) -> list[KeptAliveLease]:
-        """Everything that is kept."""
         return list(self._kept)
 
     def take_due(self, now: float) -> list[KeptAliveLease]:
-        """The leases to renew now; none of them again before ``answered`` or ``failed``.
+        """Return the leases to renew now, and skip them until `answered` or `failed` is called.
 
-        Looks at all leases, a few times in the shortest ttl. Adding and dropping one, which every
-        lock does, does not.
+        This scans all leases, a few times per shortest TTL. `keep` and `drop`, which every lock
+        calls, take constant time.
         """
         due = [kept_lease for kept_lease in self._kept if kept_lease.is_due(now)]
         for kept_lease in due:
@@ -117,10 +116,10 @@ class Renewals:
         return due
 
     def answered(
-        self, asked: Iterable[KeptAliveLease], ttls_ms: Iterable[int], sent_at: float
+        self, requested: Iterable[KeptAliveLease], ttls_ms: Iterable[int], sent_at: float
     ) -> None:
-        """The group's answer to a renewal: what each lease has left, 0 = it has ended."""
-        for kept_lease, ttl_ms in zip(asked, ttls_ms, strict=True):
+        """Process a renewal response. A TTL of 0 means that the lease has ended."""
+        for kept_lease, ttl_ms in zip(requested, ttls_ms, strict=True):
             kept_lease.asking = False
             if ttl_ms:
                 kept_lease.renewed(sent_at)
@@ -128,15 +127,15 @@ class Renewals:
                 self._end(kept_lease, "the cluster has ended the lease")
         self._plan()
 
-    def failed(self, asked: Iterable[KeptAliveLease], now: float) -> None:
-        """A renewal got no answer: asked again soon, for as long as the leases may live."""
-        for kept_lease in asked:
+    def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:
+        """Schedule a retry for a renewal that got no response."""
+        for kept_lease in requested:
             kept_lease.asking = False
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl
         self._plan()
 
     def end_overdue(self, now: float) -> None:
-        """Gives up the leases that the cluster may have ended by now."""
+        """End the leases that may have expired in the cluster."""
         for kept_lease in self.kept_leases():
             if reason := kept_lease.overdue(now):
                 self._end(kept_lease, reason)

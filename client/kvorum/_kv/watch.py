@@ -1,10 +1,9 @@
-"""What happens to a key or a range, event by event: the watches of a user.
+"""The public `Watch` iterator over the events that `_core.watch_registry` collects.
 
-A Watch is an iterator over what ``_core.watch_registry`` gathers for it. All that it decides itself
-is where it begins. That is learned from the cluster by one linearizable query, or given, and is
-never left to the node that happens to serve it: so any node can go on for any other.
+A watch only determines its start revision, which is either given or read with one linearizable
+query. The serving node never chooses it, so any node can resume the watch.
 
-A watch that nobody refers to any more ends by itself, in whatever thread it was dropped.
+A watch that is garbage collected, in any thread, closes itself.
 """
 
 import asyncio
@@ -36,33 +35,34 @@ from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
 
 Places: TypeAlias = Mapping[int, int] | Mapping[str, int]
-"""By group, the first revision that is wanted. JSON makes the groups strings."""
+"""The first revision to deliver, by group. JSON turns the group numbers into strings."""
 
 NOTHING_WRITTEN = 1
 """The revision of a group before its first write."""
 PAGE_ITEMS_MAX = 1000
 EVENTS_MAX = 1000
-"""What a blocking watch takes over from its loop at once."""
+"""The maximum number of events that a blocking watch fetches from its loop per call."""
 
 SILENCE_SECONDS = 1.0
-"""About so long a vigilant watch hears nothing before it looks for itself."""
+"""The average idle time after which a watch with `checks_silence` queries the leader."""
 CHECKS = 2
-"""A follower is a moment behind its leader: whoever is so twice is cut off."""
+"""A follower normally lags briefly; one that lags in this many checks is considered cut off."""
 CHECK_SECONDS = 0.1
 
 
 class Watch:
-    """The changes of a key or a range, each once, in order: iterate over it.
+    """An async iterator over the changes to a key or range, each delivered once and in order.
 
-    Made by :meth:`AsyncClient.watch`. It *begins* where it is entered (``async with``) or, without
-    that, where its first event is asked for; from then on it misses nothing, whether anybody reads
-    or not. It goes on through lost connections, dead nodes and new leaders.
+    Created by `AsyncClient.watch`; do not construct it directly. The watch starts when it is
+    entered with `async with`, or else when it is first read. From then on it misses no event, even
+    while it is not being read. It resumes automatically after connection failures, node failures
+    and leader changes.
 
-    With several partitions revisions count in each for itself: events of one partition come in
-    their order, those of different ones as they arrive.
+    Each partition counts its own revisions. Events of one partition are ordered; events of
+    different partitions are delivered as they arrive.
 
-    Iterating raises Compacted when the next event is not kept any more, and ClientClosed. One task
-    at a time may read.
+    Only one task may read at a time. Iteration raises `Compacted` if the next event has been
+    compacted, and `ClientClosed` if the client is closed.
     """
 
     __module__ = "kvorum"
@@ -80,18 +80,18 @@ class Watch:
         self._from_revision = from_revision
         self._timeout = timeout
         self._beginning: asyncio.Future[dict[int, int]] | None = None
-        """Goes on when who waits for it is cancelled: the watch misses nothing from then on."""
+        """Keeps running if its waiter is cancelled, so that the start revision stays fixed."""
         self._begins: dict[int, int] = {}
-        """By group, the first revision that matters."""
+        """The start revision of each group."""
         self.checks_silence = False
-        """Whether somebody waits for what the watch will tell, and cannot have it late: after a
-        silence it asks the leader whether something has happened, and if so goes to another
-        node."""
+        """Whether an idle watch checks with the leader for missed events, and switches nodes if
+        there are any. Recipes set this, because their waiters must not be notified late.
+        """
         self._reader: Reader | None = None
         self._pump: Pump[WatchedFrame] | None = None
         self._is_closed = False
 
-    # --- Life ---
+    # --- Lifecycle ---
 
     async def __aenter__(self) -> Self:
         await self._begin()
@@ -106,20 +106,27 @@ class Watch:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the watch, and whoever iterates over it comes to the end. Idempotent."""
+        """Close the watch and end any iteration over it. Idempotent.
+
+        Example::
+
+            watch = kv.watch(prefix="config/")
+            assert await watch.next(timeout=0.1) is None
+            await watch.close()
+        """
         self._is_closed = True
         if self._reader is not None and self._pump is not None:
             _end(self._connections.watches, self._reader, self._pump)
 
     def __del__(self) -> None:
         if self._reader is not None and self._pump is not None and not self._is_closed:
-            with contextlib.suppress(RuntimeError):  # the loop has ended, and the watch with it
+            with contextlib.suppress(RuntimeError):  # the loop is closed, which ended the watch
                 self._pump.loop.call_soon_threadsafe(
                     _end, self._connections.watches, self._reader, self._pump
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Fixes where the watch begins, once."""
+        """Start the watch on the first call, and return its reader and pump."""
         if self._reader is None:
             if self._beginning is None or self._beginning.cancelled():
                 self._beginning = asyncio.ensure_future(self._find_begins())
@@ -136,13 +143,15 @@ class Watch:
                     pump.loop.time(),
                 )
                 pump.flush_soon()
-        assert self._pump is not None, "who reads has a pump"
+        assert self._pump is not None, "a started watch has a pump"
         if self._pump.loop.is_closed():
-            raise WrongLoop("the event loop of this watch is closed; begin another at its places")
+            raise WrongLoop(
+                "the event loop of this watch is closed; start a new watch from its places"
+            )
         return self._reader, self._pump
 
     async def _revisions(self, timeout: float | None) -> dict[int, int]:
-        """By group, the revision with everything that was acknowledged before."""
+        """Return each group's current revision, read linearizably."""
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
 
@@ -183,9 +192,17 @@ class Watch:
         return event
 
     async def next(self, timeout: float | None = None) -> Event | None:
-        """The next event; None when there is none within so many seconds, with 0 at once.
+        """Return the next event, waiting at most `timeout` seconds.
 
-        Raises ClientClosed when the watch was closed.
+        Args:
+            timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
+
+        Returns:
+            The event, or None if none arrived in time.
+
+        Raises:
+            ClientClosed: The watch is closed.
+            Compacted: The next event has been compacted.
 
         Example::
 
@@ -200,11 +217,11 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: float | None, count: int) -> bool:
-        """Like ``_take``, for so many seconds; False: none has come."""
+        """Call `_take` with a timeout; return False if no event arrived."""
         try:
             async with asyncio.timeout(timeout):
                 if not await self._take(count):
-                    raise ClientClosed("the watch is closed; make a new one")
+                    raise ClientClosed("the watch is closed; create a new one")
         except TimeoutError as late:
             if isinstance(late, KvorumError):
                 raise
@@ -212,11 +229,11 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """The next event of those taken; None: take more. Any thread may call it."""
+        """Return the next event fetched by `_take`, or None. Thread-safe."""
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:
-        """Takes so many events at most, and one at least; False: the watch was closed."""
+        """Wait for events and fetch up to `count`; return False if the watch is closed."""
         reader, pump = await self._begin()
         watches = self._connections.watches
         while True:
@@ -231,17 +248,17 @@ class Watch:
                 watches.end(reader)
                 return False
             if reader.wanted is not None:
-                raise RuntimeError("another task reads this watch; make one for each task")
+                raise RuntimeError("another task reads this watch; create one for each task")
             reader.wanted = wanted = pump.loop.create_future()
             try:
-                while self.checks_silence and not await self._heard(wanted):
+                while self.checks_silence and not await self._wait_or_check(wanted):
                     pass
                 await wanted
             finally:
                 reader.wanted = None
 
-    async def _heard(self, wanted: "asyncio.Future[None]") -> bool:
-        """Whether something has come, after a while; if not, checks who should have told it."""
+    async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
+        """Wait briefly for `wanted`, check for lagging nodes if idle, and return if it is done."""
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
         if not (await asyncio.wait((wanted,), timeout=pause))[0]:
             checking = asyncio.ensure_future(self._check())
@@ -253,7 +270,7 @@ class Watch:
         return wanted.done()
 
     async def _check(self) -> None:
-        """Leaves the nodes that do not get as far as their leaders are."""
+        """Move the watch away from nodes that lag behind their leaders."""
         reader, pump = await self._begin()
         with contextlib.suppress(Unavailable, DeadlineExceeded):
             revisions = await self._revisions(self._timeout)
@@ -270,10 +287,15 @@ class Watch:
             pump.flush_soon()
 
     def present(self) -> AsyncIterator[Event]:
-        """What is there where the watch begins: a "put" for each item, in the order of their keys.
+        """Iterate over the items that exist at the start of the watch.
 
-        Together with the events that the watch itself brings this is everything, without a gap.
-        Raises Compacted when the items are read so late that this moment is not kept any more.
+        Together with the watch's own events, this gives the complete state without a gap.
+
+        Returns:
+            An iterator with one `"put"` event for each item, in key order.
+
+        Raises:
+            Compacted: The start revision was compacted before the items were read.
 
         Example::
 
@@ -307,36 +329,35 @@ class Watch:
         async for page in _scan.items(read_page, tuple(self._begins), query, 0).pages:
             yield [_put_of(item) for item in page]
 
-    # --- Where it is ---
+    # --- Position ---
 
     @property
     def places(self) -> dict[int, int]:
-        """By group, the revision at which another watch would go on: give it as ``from_revision``,
-        straight or through JSON.
+        """The revision at which to resume, by group.
 
-        A watch that goes on there misses nothing, not even the event that you have in hand. It may
-        repeat the events of that one revision: a txn puts several into one, and only what follows
-        shows that there are no more.
+        Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
+        watch misses nothing, including the event that was just delivered. It may repeat the events
+        of that one revision, because a txn can produce several events with the same revision.
         """
         if self._reader is None:
             return {} if isinstance(self._from_revision, int) else _as_places(self._from_revision)
         return self._connections.watches.places(self._reader)
 
     async def _locate(self) -> None:
-        """Has the nodes say how far they are, so that ``places`` is not seconds old."""
+        """Request progress notifications, so that `places` is up to date."""
         reader, pump = await self._begin()
         for feed in reader.feeds:
-            told = pump.loop.create_future()
-            self._connections.watches.ask(feed, told)
+            progress = pump.loop.create_future()
+            self._connections.watches.ask(feed, progress)
             pump.flush_soon()
-            await told
+            await progress
 
     @property
     def stale_for(self) -> float:
-        """How long ago a node was last heard of, in seconds: a few while all is well.
+        """The seconds since the last message from a node; normally a few at most.
 
-        Grows while the client searches for a node that serves the watch. Nothing is lost then; it
-        is only late.
+        It grows while the client searches for a node to serve the watch. Events are then delayed,
+        but not lost.
         """
         if self._reader is None or self._pump is None:
             return 0.0
@@ -344,7 +365,10 @@ class Watch:
 
 
 class BlockingWatch(BlockingContext[Watch]):
-    """The changes of a key or a range, each once, in order: iterate over it. See Watch."""
+    """Blocking version of `Watch`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -364,9 +388,23 @@ class BlockingWatch(BlockingContext[Watch]):
         return event
 
     def next(self, timeout: float | None = None) -> Event | None:
-        """The next event; None when there is none within so many seconds, with 0 at once.
+        """Return the next event, waiting at most `timeout` seconds.
 
-        Raises ClientClosed when the watch was closed.
+        Args:
+            timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
+
+        Returns:
+            The event, or None if none arrived in time.
+
+        Raises:
+            ClientClosed: The watch is closed.
+            Compacted: The next event has been compacted.
+
+        Example::
+
+            with kv.watch("color") as watch:
+                kv.put("color", "red")
+                assert watch.next(timeout=10).value == b"red"
         """
         take = partial(self._original._take_within, timeout, EVENTS_MAX)
         while (event := self._original._read()) is None:
@@ -376,7 +414,7 @@ class BlockingWatch(BlockingContext[Watch]):
 
 
 def _as_places(given: Any) -> dict[int, int]:
-    """What ``Watch.places`` was before it went through JSON, as a dictionary or as pairs."""
+    """Restore `Watch.places` from its JSON form, a mapping or a list of pairs."""
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):
@@ -399,7 +437,7 @@ def _put_of(item: Item) -> Event:
 
 
 def _end(watches: WatchRegistry, reader: Reader, pump: Pump[WatchedFrame]) -> None:
-    """Nobody reads any more."""
+    """End a watch and send its cancellation."""
     watches.end(reader)
     if not pump.loop.is_closed():
         pump.flush_soon()

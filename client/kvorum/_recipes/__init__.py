@@ -1,1 +1,1 @@
-"""Locks, elections, queues and the like, on ordinary keys: no node knows of them."""
+"""Locks, elections, queues and other recipes, built on ordinary keys by the client alone."""

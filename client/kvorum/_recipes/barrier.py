@@ -1,10 +1,9 @@
-"""Barriers: one that somebody closes and many wait for, and one where several parties meet.
+"""Barriers and double barriers.
 
-A *barrier* is a key: closed while it is there. At a *double barrier* each party has a key under a
-lease, empty while it waits. The party that makes the number complete writes the *round* into the
-keys of all, its own included, in one step that fails as a whole if one of them is gone or in
-another round already. So the cluster decides who enters with whom, and a party that comes too early
-for the next round waits for that.
+A barrier is closed while its key exists. In a double barrier each party has a leased key, which is
+empty while the party waits. The party that completes the count writes the round number into all
+these keys in one txn, which fails if a key is gone or already in another round. The cluster thus
+decides which parties enter together, and any further party waits for the next round.
 """
 
 import asyncio
@@ -32,11 +31,13 @@ from kvorum._types import Bytes
 from kvorum_proto.command_pb2 import CommandBatch
 
 PARTIES_MAX = 64
-"""They are let in by one txn, with a compare and a put for each: the 128 that a txn may have."""
+"""One txn admits all parties with a compare and a put for each, and may have 128 operations."""
 
 
 class Barrier:
-    """Closed by one, waited for by many; made by :meth:`AsyncClient.barrier`.
+    """A gate that one client closes and any number of clients wait on.
+
+    Created by `AsyncClient.barrier`; do not construct it directly. A barrier is initially open.
 
     Example::
 
@@ -60,17 +61,49 @@ class Barrier:
     async def close(
         self, *, lease: SupportsIndex | None = None, timeout: float | None = None
     ) -> None:
-        """Closes it until somebody opens it; with a lease, until that ends if it ends first."""
+        """Close the barrier until `open` is called.
+
+        Args:
+            lease: Also open the barrier when this lease ends.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            LeaseNotFound: The lease does not exist.
+
+        Example::
+
+            async with kv.lease() as lease:
+                await kv.barrier("migration").close(lease=lease)
+            await kv.barrier("migration").wait(timeout=10)
+        """
         await self._client.put(self._key, b"", lease=lease, timeout=timeout)
 
     async def open(self, *, timeout: float | None = None) -> None:
-        """Lets everybody pass who waits or comes; an open one stays open."""
+        """Open the barrier and release all waiters. Idempotent.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Example::
+
+            barrier = kv.barrier("migration")
+            await barrier.open()
+            await barrier.wait(timeout=0)
+        """
         await self._client.delete(self._key, timeout=timeout)
 
     async def wait(self, *, timeout: float | None = None) -> None:
-        """Returns when the barrier is open, which it is until somebody closes it.
+        """Wait until the barrier is open.
 
-        Raises DeadlineExceeded when it stays closed for ``timeout`` seconds; None = for ever.
+        Args:
+            timeout: The time to wait in seconds; None waits forever.
+
+        Raises:
+            DeadlineExceeded: The barrier stayed closed for `timeout` seconds.
+
+        Example::
+
+            await kv.barrier("startup").wait(timeout=10)
         """
         key = self._key
         async with wait_timeout(
@@ -83,11 +116,12 @@ class Barrier:
 
 
 class DoubleBarrier:
-    """A party to a double barrier, made by :meth:`AsyncClient.double_barrier`.
+    """One party of a group that enters and leaves a block together.
 
-    Its ``async with`` begins when all ``parties`` have come and ends when all have done their part.
-    A body that raises leaves at once. ``lost`` is set, and the ``async with`` ends with LeaseLost,
-    when the others may have left without us.
+    Created by `AsyncClient.double_barrier`; do not construct it directly. The `async with` block
+    starts when all parties have arrived, and exits when all have finished. A block that raises
+    exits immediately. If this party's lease is lost, the others may leave without it; `lost` is
+    then set and the block raises `LeaseLost` on exit.
 
     Example::
 
@@ -112,7 +146,7 @@ class DoubleBarrier:
         cancel_on_loss: bool,
     ) -> None:
         if not 1 <= parties <= PARTIES_MAX:
-            raise InvalidRequest(f"parties is {parties}; a barrier has 1 to {PARTIES_MAX}")
+            raise InvalidRequest(f"parties is {parties}; it must be from 1 to {PARTIES_MAX}")
         self._client = client
         self._name = name
         self._prefix = client.prefix_of("double_barrier", name)
@@ -121,7 +155,7 @@ class DoubleBarrier:
         self._timeout = timeout
         self._guard = LossGuard(LeaseLost, f"the place in {name!r}", cancel=cancel_on_loss)
         self._reentry = ReentryCheck(
-            "the barrier is entered already; make one object for each party"
+            "the barrier is entered already; create one object for each party"
         )
         self._contender: Contender | None = None
         self._round = b""
@@ -131,20 +165,20 @@ class DoubleBarrier:
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the others may have left without us."""
+        """An event that is set when the other parties may have left without this one."""
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
-        complaint = f"{self._name!r} was not complete"
+        message = f"{self._name!r} was not complete"
         with self._reentry:
-            async with wait_timeout(self._timeout, DeadlineExceeded, complaint) as begin:
+            async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
                 while self._contender is None:
                     await self._enter(begin)
         self._guard.enter()
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Waits with a key of our own until it is in a round, or gone."""
+        """Create this party's key, and wait until it is assigned to a round or deleted."""
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
@@ -153,14 +187,14 @@ class DoubleBarrier:
                         break
                     parties = complete(state, contender.key, self._parties)
                     if parties:
-                        await self._let_in(parties, contender)
+                        await self._admit(parties, contender)
                     else:
                         begin()
             if contender.key not in state:
                 contender.lose()
                 return
             if not contender.is_held:
-                raise LeaseLost(f"{self._name!r} let us in when we were away for too long")
+                raise LeaseLost(f"the lease expired while entering {self._name!r}")
         except BaseException:
             contender.abandon()
             raise
@@ -168,10 +202,11 @@ class DoubleBarrier:
         self._guard.reset(contender.loss)
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
-    async def _let_in(self, parties: list[bytes], contender: Contender) -> None:
-        """Writes our token, the number of the round, into the keys of all parties, or into none.
+    async def _admit(self, parties: list[bytes], contender: Contender) -> None:
+        """Atomically write this party's token, as the round number, into the keys of all parties.
 
-        Nobody else does it for us, so we go on until we have an answer; twice does no harm.
+        No other party does this, so the write is retried until it gets a response. It is
+        idempotent.
         """
         batch = CommandBatch()
         txn = batch.submissions.add().txn
@@ -198,7 +233,7 @@ class DoubleBarrier:
         failure = self._guard.exit(error)
         contender, self._contender = self._contender, None
         self._reentry.leave()
-        assert contender is not None, "who leaves has entered"
+        assert contender is not None, "the barrier was entered"
         await contender.leave()
         if failure is not None:
             raise failure from error
@@ -219,7 +254,7 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """The keys of all parties if our own key, the last of them, makes them complete; else none.
+    """Return the keys of a full round if `own` is its last key; otherwise an empty list.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']
@@ -229,7 +264,10 @@ def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
 
 
 class BlockingBarrier(Blocking[Barrier]):
-    """A Barrier for threads; see there."""
+    """Blocking version of `Barrier`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -239,7 +277,10 @@ class BlockingBarrier(Blocking[Barrier]):
 
 
 class BlockingDoubleBarrier(BlockingContext[DoubleBarrier]):
-    """A DoubleBarrier for threads; see there."""
+    """Blocking version of `DoubleBarrier`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

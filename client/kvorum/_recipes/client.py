@@ -1,4 +1,4 @@
-"""The client as recipes see it."""
+"""The internal client that recipes use, and the state that they share."""
 
 import asyncio
 from dataclasses import dataclass
@@ -15,8 +15,9 @@ from kvorum._types import Bytes, Item
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """A lock that somebody has taken, once or more: ``owner`` is that task or thread,
-    ``local_lock`` the turn among the tasks that share the object it was taken with.
+    """A lock that is held `depth` times by the task or thread `owner`.
+
+    `local_lock` serializes the tasks that share the `Lock` object that acquired it.
     """
 
     contender: Contender
@@ -26,10 +27,10 @@ class Hold:
 
 
 class Turn:
-    """Whose turn it is among the tasks of one client that update a key, and what was seen last.
+    """Serializes one client's updates of a key, and caches the last item seen.
 
-    ``item`` was in the key at some moment after ``since``: for those who have waited longer than
-    that, it is as good as reading again.
+    `item` was current at some moment after `since`, so an update that started before `since` can
+    use it instead of reading again.
     """
 
     def __init__(self) -> None:
@@ -40,21 +41,21 @@ class Turn:
 
 
 class RecipeClient(KeyValue):
-    """What AsyncClient gives its recipes: the methods on keys, ``caller`` for every other message,
-    ``leases`` that are kept alive, and what the recipes of one client know of each other.
-    """
+    """The key-value methods, the caller, the lease keeper and the shared state of recipes."""
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)
         self.caller = caller
         self.leases = LeaseKeeper(caller)
         self.turns: WeakValueDictionary[bytes, Turn] = WeakValueDictionary()
-        """Only of keys that are being updated."""
+        """Contains only the keys that are being updated."""
         self.holds: dict[tuple[bytes, object], Hold] = {}
-        """The locks that are taken, by the prefix of their line and by who has taken them."""
+        """The held locks, by key prefix and owner."""
         self.waiting: set[tuple[bytes, object]] = set()
-        """Who waits for which: a signal handler must not wait behind the thread it interrupts."""
+        """The prefix and owner of each waiter. A signal handler must not queue behind the thread
+        that it interrupted.
+        """
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
-        """What the keys of a recipe begin with; its name lies in the namespace of the client."""
+        """Return the key prefix of a recipe, with `name` placed in the client's namespace."""
         return recipe_prefix(kind, name, self.caller.name_prefix)

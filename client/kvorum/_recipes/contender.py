@@ -1,9 +1,9 @@
-"""A contender: a key that stands for a client which holds something, or waits for it.
+"""A contender is a leased key that represents a client holding or waiting for something.
 
-Its name ends with the revision that wrote it, so contenders are ordered as they came, and the
-revision is also the *fencing token*. Key and lease come into being in one step, which first reads
-who is there: so what is free costs one round trip, and nobody is in a queue without a lease.
-Whoever leaves revokes the lease, and the key goes with it.
+The key ends with the revision that created it, so contenders sort in arrival order, and that
+revision is the fencing token. One txn reads the existing contenders and creates both lease and key.
+An uncontended acquisition therefore costs one round trip, and no contender exists without a lease.
+Leaving revokes the lease, which deletes the key.
 """
 
 import asyncio
@@ -22,16 +22,16 @@ from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.05
-"""Between two attempts at a step: some fail at once."""
+"""The delay between attempts, because some attempts fail immediately."""
 TOKEN_DIGITS = 16
-"""The key ends with the token, in so many hexadecimal digits."""
+"""The number of hexadecimal digits of the token at the end of the key."""
 
 
 class Contender:
-    """A key under a lease of its own, and its fencing token.
+    """A key with its own lease, and its fencing token.
 
-    ``seen`` is what there was in the ranges that were looked at. ``ended`` is done when the lease
-    is lost, with the reason, and never after it was given up.
+    `seen` holds the ranges that were read when the key was created. `ended` resolves to the reason
+    if the lease is lost, but never after it was released.
     """
 
     __slots__ = ("_leases", "ended", "kept_lease", "key", "seen", "token")
@@ -53,28 +53,28 @@ class Contender:
 
     @property
     def is_held(self) -> bool:
-        """Whether it is ours for certain at this very moment."""
+        """Whether the lease is guaranteed to be valid now."""
         return self.remaining > 0
 
     @property
     def remaining(self) -> float:
-        """For how many seconds it is ours for certain, even if nobody can renew its lease."""
+        """The seconds for which the lease is guaranteed to be valid without renewal."""
         return 0.0 if self.ended.done() else self._leases.remaining(self.kept_lease)
 
     def loss(self) -> str:
-        """Why it is lost; empty while it is not, and once it was left."""
+        """Return why the lease was lost; empty if it is valid or was released."""
         return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
 
     async def leave(self) -> None:
-        """Ends the lease; returns when the cluster knows, or cannot be asked."""
+        """Revoke the lease, and wait until the cluster confirms or proves unreachable."""
         await self._leases.give_up(self.kept_lease)
 
     def abandon(self) -> None:
-        """Ends the lease without waiting for the cluster."""
+        """Revoke the lease without waiting."""
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """The cluster says that the key is gone."""
+        """Record that the cluster has deleted the key."""
         self.abandon()
         if not self.ended.done():
             self.ended.set_result("the cluster has ended its lease")
@@ -88,9 +88,9 @@ async def contend(
     value: bytes = b"",
     looks: Sequence[Range] = (),
 ) -> Contender:
-    """Reads some ranges and adds the last key under a prefix, in one step.
+    """Atomically read the ranges `looks` and append a leased key under `prefix`.
 
-    Raises Unavailable when the cluster cannot be reached; then nothing is left behind.
+    Raises `Unavailable` if the cluster is unreachable; no key is left behind.
     """
     caller = leases.caller
     table = await caller.table("txn", None)
@@ -107,18 +107,18 @@ async def contend(
     loop = caller.connections.pump().loop
     since = leases.now()
     try:
-        answer = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
+        response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
     except BaseException as error:
-        # Whether or not it was granted. Nobody renews it, so nobody waits longer than its ttl.
+        # The lease may have been granted. If the revocation fails too, it expires after its TTL.
         leases.revoke(group, lease)
         if isinstance(error, UnknownOutcome):
-            raise Unavailable(f"could not get in line: {error}") from error
+            raise Unavailable(f"could not join the wait queue: {error}") from error
         raise
-    *seen, _, written = answer.results
+    *seen, _, written = response.results
     ended: asyncio.Future[str] = loop.create_future()
 
     def end(reason: str) -> None:
-        with suppress(RuntimeError):  # its loop is closed: nobody can wait there
+        with suppress(RuntimeError):  # the future's loop is closed, so it has no waiters
             ended.set_result(reason)
 
     kept_lease = leases.keep(group, lease, ttl=ttl_ms / 1000, since=since, ended=end)
@@ -126,9 +126,7 @@ async def contend(
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
-    """The answer to a step that may be repeated: who waits does not leave because the cluster
-    was out of reach for a moment. None when the lease is lost meanwhile.
-    """
+    """Retry `step` during outages and return its result, or None once the lease is lost."""
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded):
             return await step()
@@ -137,5 +135,5 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Whom this key stands for."""
+    """Return the participant that a contender's key represents."""
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

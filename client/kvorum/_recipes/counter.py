@@ -1,9 +1,9 @@
-"""Counters: one interface, four ways to keep writers from losing each other's additions.
+"""Counters with four strategies for concurrent additions.
 
-A counter is an ordinary key whose value is a decimal integer, and all modes that use the same key
-may be mixed. A striped one has STRIPES keys, ``name/stripe/00`` and so on; their number is fixed,
-because clients that disagreed about it would see different sums. ``add`` answers nothing in any
-mode, so that a mode can be changed without changing the program.
+A counter is an ordinary key with a decimal integer value, and the modes that use that key can be
+mixed. A striped counter has `STRIPES` keys, `name/stripe/00` and so on. Their number is fixed,
+because clients that disagreed on it would see different sums. `add` returns nothing in every mode,
+so that the mode can change without changing the program.
 """
 
 import asyncio
@@ -26,7 +26,9 @@ STRIPES = 16
 
 
 class Counter:
-    """A whole number that many clients add to; made by :meth:`AsyncClient.counter`.
+    """An integer that many clients can add to concurrently.
+
+    Created by `AsyncClient.counter`; do not construct it directly.
 
     Example::
 
@@ -49,7 +51,7 @@ class Counter:
         if mode not in get_args(CounterMode):
             raise InvalidRequest(f"mode is {mode!r}; it must be one of {get_args(CounterMode)}")
         if mode == "striped" and (minimum, maximum) != (None, None):
-            raise InvalidRequest("a striped counter has no bounds: no stripe knows the sum")
+            raise InvalidRequest("a striped counter has no bounds; omit minimum and maximum")
         self._client = client
         self._name = key = as_key(name)
         self._mode = mode
@@ -57,10 +59,22 @@ class Counter:
         self._stripes = [b"%s/stripe/%02d" % (key, stripe) for stripe in range(STRIPES)]
 
     async def add(self, by: int = 1, *, timeout: float | None = None) -> None:
-        """Adds a number, which may be negative; whoever else adds at the same time.
+        """Add to the counter. Concurrent additions are never lost.
 
-        Raises OutOfBounds, and adds nothing, when the sum would leave the counter's bounds; a
-        pessimistic counter also Locked.
+        Args:
+            by: The number to add; may be negative.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            OutOfBounds: The sum would exceed the counter's bounds. Nothing is added.
+            NotAnInteger: The key's value is not a decimal integer.
+            Locked: The lock of a pessimistic counter was held until the deadline.
+
+        Example::
+
+            stock = kv.counter("stock", minimum=0)
+            await stock.add(5)
+            assert await stock.get() == 5
         """
         match self._mode:
             case "atomic":
@@ -70,40 +84,54 @@ class Counter:
             case "optimistic":
                 await self._update(by, timeout)
             case "pessimistic":
-                await self._add_alone(by, self._client.caller.seconds(timeout))
+                await self._add_locked(by, self._client.caller.seconds(timeout))
             case "striped":
                 stripe = self._client.caller.environment.randomness.choice(self._stripes)
                 await self._client.increment(stripe, by, timeout=timeout)
 
     @cached_property
     def _lock(self) -> Lock:
-        """One for all tasks: they take turns here, and only one is in the queue of the cluster."""
+        """The lock shared by all tasks, so that only one of them waits in the cluster's queue."""
         prefix = self._client.prefix_of("lock", self._name)
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")
 
-    async def _add_alone(self, by: int, timeout: float) -> None:
-        """Adds under the lock. Should that be lost meanwhile, the update is as safe without it."""
+    async def _add_locked(self, by: int, timeout: float) -> None:
+        """Add while holding the lock. The update stays safe even if the lock is lost."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
         async with wait_timeout(timeout, Locked, f"others held the lock {self._name!r}") as begin:
             await self._lock._take(begin)
         try:
-            rest = max(deadline - loop.time(), 0.0)
-            await self._update(by, rest)
+            remaining = max(deadline - loop.time(), 0.0)
+            await self._update(by, remaining)
         finally:
             await self._lock.release()
 
     async def _update(self, by: int, timeout: float | None) -> None:
-        """Adds here, and writes the sum if nobody was faster."""
+        """Compute the sum locally and write it with compare-and-set."""
         as_int64(by, "by")
         optimistic = Optimistic(self._client, self._name, ATTEMPTS_MAX)
         await optimistic.update(
-            lambda old: self._spell(_number(self._name, old) + by), timeout=timeout
+            lambda old: self._encode(_number(self._name, old) + by), timeout=timeout
         )
 
     async def get(self, *, timeout: float | None = None) -> int:
-        """The number, with every addition that ended before this call; 0 before the first one."""
+        """Read the counter.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The value, including all additions completed before the call; 0 for a new counter.
+
+        Raises:
+            NotAnInteger: The key's value is not a decimal integer.
+
+        Example::
+
+            assert await kv.counter("orders").get() == 0
+        """
         if self._mode != "striped":
             item = await self._client.get(self._name, timeout=timeout)
             return 0 if item is None else _number(item.key, item.value)
@@ -112,8 +140,22 @@ class Counter:
         return sum([_number(item.key, item.value) async for item in stripes])
 
     async def set(self, number: int, *, timeout: float | None = None) -> None:
-        """Makes it this number, whatever it was. Raises OutOfBounds."""
-        value = self._spell(as_int64(number, "number"))
+        """Set the counter, replacing its current value.
+
+        Args:
+            number: The new value.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            OutOfBounds: `number` is outside the counter's bounds.
+
+        Example::
+
+            orders = kv.counter("orders")
+            await orders.set(100)
+            assert await orders.get() == 100
+        """
+        value = self._encode(as_int64(number, "number"))
         if self._mode != "striped":
             await self._client.put(self._name, value, timeout=timeout)
             return
@@ -121,8 +163,8 @@ class Counter:
         others = DeleteRange(start=first + b"\x00", end=last + b"\x00")
         await self._client.txn(then=[Put(first, value), others], timeout=timeout)
 
-    def _spell(self, number: int) -> bytes:
-        """The number as the cluster keeps it."""
+    def _encode(self, number: int) -> bytes:
+        """Check `number` against the bounds and encode it as a decimal value."""
         minimum = INT64_MIN if self._minimum is None else self._minimum
         maximum = INT64_MAX if self._maximum is None else self._maximum
         if not minimum <= number <= maximum:
@@ -131,7 +173,10 @@ class Counter:
 
 
 class BlockingCounter(Blocking[Counter]):
-    """A Counter for threads; see there."""
+    """Blocking version of `Counter`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -141,7 +186,7 @@ class BlockingCounter(Blocking[Counter]):
 
 
 def _number(key: bytes, value: bytes | None) -> int:
-    """The number that a value spells; an absent one is 0."""
+    """Parse a decimal value; an absent value is 0."""
     if value is None:
         return 0
     if not DECIMAL.fullmatch(value):

@@ -1,9 +1,8 @@
-"""Elections: a lock that everybody can see who holds.
+"""Leader election: a lock whose holder is visible to all clients.
 
-Candidates queue as for a lock (``wait_queue``), each with a value that says who it is; the first of
-them leads. A *proclamation* is a new value of the leader's key, written only while that key is
-still its own. So whoever watches these keys sees every change of the leader in the order in which
-the cluster decided them.
+Candidates queue as for a lock (see `wait_queue`), each with an identifying value, and the first one
+leads. `proclaim` rewrites the leader's key only while the leader still owns it. A watch on these
+keys therefore sees every leader change in order.
 """
 
 from collections.abc import AsyncGenerator
@@ -31,30 +30,49 @@ from kvorum._types import Bytes, Participant
 
 
 class Leadership(Lock):
-    """A candidacy, and from the first line of its ``async with`` on a leadership.
+    """A candidacy in an election, which is the leadership inside its `async with` block.
 
-    It is a :class:`Lock`: ``token``, ``lost`` and LockLost mean the same. Leaving is resigning.
+    Created by `Election.campaign`; do not construct it directly. It is a `Lock`: `token`, `lost`
+    and `LockLost` have the same meaning. Leaving the block resigns.
     """
 
     __module__ = "kvorum"
 
     async def proclaim(self, value: Bytes, *, timeout: float | None = None) -> None:
-        """Gives those who observe the election another value. LockLost when we no longer lead."""
+        """Publish a new value for the leader, without a new election.
+
+        Args:
+            value: The value that observers see.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            LockLost: The leadership has been lost.
+            InvalidRequest: The leadership was not acquired.
+
+        Example::
+
+            election = kv.election("scheduler")
+            async with election.campaign("starting") as leadership:
+                await leadership.proclaim("ready")
+                assert (await election.leader()).value == b"ready"
+        """
         contender = self._taken()
         lease = contender.kept_lease.lease
-        answer = await self._client.txn(
+        result = await self._client.txn(
             when=[Field("lease", contender.key) == lease],
             then=[Put(contender.key, value, lease=lease)],
             timeout=timeout,
         )
-        if not answer.succeeded:
+        if not result.succeeded:
             contender.lose()
             await self.lost.wait()
             raise self._guard.failure()
 
 
 class Election:
-    """Who leads, decided by the cluster; made by :meth:`AsyncClient.election`.
+    """A leader election among clients.
+
+    Created by `AsyncClient.election`; do not construct it directly.
 
     Example::
 
@@ -78,20 +96,55 @@ class Election:
         return f"<Election {self._name!r}>"
 
     def campaign(self, value: Bytes = "") -> Leadership:
-        """Stands for election; ``async with`` waits until we lead. ``value`` says who we are."""
+        """Create a candidacy. Entering it with `async with` waits until it is the leader.
+
+        Args:
+            value: Identifies the candidate to observers, for example by its address.
+
+        Returns:
+            The `Leadership` to enter.
+
+        Example::
+
+            async with kv.election("scheduler").campaign("10.0.0.1") as leadership:
+                assert leadership.held
+        """
         queue = WaitQueue(self._client, self._prefix, [self._prefix])
         return self._options(queue, f"the leadership of {self._name!r}", owner=value)
 
     async def leader(self, *, timeout: float | None = None) -> Participant | None:
-        """Who leads now, None when nobody does."""
+        """Return the current leader.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The leader's value and token, or None if there is no leader.
+
+        Example::
+
+            assert await kv.election("scheduler").leader() is None
+        """
         contenders = await look(self._client, self._prefix, limit=1, timeout=timeout)
         return _leader(contenders)
 
     async def observe(self) -> AsyncGenerator[Participant | None, None]:
-        """Who leads, now and after every change of the leader or its value; None is nobody.
+        """Follow the election.
 
-        Every change comes, in order. Only who was cut off for longer than the cluster keeps history
-        may miss some, never the last one.
+        Every change is delivered in order. A client that is disconnected for longer than the
+        cluster retains history may miss changes, but never the latest one.
+
+        Yields:
+            The current leader, then the leader after each change of the leader or its value. None
+            means that there is no leader.
+
+        Example::
+
+            election = kv.election("scheduler")
+            async with election.campaign("10.0.0.1"):
+                async for leader in election.observe():
+                    assert leader.value == b"10.0.0.1"
+                    break
         """
         shown: Participant | None = None
         is_first = True
@@ -104,13 +157,15 @@ class Election:
 
 
 def _leader(contenders: Mirror) -> Participant | None:
-    """The first contender."""
     first = min(contenders, default=None)
     return None if first is None else participant(first, contenders[first])
 
 
 class BlockingLeadership(BlockingContext[Leadership]):
-    """A Leadership for threads; see there."""
+    """Blocking version of `Leadership`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -126,7 +181,10 @@ class BlockingLeadership(BlockingContext[Leadership]):
 
 
 class BlockingElection(Blocking[Election]):
-    """An Election for threads; see there."""
+    """Blocking version of `Election`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

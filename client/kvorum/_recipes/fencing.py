@@ -1,10 +1,9 @@
-"""Fencing: how a resource tells the holder of a lock from one who held it before.
+"""Fencing lets a resource distinguish the current lock holder from earlier ones.
 
-No lock service can know that its holder still runs: a process may stand still between looking at
-its lock and the write that it was about to do. Only the resource can refuse that write. So every
-holder has a *fencing token* that is greater than those of all before, and the resource refuses one
-that is smaller than it has seen. Check and write must be one step: between the two, a newer holder
-might come and go.
+A process may pause between checking its lock and writing, so only the resource can reject a stale
+write. Every holder has a fencing token greater than all earlier ones, and the resource rejects a
+token lower than one it has seen. The check and the write must be atomic, or a newer holder could
+act between them.
 """
 
 import asyncio
@@ -14,28 +13,25 @@ from threading import Lock
 
 from kvorum._errors import StaleToken
 
-LOOK_AGAIN_SECONDS = 0.001
+POLL_SECONDS = 0.001
 
 
 class FencedResource:
-    """Lets holders of a lock do their work, one after the other, until a newer one has come.
+    """Serializes access to a resource and rejects holders with outdated fencing tokens.
+
+    Construct one for each protected resource. Threads use `access`, and the tasks of one event loop
+    use `access_async`. Both wait while another holder has access.
 
     >>> resource = FencedResource()
     >>> with resource.access(34):
     ...     print("written by the holder")
     written by the holder
     >>> with resource.access(33):
-    ...     print("written by somebody who was asleep")
+    ...     print("written by an earlier holder")
     Traceback (most recent call last):
-    kvorum.StaleToken: a holder with token 34 was here; token 33 is no longer valid
+    kvorum.StaleToken: the resource has seen token 34; token 33 is no longer valid
 
-    Threads use ``access``, tasks of one event loop ``access_async``; either waits while another one
-    is inside.
-
-    ``remember`` makes tokens outlive the process: it keeps the greater of a token and the one it
-    kept before, durably, and answers that. By default the object remembers.
-
-    A database needs no such object. It checks for itself, in the statement that writes:
+    A database does not need this class. It can check the token in the statement that writes:
 
     >>> import sqlite3
     >>> database = sqlite3.connect(":memory:")
@@ -46,9 +42,13 @@ class FencedResource:
     ...         "SET text = excluded.text, token = excluded.token WHERE token <= excluded.token",
     ...         (text, token),
     ...     ).rowcount
-    >>> write("by the holder", 34), write("by somebody who was asleep", 33)
+    >>> write("by the holder", 34), write("by an earlier holder", 33)
     (True, False)
     >>> database.close()
+
+    Args:
+        remember: A function that durably stores the greater of its argument and the stored token,
+            and returns it. By default the highest token is kept only in memory.
     """
 
     __module__ = "kvorum"
@@ -67,13 +67,24 @@ class FencedResource:
         newest = self._remember(token)
         if token < newest:
             raise StaleToken(
-                f"a holder with token {newest} was here; token {token} is no longer valid"
+                f"the resource has seen token {newest}; token {token} is no longer valid"
             )
 
     @contextmanager
     def access(self, token: int) -> Iterator[None]:
-        """The body of the ``with`` is for this holder alone. Raises StaleToken instead of entering
-        it. In a coroutine it must not await.
+        """Get exclusive access for a `with` block. In a coroutine, the block must not await.
+
+        Args:
+            token: The caller's fencing token.
+
+        Raises:
+            StaleToken: The resource has seen a greater token.
+
+        Example::
+
+            resource = FencedResource()
+            with kv.lock("report") as lock, resource.access(lock.token):
+                print("writing the report")
         """
         with self._inside:
             self._admit(token)
@@ -81,10 +92,23 @@ class FencedResource:
 
     @asynccontextmanager
     async def access_async(self, token: int) -> AsyncIterator[None]:
-        """The same for ``async with``, whose body may await."""
+        """Get exclusive access for an `async with` block, which may await.
+
+        Args:
+            token: The caller's fencing token.
+
+        Raises:
+            StaleToken: The resource has seen a greater token.
+
+        Example::
+
+            resource = FencedResource()
+            async with kv.lock("report") as lock, resource.access_async(lock.token):
+                print("writing the report")
+        """
         async with self._turn:
-            while not self._inside.acquire(blocking=False):  # a thread has it
-                await asyncio.sleep(LOOK_AGAIN_SECONDS)
+            while not self._inside.acquire(blocking=False):  # held by a thread
+                await asyncio.sleep(POLL_SECONDS)
             try:
                 self._admit(token)
                 yield

@@ -1,12 +1,9 @@
-"""Locks that are held by somebody who is alive, in the order in which they were asked for.
+"""Fair distributed locks, backed by leases.
 
-A lock belongs to the first contender of its queue (``wait_queue``). No lock service can stop a
-process that stood still for longer than ``ttl`` from believing that it holds the lock. So a loss is
-told before anybody else can get the lock (``guard``), and every holder has a fencing token for the
-resource to compare (``fencing``).
-
-Several tasks may share a Lock object: they take turns. With ``reentrant`` the one that holds it may
-enter again, through whatever object of the same client.
+The first contender in the queue holds the lock (see `wait_queue`). A process that pauses for longer
+than `ttl` may keep acting after its lock has expired. The client therefore reports a loss before
+another client can acquire the lock (see `guard`), and gives every holder a fencing token (see
+`fencing`).
 """
 
 import asyncio
@@ -33,11 +30,17 @@ from kvorum._types import Bytes, Participant
 
 
 class Lock:
-    """A lock of the cluster, made by :meth:`AsyncClient.lock` and taken with ``async with``.
+    """A distributed lock, granted in request order and acquired with `async with`.
 
-    ``token`` is the fencing token: hand it to whatever the lock protects, and let that refuse a
-    smaller one than it has seen. ``lost`` is an event that is set when the lock could not be kept.
-    The ``async with`` of a lost lock ends with LockLost, unless its body raises by itself.
+    Created by `AsyncClient.lock`; do not construct it directly. `ReadWriteLock` and `Semaphore`
+    also return locks.
+
+    Pass `token` to the protected resource, which should reject a token lower than one it has seen.
+    If the lock is lost, `lost` is set and the block raises `LockLost` on exit, unless it has raised
+    another error.
+
+    Tasks that share a `Lock` object acquire it one at a time. With `reentrant`, the holder can
+    acquire it again through any `Lock` of the same name and client.
 
     Example::
 
@@ -68,12 +71,13 @@ class Lock:
         self._guard = LossGuard(LockLost, name, cancel=cancel_on_loss)
         self._local_lock = asyncio.Lock()
         self._queued = 0
-        """Tasks that wait for their turn."""
+        """The number of tasks that wait for `_local_lock`."""
         self._entered: list[Hold] = []
-        """One for each time that the lock was entered through this object, and not left. Only a
-        lock that was lost can have two holders here: the newer one comes later."""
+        """One entry for each unreleased acquisition through this object. There are two different
+        holds only after a loss; the newer one is last.
+        """
         self._guarded: Hold | None = None
-        """Whose loss the guard tells: that of the newest."""
+        """The newest hold, whose loss the guard reports."""
         self._reentrant = reentrant
 
     def __repr__(self) -> str:
@@ -81,77 +85,112 @@ class Lock:
 
     @property
     def held(self) -> bool:
-        """Whether the lock is held, as far as this process can know."""
+        """Whether the lock is held, as far as this process can determine."""
         return bool(self._entered) and self._entered[-1].contender.is_held
 
     @property
     def remaining(self) -> float:
-        """For how many seconds the lock is held for certain, even if the cluster is out of reach
-        from now on; 0 when it is not held.
-        """
+        """The seconds for which the lock stays held even without renewal; 0 if it is not held."""
         return self._entered[-1].contender.remaining if self._entered else 0.0
 
     @property
     def token(self) -> int:
-        """The fencing token: greater than that of every earlier holder. InvalidRequest if not
-        taken.
+        """The fencing token, which is greater than that of every earlier holder.
+
+        Raises:
+            InvalidRequest: The lock has not been acquired.
         """
         return self._taken().token
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the lock is lost; clear again when it is taken anew."""
+        """An event that is set when the lock is lost, and cleared when it is acquired again."""
         return self._guard.lost
 
     async def holder(self, *, timeout: float | None = None) -> Participant | None:
-        """Who has the lock now, us included: its ``owner`` and its token. None when nobody has.
+        """Return the current holder, which may be the caller.
 
-        Of several who share it, the one who came first.
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The holder's `owner` value and token, or None if the lock is free. Of several holders of
+            a shared lock, the earliest is returned.
+
+        Example::
+
+            async with kv.lock("nightly", owner="host-1"):
+                assert (await kv.lock("nightly").holder()).value == b"host-1"
         """
         return await self._queue.head(timeout)
 
-    # --- Taking ---
+    # --- Acquiring ---
 
     async def acquire(self) -> int:
-        """Waits for its turn and takes the lock; answers the fencing token.
+        """Wait for the lock and acquire it. A cancelled or failed call leaves nothing behind.
 
-        Raises Locked when others hold it for longer than ``timeout``, with 0 at once, and
-        Unavailable when the cluster cannot be reached. Cancelled or failed, it leaves nothing
-        behind. LockLost when the caller has taken it before, lost it, and not released it since.
+        Returns:
+            The fencing token.
+
+        Raises:
+            Locked: Other clients held the lock for longer than the lock's `timeout`.
+            LockLost: The caller lost the lock earlier and has not released it yet.
+            Unavailable: The cluster is unreachable.
+
+        Example::
+
+            lock = kv.lock("nightly")
+            token = await lock.acquire()
+            try:
+                await kv.put("report", f"written under token {token}")
+            finally:
+                await lock.release()
         """
-        if not self._enters_again():
-            complaint = f"{self._name} was held by others"
+        if not self._try_reenter():
+            message = f"{self._name} was held by others"
             waiting = self._queue.prefix, current_owner()
             if waiting in self._client.waiting:
                 raise InvalidRequest(f"the same thread waits for {self._name} already")
             self._client.waiting.add(waiting)
             try:
-                async with wait_timeout(self._timeout, Locked, complaint) as begin:
+                async with wait_timeout(self._timeout, Locked, message) as begin:
                     await self._take(begin)
             finally:
                 self._client.waiting.discard(waiting)
         return self.token
 
     async def try_acquire(self) -> bool:
-        """Takes the lock if nobody holds it or waits for it; whether it did."""
-        return self._enters_again() or await self._take(None)
+        """Acquire the lock only if no other client holds it or waits for it.
 
-    def _enters_again(self) -> bool:
-        """Whether the lock is reentrant and held by whoever calls; counts that in.
+        Returns:
+            Whether the lock was acquired.
 
-        Raises LockLost when it was: the caller would wait for itself.
+        Raises:
+            LockLost: The caller lost the lock earlier and has not released it yet.
+
+        Example::
+
+            async with kv.lock("nightly"):
+                assert not await kv.lock("nightly").try_acquire()
+        """
+        return self._try_reenter() or await self._take(None)
+
+    def _try_reenter(self) -> bool:
+        """Re-enter a reentrant lock that the caller holds, and return whether that happened.
+
+        Raises `LockLost` if the caller's hold was lost, because it would otherwise wait for itself.
         """
         hold = self._client.holds.get((self._queue.prefix, current_owner()))
         if hold is None or not (self._reentrant or hold in self._entered):
             return False
         if not hold.contender.is_held:
-            raise LockLost(f"{self._name} was lost since it was taken; release it first")
+            raise LockLost(f"{self._name} was lost since it was acquired; release it first")
         if self._reentrant:
             self._enter(hold)
         return self._reentrant
 
     def _enter(self, hold: Hold) -> None:
-        """The lock is ours, once more or for the first time."""
+        """Record a first or repeated acquisition."""
         hold.depth += 1
         if hold not in self._entered:
             self._guarded, contender = hold, hold.contender
@@ -160,14 +199,14 @@ class Lock:
         self._entered.append(hold)
 
     def _lose(self, contender: Contender, reason: str) -> None:
-        """The cluster has ended a lease; not always that of the newest hold."""
+        """Report the end of a lease, if it belongs to the newest hold."""
         if self._guarded is not None and self._guarded.contender is contender:
             self._guard.lose(reason)
 
     async def _take(self, begin: Begin | None) -> bool:
-        """First our turn among the tasks that share this object, then that among all clients.
+        """Acquire the local lock, then the distributed lock; return whether that succeeded.
 
-        ``begin`` is called when others are in the way; without it, we do not wait for them.
+        `begin` is called before waiting for others. If it is None, the method does not wait.
         """
         if self._local_lock.locked() or self._queued:
             if begin is None:
@@ -191,13 +230,23 @@ class Lock:
         self._enter(hold)
         return True
 
-    # --- Giving back ---
+    # --- Releasing ---
 
     async def release(self) -> None:
-        """Gives the lock back; returns when the next one in the queue may have it.
+        """Release the lock, and return once the next waiter can acquire it.
 
-        A lock that was lost is no error here. When the cluster cannot be reached the lock is free
-        once its ``ttl`` is over. InvalidRequest when it was not taken.
+        Releasing a lost lock is not an error. If the cluster is unreachable, the lock is freed when
+        its `ttl` expires.
+
+        Raises:
+            InvalidRequest: The lock has not been acquired.
+
+        Example::
+
+            lock = kv.lock("nightly")
+            await lock.acquire()
+            await lock.release()
+            assert not lock.held
         """
         self._client.caller.connections.check_loop()
         hold = self._own()
@@ -215,11 +264,11 @@ class Lock:
 
     def _taken(self) -> Contender:
         if not self._entered:
-            raise InvalidRequest(f"{self._name} is not held; take it with 'async with'")
+            raise InvalidRequest(f"{self._name} is not held; acquire it with 'async with'")
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """The hold that the caller gives back: its own, if somebody has taken the lock since."""
+        """Return the caller's own hold, or the newest hold if the caller has none."""
         self._taken()
         owner = current_owner()
         own = (hold for hold in reversed(self._entered) if hold.owner is owner)
@@ -239,14 +288,22 @@ class Lock:
         if not self._entered or self._own() is self._guarded:
             failure = self._guard.exit(error)
         else:
-            failure = None if error else LockLost(f"{self._name} was lost: others have taken it")
+            failure = (
+                None
+                if error
+                else LockLost(f"{self._name} was lost: another holder has acquired it")
+            )
         await self.release()
         if failure is not None:
             raise failure from error
 
 
 class BlockingLock(BlockingContext[Lock]):
-    """A Lock for threads; see there. With ``reentrant`` it belongs to a thread."""
+    """Blocking version of `Lock`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly. A reentrant
+    lock belongs to a thread.
+    """
 
     __module__ = "kvorum"
 

@@ -1,6 +1,4 @@
-"""The methods of AsyncClient that make recipes. Its class takes them from here, where everything
-that they need is imported, when somebody first uses one.
-"""
+"""The methods of `AsyncClient` that create recipes."""
 
 from functools import cached_property, partial
 
@@ -36,16 +34,25 @@ class RecipeMethods(KeyValue):
         attempts_max: int = ATTEMPTS_MAX,
         timeout: float | None = None,
     ) -> Item | None:
-        """Changes a value to what ``function`` makes of it, and answers the item as it is then.
+        """Apply a function to a key's value, retrying if another client writes concurrently.
 
-        The function gets the value as bytes, None when the key is absent. It answers the next
-        value, or None to leave the key as it is. When others write the key meanwhile it is called
-        again, so it should do nothing else; it may be a coroutine function. The key keeps its
-        lease.
+        The key keeps its lease. An exception from `function` ends the update.
 
-        Raises Conflict when others were faster ``attempts_max`` times, DeadlineExceeded when they
-        were until ``timeout``; nothing is changed then. After UnknownOutcome it was changed or not:
-        read before you repeat. What the function raises ends the update.
+        Args:
+            key: The key.
+            function: Receives the value (None if the key is absent) and returns the new value, or
+                None to leave the key unchanged. It may be a coroutine function. It may be called
+                several times, so it should have no side effects.
+            attempts_max: The maximum number of attempts.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The item after the update, or None if the key is still absent.
+
+        Raises:
+            Conflict: All attempts conflicted with other writes. Nothing was changed.
+            DeadlineExceeded: Attempts conflicted until the deadline. Nothing was changed.
+            UnknownOutcome: The update may have been applied. Read the key before retrying.
 
         Example::
 
@@ -55,7 +62,23 @@ class RecipeMethods(KeyValue):
         return await Optimistic(self._recipes, key, attempts_max).update(function, timeout=timeout)
 
     def optimistic(self, key: Bytes, *, attempts_max: int = ATTEMPTS_MAX) -> Optimistic:
-        """A key to be updated often, with figures that tell how it goes; see :meth:`update`."""
+        """Create an object that updates one key like `update` and counts the conflicts.
+
+        Args:
+            key: The key.
+            attempts_max: The maximum number of attempts per update.
+
+        Returns:
+            An `Optimistic` for the key.
+
+        Raises:
+            InvalidRequest: `attempts_max` is less than 1.
+
+        Example::
+
+            log = kv.optimistic("log")
+            assert (await log.update(lambda old: (old or b"") + b"x")).value == b"x"
+        """
         return Optimistic(self._recipes, key, attempts_max)
 
     def counter(
@@ -66,10 +89,27 @@ class RecipeMethods(KeyValue):
         minimum: int | None = None,
         maximum: int | None = None,
     ) -> Counter:
-        """The counter under this key; ``mode`` says how additions are kept from getting lost.
+        """Create a counter that is stored under a key.
 
-        ``"atomic"`` is right unless docs/guide/coordination.md says otherwise. Within its bounds
-        (both included) a counter stays whatever is added; a striped one can have none.
+        Args:
+            name: The key.
+            mode: How concurrent additions are handled. `"atomic"` adds on the server and suits most
+                uses, `"optimistic"` uses compare-and-set, `"pessimistic"` uses a lock, and
+                `"striped"` spreads additions over 16 keys.
+            minimum: The lowest allowed value.
+            maximum: The highest allowed value.
+
+        Returns:
+            The `Counter`.
+
+        Raises:
+            InvalidRequest: `mode` is invalid, or a striped counter has bounds.
+
+        Example::
+
+            visits = kv.counter("visits", mode="striped")
+            await visits.add()
+            assert await visits.get() == 1
         """
         return Counter(self._recipes, name, mode, minimum, maximum)
 
@@ -81,10 +121,19 @@ class RecipeMethods(KeyValue):
         prefix: Bytes | None = None,
         timeout: float | None = None,
     ) -> View:
-        """The items of [start, end), or all with a prefix, or all, in memory and kept up to date.
+        """Create an in-memory copy of a range that is kept up to date.
 
-        For what is read often and changes seldom, such as configuration: it has to fit into memory.
-        ``timeout`` is for each page of items, and for waiting.
+        Use it for data that is read often, changes rarely and fits in memory, such as
+        configuration.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            timeout: The deadline for each page and for `View.wait_for`, in seconds.
+
+        Returns:
+            A `View` to enter with `async with`.
 
         Example::
 
@@ -96,11 +145,27 @@ class RecipeMethods(KeyValue):
         return View(self._recipes, start, end, prefix, timeout)
 
     def lease(self, ttl: float = 10.0, *, cancel_on_loss: bool = False) -> Lease:
-        """A lease to enter with ``async with``: keys put with it go when the body ends or the
-        process dies, at the latest ``ttl`` seconds later.
+        """Create a lease that is renewed automatically during an `async with` block.
 
-        It is renewed by itself. ``cancel_on_loss`` interrupts the body when that cannot be done for
-        ``ttl`` seconds; the ``async with`` ends with LeaseLost in any case.
+        Its keys are deleted when the block ends, or at most `ttl` seconds after the process dies.
+        If the lease cannot be renewed for `ttl` seconds, the block raises `LeaseLost`.
+
+        Args:
+            ttl: The time to live in seconds.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+
+        Returns:
+            A `Lease` to enter with `async with`.
+
+        Raises:
+            InvalidRequest: `ttl` is not positive.
+
+        Example::
+
+            async with kv.lease(ttl=5) as lease:
+                await kv.put("worker/1", "alive", lease=lease)
+                assert (await kv.get("worker/1")).lease == lease.id
         """
         return Lease(self._recipes.leases, ttl=ttl, cancel_on_loss=cancel_on_loss)
 
@@ -114,11 +179,27 @@ class RecipeMethods(KeyValue):
         cancel_on_loss: bool = False,
         owner: Bytes = "",
     ) -> Lock:
-        """The lock of this name, to be taken with ``async with``; who asks first gets it first.
+        """Create a distributed lock. It is granted in request order and renewed automatically.
 
-        If its holder dies, the lock is free ``ttl`` seconds later; until then it is kept by itself.
-        ``timeout``: how long to wait for it, None = for ever. ``cancel_on_loss`` interrupts the
-        body when the lock is lost. ``owner`` is what others see when they ask for the ``holder()``.
+        Args:
+            name: The name of the lock.
+            ttl: The number of seconds after which a crashed holder is removed.
+            timeout: How long to wait for other holders, in seconds; None waits forever.
+            reentrant: Allow the task or thread that holds the lock to acquire it again.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+            owner: The value that `Lock.holder` shows to other clients.
+
+        Returns:
+            A `Lock` to acquire with `async with`.
+
+        Raises:
+            InvalidRequest: `name` or `ttl` is invalid.
+
+        Example::
+
+            async with kv.lock("nightly", timeout=30) as lock:
+                assert lock.held
         """
         prefix = self._recipes.prefix_of("lock", name)
         return Lock(
@@ -141,11 +222,29 @@ class RecipeMethods(KeyValue):
         cancel_on_loss: bool = False,
         owner: Bytes = "",
     ) -> ReadWriteLock:
-        """The lock of this name that many may hold to ``read()`` or one to ``write()``.
+        """Create a lock for many readers or one writer.
 
-        Who asks first gets it first, so readers who come while a writer waits are behind it.
-        Options and errors are those of :meth:`lock`. It has nothing to do with a lock of the same
-        name.
+        It is granted in request order, so new readers queue behind a waiting writer. It is
+        independent of a `lock` with the same name.
+
+        Args:
+            name: The name of the lock.
+            ttl: The number of seconds after which a crashed holder is removed.
+            timeout: How long to wait for other holders, in seconds; None waits forever.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+            owner: The value that `Lock.holder` shows to other clients.
+
+        Returns:
+            A `ReadWriteLock`; call its `read` or `write` method.
+
+        Raises:
+            InvalidRequest: `name` is invalid.
+
+        Example::
+
+            async with kv.read_write_lock("catalog").read() as lock:
+                assert lock.held
         """
         options = partial(
             Lock,
@@ -167,11 +266,30 @@ class RecipeMethods(KeyValue):
         cancel_on_loss: bool = False,
         owner: Bytes = "",
     ) -> Semaphore:
-        """At most ``permits`` (1 to 500) bodies at a time, on whatever machines; who asks first
-        gets the next ``permit()``.
+        """Create a semaphore that limits the concurrent holders across all clients.
 
-        The other options and the errors are those of :meth:`lock`. Clients that disagree about
-        ``permits`` are together never more than the largest of their numbers.
+        Permits are granted in request order. If clients use different values for `permits`, the
+        number of holders never exceeds the largest value.
+
+        Args:
+            name: The name of the semaphore.
+            permits: The maximum number of holders, from 1 to 500.
+            ttl: The number of seconds after which a crashed holder is removed.
+            timeout: How long to wait for other holders, in seconds; None waits forever.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+            owner: The value that `Lock.holder` shows to other clients.
+
+        Returns:
+            A `Semaphore`; call its `permit` method.
+
+        Raises:
+            InvalidRequest: `name` or `permits` is invalid.
+
+        Example::
+
+            async with kv.semaphore("api", permits=3).permit() as permit:
+                assert permit.held
         """
         options = partial(
             Lock,
@@ -191,11 +309,25 @@ class RecipeMethods(KeyValue):
         timeout: float | None = None,
         cancel_on_loss: bool = False,
     ) -> Election:
-        """The election of this name: ``campaign()`` to lead, ``leader()`` and ``observe()`` to
-        follow.
+        """Create a leader election.
 
-        If the leader dies, the next candidate leads ``ttl`` seconds later. Options and errors are
-        those of :meth:`lock`.
+        Args:
+            name: The name of the election.
+            ttl: The number of seconds after which the next candidate replaces a crashed leader.
+            timeout: How long a candidate waits to become leader, in seconds; None waits forever.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+
+        Returns:
+            An `Election`; call `campaign` to lead, or `leader` and `observe` to follow.
+
+        Raises:
+            InvalidRequest: `name` is invalid.
+
+        Example::
+
+            async with kv.election("scheduler", ttl=5).campaign("host-1") as leadership:
+                await kv.put("schedule", f"written under token {leadership.token}")
         """
         options = partial(
             Leadership, self._recipes, ttl=ttl, timeout=timeout, cancel_on_loss=cancel_on_loss
@@ -203,22 +335,68 @@ class RecipeMethods(KeyValue):
         return Election(self._recipes, name, options)
 
     def queue(self, name: Bytes, *, ttl: float = 10.0, cancel_on_loss: bool = False) -> Queue:
-        """The queue of this name: ``put()`` jobs, ``take()`` the next one, ask for its ``size()``.
+        """Create a job queue with at-least-once delivery.
 
-        The job of a consumer that dies is free again ``ttl`` seconds later. ``cancel_on_loss``
-        interrupts the body when a job is lost.
+        Args:
+            name: The name of the queue.
+            ttl: The number of seconds after which a crashed consumer's job is delivered again.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+
+        Returns:
+            The `Queue`.
+
+        Raises:
+            InvalidRequest: `name` or `ttl` is invalid.
+
+        Example::
+
+            thumbnails = kv.queue("thumbnails")
+            await thumbnails.put("cat.png")
+            async with thumbnails.take() as job:
+                assert job.value == b"cat.png"
         """
         return Queue(self._recipes, name, ttl, cancel_on_loss)
 
     def party(self, name: Bytes, *, ttl: float = 10.0) -> Party:
-        """The party of this name: ``join()`` it, ask for its ``members()``, ``observe()`` them.
+        """Create a party: a group of live clients that all clients can list.
 
-        A member whose process dies is gone ``ttl`` seconds later; until then it is kept by itself.
+        Args:
+            name: The name of the party.
+            ttl: The number of seconds after which a crashed member is removed.
+
+        Returns:
+            A `Party`; call `join` to take part, or `members` and `observe` to list it.
+
+        Raises:
+            InvalidRequest: `name` or `ttl` is invalid.
+
+        Example::
+
+            workers = kv.party("workers")
+            async with workers.join("host-1"):
+                assert len(await workers.members()) == 1
         """
         return Party(self._recipes, name, ttl)
 
     def barrier(self, name: Bytes) -> Barrier:
-        """The barrier of this name: ``close()`` it, ``open()`` it, ``wait()`` for it."""
+        """Create a barrier that one client closes and others wait on.
+
+        Args:
+            name: The name of the barrier.
+
+        Returns:
+            The `Barrier`.
+
+        Raises:
+            InvalidRequest: `name` is invalid.
+
+        Example::
+
+            barrier = kv.barrier("maintenance")
+            await barrier.close()
+            await barrier.open()
+        """
         return Barrier(self._recipes, name)
 
     def double_barrier(
@@ -230,12 +408,31 @@ class RecipeMethods(KeyValue):
         timeout: float | None = None,
         cancel_on_loss: bool = False,
     ) -> DoubleBarrier:
-        """A place where so many ``parties`` (1 to 64) enter an ``async with`` together and leave it
-        together.
+        """Create one party of a group that enters and leaves an `async with` block together.
 
-        A party that dies is waited for no longer than ``ttl`` seconds. ``timeout``: how long to
-        wait for the others, at the beginning and again at the end; None = for ever.
-        ``cancel_on_loss`` interrupts the body when the others may have left without us.
+        Args:
+            name: The name of the barrier.
+            parties: The number of parties, from 1 to 64.
+            ttl: The maximum time that the others wait for a crashed party to leave, in seconds.
+            timeout: How long to wait for the others on entry, and again on exit, in seconds; None
+                waits forever. Exceeding it raises `DeadlineExceeded`.
+            cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
+                the blocking `Client`.
+
+        Returns:
+            A `DoubleBarrier` to enter with `async with`.
+
+        Raises:
+            InvalidRequest: `name`, `parties` or `ttl` is invalid.
+
+        Example::
+
+            async def work():
+                async with kv.double_barrier("start", parties=2):
+                    await kv.increment("started")
+
+            await asyncio.gather(work(), work())
+            assert (await kv.get("started")).value == b"2"
         """
         return DoubleBarrier(
             self._recipes,

@@ -1,8 +1,8 @@
-"""How recipes see each other: a small range as it is, and what becomes of it.
+"""Read a small range and follow its changes, for recipes.
 
-A *mirror* reads its range once, all pages at one revision, and has a watch tell every change after
-that revision. Who was away for longer than history is kept reads again, and misses only what was in
-between. Unlike a :class:`View`, which is for users, it shows each change by itself, in order.
+A mirror reads its range once, with all pages at one revision, and then watches from the next
+revision. After a compaction it reads the range again and misses only the intermediate states.
+Unlike the public `View`, it yields every change separately and in order.
 """
 
 import asyncio
@@ -23,9 +23,7 @@ PAUSE_SECONDS = 0.05
 
 
 class Mirror(dict[bytes, bytes]):
-    """The values of a range by their keys, as they were at a revision. All of them are in memory:
-    the members of a party, not the items of a table.
-    """
+    """The values of a range by key, as of `revision`. The range must fit in memory."""
 
     revision = 0
 
@@ -33,9 +31,9 @@ class Mirror(dict[bytes, bytes]):
 async def look(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: float | None = None
 ) -> Mirror:
-    """What is under a prefix now, all pages at one revision; ``limit`` 0 = everything."""
+    """Read a snapshot of the keys under `prefix`. A `limit` of 0 reads all keys."""
     while True:
-        with suppress(Compacted):  # between two pages: begin again
+        with suppress(Compacted):  # compacted between two pages; restart
             return await _read(client, prefix, limit, timeout)
 
 
@@ -62,10 +60,10 @@ async def _read(
 async def mirrored(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0
 ) -> AsyncGenerator[Mirror, None]:
-    """What is under a prefix: as it is, then after each change.
+    """Yield the keys under `prefix` now and after each change.
 
-    It is one object, which changes between the steps. Close the iterator when you leave it early.
-    With a ``limit``, only so many of the first keys are read; who finds as many has not seen all.
+    The same object is updated in place. Close the iterator when leaving it early. With `limit`,
+    only that many keys are read, so a mirror of that size may be incomplete.
     """
     mirror = await look(client, prefix, limit=limit)
     while True:
@@ -80,18 +78,18 @@ async def mirrored(
                         mirror[event.key] = event.value
                     mirror.revision = event.revision
                     yield mirror
-        mirror = await _look_again(client, prefix, limit)
+        mirror = await _reread(client, prefix, limit)
 
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
-    """A watch that asks for itself when it hears nothing: somebody waits for what it tells."""
+    """Create a watch that checks for missed events when idle, because a waiter depends on it."""
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
     watch.checks_silence = True
     return watch
 
 
-async def _look_again(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror:
-    """Whoever follows a range for days does not stop because of a moment without a leader."""
+async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror:
+    """Read the range again, retrying during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
             return await look(client, prefix, limit=limit)
@@ -101,9 +99,9 @@ async def _look_again(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mi
 async def until_deleted(
     client: RecipeClient, first: bytes, last: bytes, revision: int, *, count: int = 1
 ) -> bool:
-    """Until so many keys of [first, last] are deleted that were there at the revision.
+    """Wait until `count` keys in `[first, last]` are deleted after `revision`.
 
-    False when nobody knows any more what has happened since: look again.
+    Return False if the history was compacted; the caller must then read the range again.
     """
     end, begin = last + b"\x00", revision + 1
     with suppress(Compacted):

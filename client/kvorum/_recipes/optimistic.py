@@ -1,12 +1,12 @@
-"""Changing a key without a lock: read it, compute, and write if nobody was faster.
+"""Update a key without a lock: read, compute, and write with compare-and-set.
 
-After a conflict comes a random pause that grows, and then another read: what was read before the
-pause would be old. Tasks of one client take turns at a key and do not conflict. An attempt whose
-outcome is unknown ends the update, for trying again might apply the change twice, and reading the
-value cannot tell who wrote it.
+After a conflict the client backs off for a random, growing time and then reads again. Tasks of one
+client are serialized per key and do not conflict. An attempt with an unknown outcome ends the
+update, because a retry could apply the change twice and a read cannot show which client wrote the
+value.
 
-A function that answers nothing has often just forgotten to. So None means "leave it as it is" and
-not "delete it"; a conditional delete is a txn.
+A function that returns None has often just omitted its `return`, so None means "leave unchanged"
+rather than "delete". Use a txn for a conditional delete.
 """
 
 import asyncio
@@ -26,14 +26,15 @@ from kvorum._types import Bytes, Item
 ATTEMPTS_MAX = 100
 
 Change: TypeAlias = Callable[[bytes | None], Bytes | Awaitable[Bytes | None] | None]
-"""From the value of a key (None: it is absent) to its next one (None: leave it as it is)."""
+"""Maps a key's value (None if absent) to its new value (None to leave it unchanged)."""
 
 
 class Optimistic:
-    """One key that is changed without a lock, and figures on how that goes.
+    """Updates one key without a lock, and counts attempts and conflicts.
 
-    ``attempts`` and ``conflicts`` count what all updates of this object took. When a good part of
-    the attempts are conflicts, a lock wastes less, and for a number ``increment`` wastes nothing.
+    Created by `AsyncClient.optimistic`; do not construct it directly. If a large share of the
+    attempts conflict, a lock is more efficient; for integers, `AsyncClient.increment` never
+    conflicts.
 
     Example::
 
@@ -54,17 +55,36 @@ class Optimistic:
 
     @property
     def attempts(self) -> int:
-        """How often a new value was sent."""
+        """The number of writes attempted by all updates through this object."""
         return self._attempts
 
     @property
     def conflicts(self) -> int:
-        """How often that was in vain, because another client had written the key."""
+        """The number of attempts that failed because another client had written the key."""
         return self._conflicts
 
     async def update(self, function: Change, *, timeout: float | None = None) -> Item | None:
-        """Changes the value to what ``function`` makes of it; see :meth:`AsyncClient.update`."""
-        began = asyncio.get_running_loop().time()
+        """Apply a function to the key's value, as `AsyncClient.update` does.
+
+        Args:
+            function: Receives the value (None if the key is absent) and returns the new value, or
+                None to leave the key unchanged. It may be called several times.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The item after the update, or None if the key is still absent.
+
+        Raises:
+            Conflict: All attempts conflicted with other writes. Nothing was changed.
+            DeadlineExceeded: Attempts conflicted until the deadline. Nothing was changed.
+            UnknownOutcome: The update may have been applied. Read the key before retrying.
+
+        Example::
+
+            item = await kv.optimistic("name").update(lambda old: old or "anonymous")
+            assert item.value == b"anonymous"
+        """
+        started_at = asyncio.get_running_loop().time()
         budget = CommitBudget(self._client.caller.seconds(timeout))
         turn = self._client.turns.setdefault(self._key, Turn())
         owner = current_owner()
@@ -74,29 +94,29 @@ class Optimistic:
             async with asyncio.timeout_at(budget.deadline):
                 await turn.lock.acquire()
         except TimeoutError:
-            raise self._late() from None
+            raise self._deadline_error() from None
         turn.owner = owner
         try:
-            return await self._update(turn, function, began, budget)
+            return await self._update(turn, function, started_at, budget)
         finally:
             turn.owner = None
             turn.lock.release()
 
     async def _update(
-        self, turn: Turn, function: Change, began: float, budget: CommitBudget
+        self, turn: Turn, function: Change, started_at: float, budget: CommitBudget
     ) -> Item | None:
         loop, deadline = asyncio.get_running_loop(), budget.deadline
         for attempt in range(self._attempts_max):
             if attempt:
-                await self._client.caller.back_off(attempt, self._rest(deadline))
-            if attempt or turn.since < began:
+                await self._client.caller.back_off(attempt, self._remaining(deadline))
+            if attempt or turn.since < started_at:
                 await self._read(turn, deadline)
-            answer = function(None if turn.item is None else turn.item.value)
-            value = await answer if inspect.isawaitable(answer) else answer
+            result = function(None if turn.item is None else turn.item.value)
+            value = await result if inspect.isawaitable(result) else result
             if value is None:
                 return turn.item
             if budget.is_exhausted:
-                raise self._late()
+                raise self._deadline_error()
             sent_at = loop.time()
             try:
                 return await self._write(turn, as_bytes(value, "the new value"), deadline)
@@ -110,14 +130,14 @@ class Optimistic:
 
     async def _read(self, turn: Turn, deadline: float) -> None:
         now = asyncio.get_running_loop().time()
-        turn.item = await self._client.get(self._key, timeout=self._rest(deadline))
+        turn.item = await self._client.get(self._key, timeout=self._remaining(deadline))
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Writes the next value of what was seen last; the key keeps its lease."""
+        """Write `value` if the key is unchanged since `turn.item`. The key keeps its lease."""
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease
-        condition, timeout = is_still(self._key, item), self._rest(deadline)
+        condition, timeout = is_still(self._key, item), self._remaining(deadline)
         self._attempts += 1
         try:
             revision = await exchange(
@@ -131,19 +151,22 @@ class Optimistic:
         turn.item, turn.since = written, now
         return written
 
-    def _rest(self, deadline: float) -> float:
-        """The seconds that are left for the next step."""
+    def _remaining(self, deadline: float) -> float:
+        """Return the seconds until `deadline`, or raise `DeadlineExceeded`."""
         seconds = deadline - asyncio.get_running_loop().time()
         if seconds <= 0:
-            raise self._late()
+            raise self._deadline_error()
         return seconds
 
-    def _late(self) -> DeadlineExceeded:
+    def _deadline_error(self) -> DeadlineExceeded:
         return DeadlineExceeded(f"time ran out while others were changing {self._key!r}")
 
 
 class BlockingOptimistic(Blocking[Optimistic]):
-    """An Optimistic for threads; see there."""
+    """Blocking version of `Optimistic`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

@@ -1,8 +1,8 @@
-"""Parties: who is here, with a value that says where or what, for everybody to see.
+"""Parties: groups of live clients, each with a value that all clients can read.
 
-A member is a contender that waits for nobody. Being seen is not a right that one can lose to
-somebody else, so there is no error when a member was cut off for longer than its ttl: it is missing
-meanwhile, and then it is back, with another token.
+A member is a contender that waits for no other. Membership is not exclusive, so losing the lease is
+not an error: a member that is disconnected for longer than its TTL disappears, and then rejoins
+with a new token.
 """
 
 import asyncio
@@ -28,13 +28,14 @@ from kvorum._recipes.mirror import Mirror, look, mirrored
 from kvorum._types import Bytes, Participant
 
 RETRY_SHARE = 0.1
-"""The pause after a return that failed, as a part of the ttl."""
+"""The delay after a failed attempt to rejoin, as a fraction of the TTL."""
 
 
 class Presence:
-    """A membership of a party, for as long as its ``async with`` lasts.
+    """A membership in a party, for the duration of an `async with` block.
 
-    ``token`` is that of our own :class:`Participant`, to tell us from the others.
+    Created by `Party.join`; do not construct it directly. If its lease expires, it rejoins
+    automatically.
     """
 
     __module__ = "kvorum"
@@ -45,28 +46,32 @@ class Presence:
         self._value = value
         self._ttl_ms = ttl_ms
         self._contender: Contender | None = None
-        self._reentry = ReentryCheck("the party is joined already; make one presence for each body")
-        self._staying: asyncio.Task[None] | None = None
+        self._reentry = ReentryCheck(
+            "the party is joined already; call join() for each 'async with'"
+        )
+        self._rejoin_task: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
         return f"<Presence {self._value!r}>"
 
     @property
     def token(self) -> int:
-        """Which participant we are; another one after we were away. InvalidRequest outside of the
-        body.
+        """The token of this member's `Participant`. It changes when the member rejoins.
+
+        Raises:
+            InvalidRequest: The presence is used outside its `async with` block.
         """
         return self._taken().token
 
     def _taken(self) -> Contender:
         if self._contender is None:
-            raise InvalidRequest("the party was not joined; do it with 'async with'")
+            raise InvalidRequest("the party was not joined; join it with 'async with'")
         return self._contender
 
     async def __aenter__(self) -> Self:
         with self._reentry:
             self._contender = await self._enter()
-        self._staying = asyncio.create_task(self._stay())
+        self._rejoin_task = asyncio.create_task(self._rejoin())
         return self
 
     async def __aexit__(
@@ -75,10 +80,10 @@ class Presence:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        assert self._staying is not None, "who leaves has come"
-        self._staying.cancel()
+        assert self._rejoin_task is not None, "the party was joined"
+        self._rejoin_task.cancel()
         try:
-            await asyncio.wait([self._staying])
+            await asyncio.wait([self._rejoin_task])
         finally:
             contender, self._contender = self._taken(), None
             self._reentry.leave()
@@ -89,8 +94,8 @@ class Presence:
             self._client.leases, self._prefix, ttl_ms=self._ttl_ms, value=self._value
         )
 
-    async def _stay(self) -> None:
-        """Joins again whenever the cluster has ended our lease, however long that takes."""
+    async def _rejoin(self) -> None:
+        """Rejoin whenever the lease is lost, retrying indefinitely."""
         while True:
             await asyncio.wait([self._taken().ended])
             try:
@@ -102,7 +107,9 @@ class Presence:
 
 
 class Party:
-    """Who is here, made by :meth:`AsyncClient.party`.
+    """A group of live clients, for service discovery and similar uses.
+
+    Created by `AsyncClient.party`; do not construct it directly.
 
     Example::
 
@@ -126,15 +133,51 @@ class Party:
         return f"<Party {self._name!r}>"
 
     def join(self, value: Bytes = "") -> Presence:
-        """Takes part for as long as an ``async with`` lasts; ``value`` is for the others to see."""
+        """Create a membership that lasts for an `async with` block.
+
+        Args:
+            value: The value that other clients see, such as an address.
+
+        Returns:
+            The `Presence` to enter.
+
+        Example::
+
+            party = kv.party("workers")
+            async with party.join("10.0.0.1") as presence:
+                assert (await party.members())[0].token == presence.token
+        """
         return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
 
     async def members(self, *, timeout: float | None = None) -> tuple[Participant, ...]:
-        """Who is here now, in the order in which they came."""
+        """List the current members.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The members in the order in which they joined.
+
+        Example::
+
+            assert await kv.party("workers").members() == ()
+        """
         return _members(await look(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
-        """Who is here, now and after everybody who comes or goes."""
+        """Follow the party's membership.
+
+        Yields:
+            The current members, then the members after each join or leave.
+
+        Example::
+
+            party = kv.party("workers")
+            async with party.join("10.0.0.1"):
+                async for members in party.observe():
+                    assert [member.value for member in members] == [b"10.0.0.1"]
+                    break
+        """
         async with aclosing(mirrored(self._client, self._prefix)) as states:
             async for state in states:
                 yield _members(state)
@@ -145,7 +188,10 @@ def _members(state: Mirror) -> tuple[Participant, ...]:
 
 
 class BlockingPresence(BlockingContext[Presence]):
-    """A Presence for threads; see there."""
+    """Blocking version of `Presence`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -153,7 +199,10 @@ class BlockingPresence(BlockingContext[Presence]):
 
 
 class BlockingParty(Blocking[Party]):
-    """A Party for threads; see there."""
+    """Blocking version of `Party`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

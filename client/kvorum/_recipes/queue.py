@@ -1,10 +1,10 @@
-"""Queues: jobs that are done at least once, in their order, by whoever is there.
+"""FIFO job queues with at-least-once delivery.
 
-Jobs are ordered as they were put, and consumers that wait as they came. *The k-th consumer gets the
-k-th job that is free.* All of them see both, so thirty consumers who come together ask for thirty
-different jobs. A job is taken in one step that fails if it is no longer free, and deleted in one
-that fails if it is no longer ours. When the consumer dies its lease ends, and the job is free
-again, at its old place and with its deliveries counted.
+Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
+job. Every consumer sees both lists, so consumers that arrive together claim different jobs. One txn
+claims a job if it is still free, and another deletes it if the consumer still holds it. If the
+consumer dies, its lease expires and the job becomes free again, keeping its position and delivery
+count.
 """
 
 import asyncio
@@ -52,15 +52,15 @@ from kvorum._types import Bytes, Item
 from kvorum_proto.command_pb2 import CommandBatch, TxnResult
 
 FOLLOWERS = 8
-"""How many of the consumers who wait follow what happens. Each of the others sleeps until the one
-that is so many ahead has left: a job wakes a handful of consumers, however many are idle."""
+"""The number of waiting consumers that watch the queue. Each other consumer sleeps until the one
+this many positions ahead has left, so a job wakes only a few consumers.
+"""
 KEYS_READ = 32
-"""How many keys of jobs and consumers a consumer reads at first; half as much again when that was
-too little."""
+"""The number of job and consumer keys to read at first. It grows by half when it is too small."""
 
 
 class Taken(NamedTuple):
-    """What a consumer has got."""
+    """A job that a consumer has claimed."""
 
     contender: Contender
     token: int
@@ -70,15 +70,13 @@ class Taken(NamedTuple):
 
 
 class Keys:
-    """Where a queue keeps what, behind its prefix::
+    """The key layout of a queue, below its prefix.
 
-        line/consumer/<token>    leased      waits
-        line/held/<job>          leased      somebody works on the job
-        line/job/<job>                       is not done yet
-        payload/<job>                        what is to be done; apart, because nobody watches it
-        deliveries/<job>                     how often it was taken
-
-    Priorities, and jobs that wait for a time, would be other orders than this one.
+    line/consumer/<token>    leased    a waiting consumer
+    line/held/<job>          leased    a consumer is working on the job
+    line/job/<job>                     an unfinished job
+    payload/<job>                      the job's value; outside the watched range
+    deliveries/<job>                   the number of times the job was claimed
     """
 
     def __init__(self, prefix: RecipeKey) -> None:
@@ -91,7 +89,7 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """The job for a consumer who waits, empty for none yet, and who waits ahead of it.
+    """Return the job for `consumer` (empty if there is none yet) and the consumers ahead of it.
 
     >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
@@ -111,11 +109,14 @@ def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
 
 
 class Job:
-    """A job of a :class:`Queue`, from the first line of its ``async with`` on.
+    """A job from a `Queue`, held for the duration of an `async with` block.
 
-    The job is done when the body ends. If the body raises, the job is free again at once, at its
-    old place. ``lost`` is set, and the ``async with`` ends with LeaseLost, when somebody else may
-    have the job because we were away for too long.
+    Created by `Queue.take`; do not construct it directly. The job is deleted when the block ends
+    normally. If the block raises, the job immediately returns to its position in the queue. If the
+    consumer's lease is lost, another consumer may get the job; `lost` is then set and the block
+    raises `LeaseLost` on exit.
+
+    Outside the block, all properties except `lost` raise `InvalidRequest`.
     """
 
     __module__ = "kvorum"
@@ -127,7 +128,7 @@ class Job:
         self._name = name
         self._timeout = timeout
         self._guard = LossGuard(LeaseLost, f"the job of {name}", cancel=cancel_on_loss)
-        self._reentry = ReentryCheck("the job is taken already; take another one for each body")
+        self._reentry = ReentryCheck("the job is taken already; call take() for each 'async with'")
         self._taken: Taken | None = None
 
     def __repr__(self) -> str:
@@ -140,40 +141,38 @@ class Job:
 
     @property
     def id(self) -> int:
-        """What ``put`` answered."""
+        """The id that `Queue.put` returned."""
         return int(self._present().job, 16)
 
     @property
     def token(self) -> int:
-        """The fencing token: greater than that of everybody who had the job before."""
+        """The fencing token, which is greater than that of every earlier delivery of the job."""
         return self._present().token
 
     @property
     def value(self) -> bytes:
-        """What is to be done."""
+        """The value that was passed to `Queue.put`."""
         return self._present().value
 
     @property
     def deliveries(self) -> int:
-        """How often the job was taken, this time included: 1 unless somebody failed before."""
+        """The number of deliveries, including this one; 1 unless an earlier consumer failed."""
         return self._present().deliveries
 
     @property
     def remaining(self) -> float:
-        """For how many seconds nobody else can have the job, even if the cluster is out of reach
-        from now on.
-        """
+        """The seconds for which no other consumer can get the job, even without renewal."""
         return self._present().contender.remaining
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when somebody else may have the job."""
+        """An event that is set when another consumer may have the job."""
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
-        complaint = f"no job came to {self._name}"
+        message = f"no job arrived in {self._name}"
         with self._reentry:
-            async with wait_timeout(self._timeout, DeadlineExceeded, complaint) as begin:
+            async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
                 while self._taken is None:
                     self._taken = await self._queue._take(begin)
         self._guard.reset(self._taken.contender.loss)
@@ -204,10 +203,11 @@ class Job:
 
 
 class Queue:
-    """Jobs for whoever is there, in their order; made by :meth:`AsyncClient.queue`.
+    """A FIFO job queue with at-least-once delivery.
 
-    Every job is done at least once: twice, if a consumer dies after the work and before the end of
-    its body. A consumer that is killed holds its job for ``ttl`` seconds.
+    Created by `AsyncClient.queue`; do not construct it directly. A job is delivered again if its
+    consumer dies before the end of the `async with` block. A crashed consumer holds its job for
+    `ttl` seconds.
 
     Example::
 
@@ -235,15 +235,44 @@ class Queue:
         return f"<Queue {self._name!r}>"
 
     async def put(self, value: Bytes, *, timeout: float | None = None) -> int:
-        """Puts a job behind all others; answers its id."""
+        """Append a job to the queue.
+
+        Args:
+            value: The job's payload.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The id of the job.
+
+        Example::
+
+            reports = kv.queue("reports")
+            job_id = await reports.put("monthly")
+            async with reports.take() as job:
+                assert job.id == job_id
+        """
         (identity,) = await self.put_many([value], timeout=timeout)
         return identity
 
     async def put_many(self, values: Iterable[Bytes], *, timeout: float | None = None) -> list[int]:
-        """Puts many jobs, each a write of its own, in one go; answers their ids.
+        """Append many jobs concurrently, each in a separate write.
 
-        They are in the order of ``values`` unless a leader fails on the way. Errors and
-        ``timeout`` are handled as in :meth:`AsyncClient.put_many`.
+        The jobs keep the order of `values` unless the leader fails during the call. Errors are
+        handled as in `AsyncClient.put_many`.
+
+        Args:
+            values: The payloads.
+            timeout: The deadline for each step of 16,384 jobs, in seconds.
+
+        Returns:
+            The ids of the jobs.
+
+        Raises:
+            UnknownOutcome: Only some of the jobs may have been added.
+
+        Example::
+
+            assert len(await kv.queue("imports").put_many(["a.csv", "b.csv"])) == 2
         """
         caller = self._client.caller
         contents = [as_bytes(value, "value") for value in values]
@@ -261,20 +290,45 @@ class Queue:
         return [answer.revision for answer in await caller.finish_each(start, contents)]
 
     def take(self, *, timeout: float | None = None) -> Job:
-        """The next job, to be taken with ``async with``, which waits for one.
+        """Return a `Job` that waits for and claims the next job when it is entered.
 
-        Raises DeadlineExceeded when none comes for ``timeout`` seconds; None = for ever.
+        Args:
+            timeout: The time to wait for a job, in seconds; None waits forever.
+
+        Returns:
+            The `Job` to enter with `async with`.
+
+        Raises:
+            DeadlineExceeded: No job arrived in time. Raised on entering the job.
+
+        Example::
+
+            exports = kv.queue("exports")
+            await exports.put("users.csv")
+            async with exports.take(timeout=10) as job:
+                assert job.value == b"users.csv"
         """
         return Job(self, repr(self._name), timeout=timeout, cancel_on_loss=self._cancel_on_loss)
 
     async def size(self, *, timeout: float | None = None) -> int:
-        """How many jobs are not done; those that somebody has taken count, too."""
+        """Count the unfinished jobs.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The number of jobs, including those that consumers currently hold.
+
+        Example::
+
+            assert await kv.queue("idle").size() == 0
+        """
         return await self._client.count(prefix=self._keys.job, timeout=timeout)
 
-    # --- For jobs ---
+    # --- Used by Job ---
 
     async def _take(self, begin: Begin) -> Taken | None:
-        """Waits until our job is there, and takes it; None when our lease was lost."""
+        """Wait for a job and claim it; return None if the lease was lost."""
         contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
         try:
             taken = await while_held(contender, lambda: self._wait(contender, begin))
@@ -285,17 +339,18 @@ class Queue:
             raise
         if taken is None:
             contender.lose()
-        elif not contender.is_held:  # we were away, and it may be somebody else's next
+        elif not contender.is_held:  # the lease expired; another consumer may get the job
             self._client.leases.revoke(contender.kept_lease.group, contender.kept_lease.lease)
             return None
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Follows jobs and consumers until our job is there; None when our key is gone. ``begin``
-        is called when there is no job for us yet.
+        """Watch the queue until a job is claimed; return None if the consumer's key is deleted.
+
+        `begin` is called when no job is available yet.
         """
         while True:
-            keys_read = self._keys_read  # others who take from this object may go further meanwhile
+            keys_read = self._keys_read  # other tasks may increase it during the loop
             async with aclosing(
                 mirrored(self._client, self._keys.lines, limit=keys_read)
             ) as mirror:
@@ -305,7 +360,7 @@ class Queue:
                         taken = await self._claim(contender, job)
                         if taken is not None:
                             return taken
-                    elif len(lines) >= keys_read:  # there may be free jobs further on
+                    elif len(lines) >= keys_read:  # there may be free jobs beyond the keys read
                         break
                     else:
                         begin()
@@ -321,9 +376,10 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Takes a job for ourselves; None when it is not free any more, or our key is gone.
+        """Claim `job`; return None if it is no longer free or the consumer's key is deleted.
 
-        The order matters to those who watch: nobody must see a job without a consumer in between.
+        The order of the operations matters: watchers must never see the job free and its consumer
+        gone.
         """
         keys, lease = self._keys, contender.kept_lease.lease
         answer = await self._client.txn(
@@ -342,12 +398,12 @@ class Queue:
         if not answer.succeeded:
             return None
         *_, deliveries, payload = answer.results
-        assert isinstance(deliveries, int), "an increment answers a number"
+        assert isinstance(deliveries, int), "an increment returns an integer"
         assert isinstance(payload, Item), "a job has a payload"
         return Taken(contender, answer.revision, job, payload.value, deliveries)
 
     async def _finish(self, taken: Taken) -> bool:
-        """Deletes a job that is done; whether it was still ours."""
+        """Delete a finished job, and return whether this consumer still held it."""
         keys, job, kept_lease = self._keys, taken.job, taken.contender.kept_lease
         batch = CommandBatch()
         txn = batch.submissions.add().txn
@@ -355,9 +411,8 @@ class Queue:
         write_txn(txn, Txn(when=[Field("lease", keys.held + job) == kept_lease.lease], then=done))
         txn.success.add().lease_revoke.lease = kept_lease.lease
         caller = self._client.caller
-        seconds = max(
-            taken.contender.remaining, caller.seconds(None)
-        )  # else somebody does it again
+        # Keep trying while the lease lasts, because a failure causes another delivery.
+        seconds = max(taken.contender.remaining, caller.seconds(None))
         answer = await caller.command_on(keys.job, batch, TXN, seconds)
         if answer.succeeded:
             self._client.leases.forget(kept_lease)
@@ -365,7 +420,10 @@ class Queue:
 
 
 class BlockingJob(BlockingContext[Job]):
-    """A Job for threads; see there."""
+    """Blocking version of `Job`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -378,7 +436,10 @@ class BlockingJob(BlockingContext[Job]):
 
 
 class BlockingQueue(Blocking[Queue]):
-    """A Queue for threads; see there."""
+    """Blocking version of `Queue`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

@@ -1,11 +1,9 @@
-"""A lock that many may hold to read, or one to write.
+"""A lock for many readers or one writer.
 
-Readers and writers are in one order, under two prefixes, and differ only in whom they wait for: a
-reader for the writers that came before it, a writer for everybody that did. So readers who come
-while a writer waits are behind it, and none of them waits for a writer that came later.
+Readers and writers share one order under two prefixes. A reader waits for earlier writers, and a
+writer waits for all earlier contenders. New readers therefore queue behind a waiting writer.
 
-A read lock cannot be turned into a write lock: two readers who wanted that would wait for each
-other for ever.
+A read lock cannot be upgraded, because two upgrading readers would deadlock.
 """
 
 from functools import partial
@@ -18,10 +16,11 @@ from kvorum._types import Bytes
 
 
 class ReadWriteLock:
-    """A lock to read or to write, made by :meth:`AsyncClient.read_write_lock`.
+    """A distributed lock for many readers or one writer.
 
-    Any number of tasks may share it: each body asks for a :class:`Lock` of its own. Who holds one
-    and asks for another waits for itself as soon as a writer is between them.
+    Created by `AsyncClient.read_write_lock`; do not construct it directly. Tasks can share it,
+    because `read` and `write` return a new `Lock` each time. A task that holds one of these locks
+    and requests another deadlocks if either request, or one between them, is for writing.
 
     Example::
 
@@ -46,18 +45,39 @@ class ReadWriteLock:
         return f"<ReadWriteLock {self._name!r}>"
 
     def read(self) -> Lock:
-        """The lock to read: shared with other readers. Take it with ``async with``."""
+        """Create a lock that is shared with other readers.
+
+        Returns:
+            A `Lock` to acquire with `async with`.
+
+        Example::
+
+            async with kv.read_write_lock("prices").read():
+                assert await kv.get("price/tea") is None
+        """
         queue = WaitQueue(self._client, self._readers, [self._writers])
         return self._options(queue, f"the read lock {self._name!r}")
 
     def write(self) -> Lock:
-        """The lock to write: shared with nobody. Take it with ``async with``."""
+        """Create a lock that excludes all readers and other writers.
+
+        Returns:
+            A `Lock` to acquire with `async with`.
+
+        Example::
+
+            async with kv.read_write_lock("prices").write():
+                await kv.put("price/tea", "3")
+        """
         queue = WaitQueue(self._client, self._writers, [self._writers, self._readers])
         return self._options(queue, f"the write lock {self._name!r}")
 
 
 class BlockingReadWriteLock(Blocking[ReadWriteLock]):
-    """A ReadWriteLock for threads; see there."""
+    """Blocking version of `ReadWriteLock`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

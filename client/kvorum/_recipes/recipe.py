@@ -1,11 +1,9 @@
-"""Where the recipes of this library keep their keys: locks, elections, queues and the rest.
+"""The key layout of recipes, which other client libraries must also follow.
 
-They are ordinary keys that users cannot reach by accident, because they begin with a zero byte:
-``00 "lock" 00 {nightly} 00 ...``. The name is in braces, as its own hash tag, so that all its keys
-lie in one group. A name that has a tag of its own keeps that: ``lock("{user/7}/edit")`` lies beside
-the keys of ``{user/7}``, and a txn can look at both.
-
-The layout is part of the contract with other client libraries.
+Recipe keys start with a zero byte, so users cannot reach them by accident: `00 "lock" 00 {nightly}
+00 ...`. The name is enclosed in braces as a hash tag, which puts all keys of a recipe in one group.
+A name that already has a tag keeps it: `lock("{user/7}/edit")` is in the same group as the keys of
+`{user/7}`, so one txn can use both.
 """
 
 from kvorum._errors import InvalidRequest
@@ -17,7 +15,7 @@ NAME_BYTES_MAX = 1024
 
 
 def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
-    """What the keys of a recipe begin with. ``namespace`` is what the name begins with for others.
+    """Return the key prefix of a recipe. `namespace` is prepended to `name`.
 
     >>> recipe_prefix("lock", "nightly"), recipe_prefix("lock", "{user/7}/edit")
     (b'\\x00lock\\x00{nightly}\\x00', b'\\x00lock\\x00{user/7}/edit\\x00')
@@ -31,8 +29,10 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
     if b"\x00" in encoded or encoded.startswith(b"}"):
         raise InvalidRequest(f"the name {name!r} has a zero byte or begins with a closing brace")
     has_tag = tag_of(encoded) != encoded
-    if namespace and b"}" in encoded and not has_tag:  # a node could not tell where it begins
-        raise InvalidRequest(f"the name {name!r} has a closing brace; in a namespace it cannot")
+    if namespace and b"}" in encoded and not has_tag:  # a node could not find the start of the name
+        raise InvalidRequest(
+            f"the name {name!r} has a closing brace, which is not allowed in a namespace"
+        )
     encoded = namespace + encoded
     tagged = encoded if has_tag else b"{%s}" % encoded
     return RecipeKey(b"\x00%s\x00%s\x00" % (kind.encode(), tagged))

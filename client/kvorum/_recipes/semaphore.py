@@ -1,8 +1,7 @@
-"""A lock with room for several: never more than ``permits`` holders, first come, first served.
+"""A fair semaphore: a lock queue in which the first `permits` contenders are holders.
 
-It is the queue of a lock in which not one contender holds but the first ``permits`` do. No key says
-how many permits there are; each client counts by its own number. So there are never more holders
-than the largest number that anybody uses, and it can be changed while clients are running.
+The number of permits is not stored; each client uses its own value. The number of holders never
+exceeds the largest value in use, so the value can be changed while clients are running.
 """
 
 from functools import partial
@@ -18,9 +17,10 @@ PERMITS_MAX = 500
 
 
 class Semaphore:
-    """So many permits for all clients together, made by :meth:`AsyncClient.semaphore`.
+    """A distributed semaphore with a fixed number of permits for all clients together.
 
-    Any number of tasks may share it: each body asks for a permit of its own.
+    Created by `AsyncClient.semaphore`; do not construct it directly. Tasks can share it, because
+    `permit` returns a new `Lock` each time.
 
     Example::
 
@@ -36,7 +36,7 @@ class Semaphore:
         self, client: RecipeClient, name: Bytes, permits: int, options: "partial[Lock]"
     ) -> None:
         if not 1 <= permits <= PERMITS_MAX:
-            raise InvalidRequest(f"permits is {permits}; a semaphore has 1 to {PERMITS_MAX}")
+            raise InvalidRequest(f"permits is {permits}; it must be from 1 to {PERMITS_MAX}")
         prefix = client.prefix_of("semaphore", name)
         self._queue = WaitQueue(client, prefix, [prefix], room=permits)
         self._name = name
@@ -47,12 +47,25 @@ class Semaphore:
         return f"<Semaphore {self._name!r} permits={self._permits}>"
 
     def permit(self) -> Lock:
-        """A permit, to be taken with ``async with``; in everything else it is like a lock."""
+        """Create a request for one permit.
+
+        Returns:
+            A `Lock` to acquire with `async with`.
+
+        Example::
+
+            downloads = kv.semaphore("downloads", permits=1)
+            async with downloads.permit():
+                assert not await downloads.permit().try_acquire()
+        """
         return self._options(self._queue, f"a permit of {self._name!r}")
 
 
 class BlockingSemaphore(Blocking[Semaphore]):
-    """A Semaphore for threads; see there."""
+    """Blocking version of `Semaphore`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 

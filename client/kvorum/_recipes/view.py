@@ -1,7 +1,7 @@
-"""The items of a range in memory, kept up to date by a watch.
+"""An in-memory copy of a range, kept up to date by a watch.
 
-When the watch cannot go on, because its next events are compacted, the view reads everything again.
-Until that is done it shows what it had, and then everything changes at once.
+If the watch's next events have been compacted, the view reloads the range. It serves the old items
+until the reload is complete, and then switches atomically.
 """
 
 import asyncio
@@ -28,21 +28,20 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._types import Bytes, Event, Item
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.001, 0.050
-"""Between two looks at a replica that has not applied what somebody waits for."""
+"""The bounds of the delay between polls of a replica that has not reached a revision."""
 RELOAD_PAUSE_SECONDS = 0.5
-"""Between two attempts to read everything again."""
+"""The delay between attempts to reload the range."""
 
 
 class View(Mapping[bytes, Item]):
-    """The items of a range by their keys, as they are now: a read-only dictionary in memory.
+    """A read-only mapping from keys to items that is kept in memory and up to date.
 
-    Made by :meth:`AsyncClient.view`. Entering it (``async with``) reads the items; leaving it ends
-    the updates, and the items stay as they are. A change shows as soon as this client hears of it.
-    The items of one txn may appear one after the other when they are very large.
+    Created by `AsyncClient.view`; do not construct it directly. Entering it with `async with` loads
+    the items. Leaving it stops the updates and keeps the items. A change is visible as soon as the
+    client receives it. The items of a very large txn may appear one by one.
 
-    When the user loses the right to read the range, or is not known any more, the updates end for
-    good: until the view is left, every look at its items raises PermissionDenied or
-    Unauthenticated.
+    If the user loses read permission or is deleted, the updates stop permanently. Every access to
+    the items then raises `PermissionDenied` or `Unauthenticated` until the view is left.
     """
 
     __module__ = "kvorum"
@@ -60,10 +59,12 @@ class View(Mapping[bytes, Item]):
         self._timeout = client.caller.seconds(timeout)
         self._watch = self._make_watch()
         self._items: dict[bytes, Item] = {}
-        self._reentry = ReentryCheck("the view is entered already; make one for each body")
+        self._reentry = ReentryCheck(
+            "the view is entered already; create one for each 'async with'"
+        )
         self._follower: asyncio.Task[None] | None = None
         self._error: KvorumError | None = None
-        """Why nothing comes any more."""
+        """The error that stopped the updates."""
         self._is_closed = False
         self._changes = 0
         self._reloads = 0
@@ -73,7 +74,7 @@ class View(Mapping[bytes, Item]):
         start, end, prefix = self._range
         return self._client.watch(start=start, end=end, prefix=prefix, timeout=self._timeout)
 
-    # --- Life ---
+    # --- Lifecycle ---
 
     async def __aenter__(self) -> Self:
         with self._reentry:
@@ -88,7 +89,7 @@ class View(Mapping[bytes, Item]):
         traceback: TracebackType | None,
     ) -> None:
         follower = self._follower
-        assert follower is not None, "who leaves has entered"
+        assert follower is not None, "the view was entered"
         self._is_closed = True
         self._notify()
         follower.cancel()
@@ -98,7 +99,7 @@ class View(Mapping[bytes, Item]):
             follower.result()
 
     async def _load(self) -> None:
-        """Reads everything; what there was before is shown until then."""
+        """Load the whole range, then replace the current items."""
         watch = self._make_watch()
         items: dict[bytes, Item] = {}
         async for event in watch.present():
@@ -107,7 +108,7 @@ class View(Mapping[bytes, Item]):
         self._notify()
 
     async def _follow(self) -> None:
-        """Lives on the watch, and on the next one when that cannot go on."""
+        """Apply watch events, reloading the range after a compaction."""
         try:
             while not self._is_closed:
                 try:
@@ -131,59 +132,67 @@ class View(Mapping[bytes, Item]):
                 return
 
     def _notify(self) -> None:
-        """Wakes all who wait for a change."""
+        """Wake all tasks that wait for a change."""
         self._changes += 1
         waiting, self._waiting = self._waiting, []
         for future in waiting:
             if not future.done():
                 future.set_result(None)
 
-    # --- Looking ---
+    # --- Reading ---
 
-    def _shown(self) -> dict[bytes, Item]:
-        """The items, unless the cluster refuses to tell what becomes of them."""
+    def _readable_items(self) -> dict[bytes, Item]:
+        """Return the items, or raise the auth error that stopped the updates."""
         error = self._error
         if isinstance(error, PermissionDenied | Unauthenticated) and not self._is_closed:
-            raise error.with_traceback(None)  # or it would grow with every look
+            raise error.with_traceback(None)  # the traceback would grow with every access
         return self._items
 
     def __getitem__(self, key: Bytes) -> Item:
-        return self._shown()[as_bytes(key, "key")]
+        return self._readable_items()[as_bytes(key, "key")]
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(tuple(self._shown()))
+        return iter(tuple(self._readable_items()))
 
     def __len__(self) -> int:
-        return len(self._shown())
+        return len(self._readable_items())
 
     def __repr__(self) -> str:
         return f"<View of {len(self._items)} items at revision {self.revision}>"
 
     @property
     def revision(self) -> int:
-        """Every change up to here shows; with several partitions, that of the one least ahead."""
+        """The revision up to which all changes are visible; the lowest of all partitions."""
         return min(self._watch.places.values(), default=1) - 1
 
     @property
     def stale_for(self) -> float:
-        """How long ago a node was last heard of, in seconds: a few while all is well.
+        """The seconds since the last message from a node; normally a few at most.
 
-        While it grows, changes may be missing; they come as soon as a node is reached again.
+        While it grows, the view serves cached items. Missing changes arrive when a node is
+        reachable again.
         """
         return self._watch.stale_for
 
     @property
     def reloads(self) -> int:
-        """How often everything was read again, because changes in between were compacted."""
+        """The number of times that the range was reloaded because changes had been compacted."""
         return self._reloads
 
     # --- Waiting ---
 
     async def wait_for(self, revision: int | None = None, *, timeout: float | None = None) -> None:
-        """Returns once the view shows everything up to a revision, that of a write for example;
-        without one, everything that was acknowledged before the call.
+        """Wait until the view includes all changes up to a revision.
 
-        With several partitions revisions count in each for itself, so leave it out.
+        Args:
+            revision: The revision, such as that of a write. By default, wait for all writes that
+                were acknowledged before the call.
+            timeout: The deadline in seconds. Defaults to the view's `timeout`.
+
+        Raises:
+            DeadlineExceeded: The view did not reach the revision in time.
+            InvalidRequest: `revision` is given and the view spans partitions.
+            ClientClosed: The view was left before it reached the revision.
 
         Example::
 
@@ -200,8 +209,8 @@ class View(Mapping[bytes, Item]):
             if isinstance(late, KvorumError):
                 raise
             raise DeadlineExceeded(
-                f"the view is at revision {self.revision} after {seconds:g} s; heard of a node "
-                f"{self.stale_for:.1f} s ago"
+                f"the view is at revision {self.revision} after {seconds:g} s; the last message "
+                f"from a node arrived {self.stale_for:.1f} s ago"
             ) from None
 
     async def _reach(self, revision: int | None, seconds: float) -> None:
@@ -217,15 +226,21 @@ class View(Mapping[bytes, Item]):
             if self._error is not None:
                 raise self._error
             if self._is_closed:
-                raise ClientClosed("the view is closed; its items do not change any more")
+                raise ClientClosed("the view is closed and is no longer updated")
             await self._watch._locate()
             await asyncio.sleep(pause)
             pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)
 
     async def changes(self) -> AsyncIterator[int]:
-        """The revision of the view, at once and then whenever something has changed.
+        """Follow the view's changes until the view is left.
 
-        Changes that come while you are busy are one. Ends when the view is left.
+        Changes that arrive while the caller is busy are coalesced.
+
+        Yields:
+            The view's revision, immediately and then after each change.
+
+        Raises:
+            KvorumError: The error that stopped the view's updates.
 
         Example::
 
@@ -249,16 +264,18 @@ class View(Mapping[bytes, Item]):
 
 
 class KeyWithItem(bytes):
-    """A key and its item, as both were when the keys of a view were asked for."""
+    """A key that carries its item as of the call to `BlockingView.keys`."""
 
     item: Item
 
 
 class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
-    """The items of a range by their keys, as they are now: a read-only dictionary. See View.
+    """Blocking version of `View`, with the same methods and properties.
 
-    It changes while a thread looks at it. ``items()``, ``values()`` and ``dict(view)`` are of one
-    moment, and so is what ``view[key]`` answers for a key of ``keys()``.
+    Created by the methods of `Client` and its objects; do not construct it directly.
+
+    The view can change while a thread reads it. `items()`, `values()` and `dict(view)` return
+    consistent snapshots, and so does `view[key]` for the keys from one `keys()` call.
     """
 
     __module__ = "kvorum"
@@ -279,21 +296,53 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
         return len(self._original)
 
     def keys(self) -> KeysView[bytes]:
-        """The keys, which remember their items: ``dict(view)`` asks for one after the other."""
+        """Return a snapshot of the keys.
+
+        Returns:
+            Keys that carry their items, so that `dict(view)` is consistent.
+
+        Example::
+
+            kv.put("config/color", "red")
+            with kv.view(prefix="config/") as config:
+                assert list(config.keys()) == [b"config/color"]
+        """
         keys: dict[bytes, None] = {}
         for key, item in self.items():
-            remembering = KeyWithItem(key)
-            remembering.item = item
-            keys[remembering] = None
+            key_with_item = KeyWithItem(key)
+            key_with_item.item = item
+            keys[key_with_item] = None
         return keys.keys()
 
     def items(self) -> ItemsView[bytes, Item]:
-        """Keys and items of one moment."""
-        return self._original._shown().copy().items()
+        """Return a snapshot of the keys and items.
+
+        Returns:
+            The `(key, item)` pairs.
+
+        Example::
+
+            kv.put("config/color", "red")
+            with kv.view(prefix="config/") as config:
+                assert {key: item.value for key, item in config.items()} == {
+                    b"config/color": b"red"
+                }
+        """
+        return self._original._readable_items().copy().items()
 
     def values(self) -> ValuesView[Item]:
-        """The items of one moment."""
-        return self._original._shown().copy().values()
+        """Return a snapshot of the items.
+
+        Returns:
+            The items.
+
+        Example::
+
+            kv.put("config/color", "red")
+            with kv.view(prefix="config/") as config:
+                assert [item.value for item in config.values()] == [b"red"]
+        """
+        return self._original._readable_items().copy().values()
 
 
 def _apply(items: dict[bytes, Item], event: Event) -> None:

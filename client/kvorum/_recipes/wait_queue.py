@@ -1,9 +1,9 @@
-"""Waiting for one's turn: the part that locks, semaphores and elections share.
+"""The wait queue that locks, semaphores and elections share.
 
-A contender that has others ahead of it watches the *nearest* of them and looks again when that key
-is gone: a release wakes one waiter, however many there are. With *room* for several at once it
-knows the nearest 2 * room - 1 ahead, and waits until only room - 1 of these are left. Before that
-there cannot be room; after it there nearly always is.
+A waiting contender watches only its nearest predecessor and reads the queue again when that key is
+deleted, so a release wakes one waiter. If `room` contenders can hold at the same time, it watches
+the nearest `2 * room - 1` predecessors until only `room - 1` of them remain. No permit can be free
+before that, and one nearly always is afterwards.
 """
 
 import asyncio
@@ -22,16 +22,15 @@ from kvorum_proto.command_pb2 import Query, Range, RangeResult
 
 
 class WaitQueue:
-    """The queue of one name. Those who came earlier under any prefix of ``behind`` go first.
+    """The queue of one name. A contender waits for earlier ones under any prefix in `behind`.
 
-    With ``room`` for several the first of them hold together; then ``behind`` has one
-    prefix.
+    `room` is the number of concurrent holders. If it exceeds 1, `behind` must have one prefix.
     """
 
     def __init__(
         self, client: RecipeClient, prefix: bytes, behind: Sequence[bytes], *, room: int = 1
     ) -> None:
-        assert room == 1 or len(behind) == 1, "room is counted in one queue"
+        assert room == 1 or len(behind) == 1, "several holders require a single queue"
         self._client = client
         self.prefix = prefix
         self._behind = behind
@@ -41,11 +40,11 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Our contender, once it is the first. When others are ahead, ``begin`` is called and they
-        are waited for; without it the answer is None.
+        """Join the queue and return the contender once it is a holder.
 
-        One whose lease is lost while waiting is replaced, at the end of the queue. Raises
-        Unavailable when the cluster cannot be reached. Nothing is left behind by a failure.
+        If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
+        that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
+        is unreachable. A failure leaves no key behind.
         """
         looks = [_nearest(prefix, prefix_end(prefix), self._known) for prefix in self._behind]
         while True:
@@ -67,7 +66,7 @@ class WaitQueue:
                 return contender
 
     async def head(self, timeout: float | None) -> Participant | None:
-        """Who came first of all who are there now, and so holds; None when nobody is there."""
+        """Return the earliest contender, which is a holder, or None if the queue is empty."""
         mirrors = [
             await look(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -76,9 +75,7 @@ class WaitQueue:
         return min(present, key=attrgetter("token"), default=None)
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """The nearest keys ahead. LimitExceeded when a page was cut so short that it cannot tell
-        whether there is room.
-        """
+        """Return the nearest preceding keys; raise `LimitExceeded` if a page is too short."""
         ahead = [item.key for page in pages for item in page.items]
         if len(ahead) < self._room and any(page.next_key for page in pages):
             raise LimitExceeded(
@@ -87,19 +84,17 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Waits until there is room for us, or our lease is lost."""
+        """Wait until `contender` is a holder or loses its lease."""
         revision = contender.token
         while len(ahead) >= self._room:
             await self._until_left(ahead[: self._known], revision, contender)
-            found = await while_held(contender, lambda: self._look(contender))
+            found = await while_held(contender, lambda: self._read_predecessors(contender))
             if found is None:
                 return
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Until so many have left, of those who were ahead at the revision, that there may be room,
-        or our lease is lost.
-        """
+        """Wait until enough of `ahead` have left to free a permit, or the lease is lost."""
         count = len(ahead) - self._room + 1
         gone = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
@@ -112,10 +107,10 @@ class WaitQueue:
         if isinstance(error, KvorumError):
             raise error
 
-    async def _look(self, contender: Contender) -> tuple[list[bytes], int]:
-        """The nearest keys ahead, and a revision at which they were there.
+    async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
+        """Return the nearest preceding keys and a revision at which they existed.
 
-        Our own key is looked at as well: who slept may have lost its lease without knowing.
+        This also reads the contender's own key, because a paused client may have lost its lease.
         """
         caller = self._client.caller
         route = caller.dispatcher.route(contender.kept_lease.group)
@@ -130,5 +125,5 @@ class WaitQueue:
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
-    """The last keys of [start, end): those that came latest."""
+    """Return a query for the last `limit` keys in `[start, end)`, which are the newest."""
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

@@ -1,8 +1,7 @@
-"""Waiting for others, who may take as long as they like, with a timeout of one's own.
+"""A timeout for waiting on other clients, separate from the deadline of a call.
 
-The deadline of a *call* is about the cluster: it should answer within seconds. How long somebody
-holds a lock or lets a queue run dry is another matter. That time begins when others are in the way,
-and not while the cluster is asked: so ``timeout=0`` takes what is free.
+A call's deadline limits how long the cluster may take to respond. This timeout starts only when the
+caller has to wait for other clients, so `timeout=0` still acquires a free lock.
 """
 
 import asyncio
@@ -13,16 +12,14 @@ from kvorum._errors import KvorumError
 from kvorum._operations import as_timeout
 
 Begin = Callable[[], None]
-"""Says that others are in the way; the first time counts."""
+"""Starts the timeout. Only the first call has an effect."""
 
 
 @asynccontextmanager
 async def wait_timeout(
-    timeout: float | None, error: type[KvorumError], complaint: str
+    timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Ends its body ``timeout`` seconds after it has begun to wait for others, None = never, with
-    an error: what took so long.
-    """
+    """Raise `error` from the block `timeout` seconds after `begin` is called; None never does."""
     seconds = None if timeout is None else as_timeout(timeout)
     try:
         async with asyncio.timeout(None) as limit:
@@ -35,4 +32,4 @@ async def wait_timeout(
     except TimeoutError:
         if not limit.expired():
             raise
-        raise error(f"{complaint} for {timeout:g} s") from None
+        raise error(f"{message} for {timeout:g} s") from None

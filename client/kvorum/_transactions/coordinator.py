@@ -1,9 +1,9 @@
-"""The coordinator of a two-phase commit: what to send next, from what was answered. No I/O.
+"""The coordinator of a two-phase commit, as a state machine. No I/O.
 
-All groups but the *primary* prepare: they judge what was read, and lock it together with what will
-be written. When all have, the primary decides, which is the commit; it judges and writes its own
-part in the same step. Whatever ends a commit before the decision was sent aborts it; after that
-nobody but the primary knows. The protocol is told in ``docs/guide/transactions.md``.
+Every group except the primary prepares: it validates the reads, and locks the keys that were read
+or will be written. Then the primary decides, which is the commit point; it validates and writes its
+own part in the same step. Any failure before the decision is sent aborts the transaction. After
+that, only the primary knows the outcome. See `docs/guide/transactions.md`.
 """
 
 import enum
@@ -39,7 +39,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 NUMBER_BYTES = 16
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
-"""By group. Who is missing has not answered, and may yet do what it was told."""
+"""The responses by group. A missing group has not responded, and may still apply its message."""
 
 
 class MaybePrepared(Locked):
@@ -50,7 +50,7 @@ class MaybePrepared(Locked):
 
 
 def identity_of(text: str) -> TransactionId:
-    """The opposite of :func:`text_of`; raises InvalidRequest.
+    """Parse the result of `text_of`; raise `InvalidRequest` if `text` is invalid.
 
     >>> identity_of("000102030405060708090a0b0c0d0e0f-3-1700").primary
     3
@@ -68,30 +68,34 @@ def identity_of(text: str) -> TransactionId:
 
 
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
-    """The group that decides: one that is written, so that it need not lock what it writes. It
-    learns last whether what was read there is still true, so it is the one that was read most.
+    """Choose the group that decides the transaction.
+
+    It is a written group, which then does not have to lock its writes. Its reads are validated
+    last, so the group with the most reads is chosen.
     """
     written = [group for group, part in parts.items() if part.writes]
-    assert written, "who writes nothing has nothing to commit"
+    assert written, "a commit requires a write"
     return max(written, key=lambda group: len(parts[group].reads) + len(parts[group].scans))
 
 
 class Phase(enum.Enum):
-    """What a coordinator waits for."""
+    """The round that a coordinator is waiting for."""
 
     PREPARE = enum.auto()
     DECIDE = enum.auto()
     SETTLE = enum.auto()
-    """The decision was sent and not answered: the primary is told to abort, which changes nothing
-    if the transaction is committed."""
+    """The decision got no response. The coordinator sends an abort, which has no effect if the
+    transaction is committed.
+    """
     CONFIRM = enum.auto()
-    """The primary knows of no commit: is that because it has forgotten it? This machine may have
-    been suspended."""
+    """The primary knows of no commit. The coordinator checks that the record has not expired,
+    because this machine may have been suspended.
+    """
     OVER = enum.auto()
 
 
 class Coordinator:
-    """The commit of one transaction."""
+    """Coordinates the commit of one transaction."""
 
     __slots__ = ("_identity", "_locked", "_parts", "_unknown", "phase")
 
@@ -100,12 +104,12 @@ class Coordinator:
         self._identity = identity
         self._parts = parts
         self._locked = set(parts) - {identity.primary}
-        """Who may hold locks for the transaction."""
+        """The groups that may hold locks for the transaction."""
         self._unknown: UnknownOutcome | None = None
         self.phase = Phase.PREPARE if self._locked else Phase.DECIDE
 
     def messages(self) -> dict[int, Submission]:
-        """The next round, by group."""
+        """Return the messages of the next round, by group."""
         identity, primary = self._identity, self._identity.primary
         match self.phase:
             case Phase.PREPARE:
@@ -129,23 +133,23 @@ class Coordinator:
             case Phase.OVER:
                 return {}
 
-    def answered(self, answers: Answers) -> None:
-        """Takes in the answers to a round, and goes on. Raises what has ended the transaction."""
+    def answered(self, responses: Answers) -> None:
+        """Process a round's responses and advance; raise the error that ends the transaction."""
         match self.phase:
             case Phase.PREPARE:
-                self._prepared(answers)
+                self._prepared(responses)
             case Phase.DECIDE:
-                self._decided(answers[self._identity.primary])
+                self._decided(responses[self._identity.primary])
             case Phase.SETTLE | Phase.CONFIRM:
-                self._settled(answers[self._identity.primary])
+                self._settled(responses[self._identity.primary])
             case Phase.OVER:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """What the primary should hear when the commit ends here; None: nobody waits for that.
+        """Return the abort to send to the primary if the commit stops now, or None.
 
-        It tells the groups that may hold locks. If it never hears of it, they ask it themselves
-        once ``not_after`` has passed.
+        The primary forwards it to the groups that may hold locks. If it is lost, they query the
+        primary after `not_after`.
         """
         return self._abort() if self._locked and self.phase is not Phase.OVER else None
 
@@ -153,10 +157,10 @@ class Coordinator:
         participants = sorted(self._locked)
         return Submission(decide=Decide(transaction=self._identity, participants=participants))
 
-    # --- One method for each kind of answers ---
+    # --- Response handlers, one per phase ---
 
-    def _prepared(self, answers: Answers) -> None:
-        errors = {group: one for group, one in answers.items() if isinstance(one, KvorumError)}
+    def _prepared(self, responses: Answers) -> None:
+        errors = {group: one for group, one in responses.items() if isinstance(one, KvorumError)}
         self._locked -= {
             group
             for group, error in errors.items()
@@ -168,51 +172,51 @@ class Coordinator:
                     f"group {group} did not prepare the transaction in time; nothing was written"
                 ) from error
             raise error
-        assert len(answers) == len(self._parts) - 1, "everybody has prepared"
+        assert len(responses) == len(self._parts) - 1, "all groups have prepared"
         self.phase = Phase.DECIDE
 
-    def _decided(self, answer: "TransactionOutcome | KvorumError") -> None:
-        if isinstance(answer, UnknownOutcome):
-            self._unknown, self.phase = answer, Phase.SETTLE
+    def _decided(self, response: "TransactionOutcome | KvorumError") -> None:
+        if isinstance(response, UnknownOutcome):
+            self._unknown, self.phase = response, Phase.SETTLE
             return
-        if isinstance(answer, KvorumError):
-            if isinstance(answer, (Conflict, Locked, TransactionAborted)):
-                self.phase = Phase.OVER  # the primary has aborted it, and tells everybody
-            raise answer
-        assert answer == COMMITTED, "a decision to commit is refused or obeyed"
+        if isinstance(response, KvorumError):
+            if isinstance(response, (Conflict, Locked, TransactionAborted)):
+                self.phase = Phase.OVER  # the primary aborted it and notifies the other groups
+            raise response
+        assert response == COMMITTED, "a commit decision is either rejected or applied"
         self.phase = Phase.OVER
 
-    def _settled(self, answer: "TransactionOutcome | KvorumError") -> None:
-        """It was committed before, or it is aborted now, or nobody knows any more."""
-        if isinstance(answer, KvorumError):
-            raise self.late() from answer
-        if answer == COMMITTED:
+    def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
+        """Handle the outcome after a lost decision: committed, aborted or no longer known."""
+        if isinstance(response, KvorumError):
+            raise self.late() from response
+        if response == COMMITTED:
             self.phase = Phase.OVER
         elif self.phase is Phase.SETTLE:
             self.phase = Phase.CONFIRM
-        elif answer == ABORTED:
+        elif response == ABORTED:
             self.phase = Phase.OVER
             raise TransactionAborted("the decision did not reach the primary; nothing was written")
         else:
             raise self.late()
 
     def late(self) -> KvorumError:
-        """What a caller is told who has no time for the next round."""
+        """Return the error for a commit that has no time for its next round."""
         if self._unknown is None:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)
         return UnknownOutcome(
-            f"transaction {name} may or may not be committed: {self._unknown}; "
-            "ask for its transaction_outcome",
+            f"transaction {name} may or may not be committed: {self._unknown}; check with "
+            "transaction_outcome",
             transaction=name,
         )
 
 
-# --- Transactions of whomever ---
+# --- Listing transactions ---
 
 
 def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """What one group knows of a transaction, while the log time of its primary is this."""
+    """Convert one group's record of a transaction. `log_time` is that of the primary."""
     identity = part.transaction
     is_decided = part.outcome != PENDING
     return TransactionInfo(
@@ -227,7 +231,7 @@ def described(part: wire.TransactionInfo, group: int, log_time: int) -> Transact
 
 
 def joined(one: TransactionInfo, other: TransactionInfo) -> TransactionInfo:
-    """What two groups know together: if one of them is the primary, how it ended."""
+    """Merge two groups' records of a transaction, preferring a decided outcome."""
     decided = one if other.outcome == "pending" else other
     return replace(
         decided,

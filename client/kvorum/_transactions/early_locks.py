@@ -1,10 +1,9 @@
-"""Locks for those who only read, where others write all the time.
+"""Early locks for read-only transactions on frequently written keys.
 
-Whoever reads keys of several partitions is told in the end whether all of it was true at one moment
-(``validate``). Where these keys change faster than they can be read, it never was. So a reader that
-was late several times locks what it has read the last time, before it reads it again. These locks
-prove nothing: what counts is still the question in the end, so they may be missing or gone too
-early. A group that hears nothing more gives them back by itself.
+A read-only transaction is validated at its end, which always fails if the keys change faster than
+they can be read. After several failures it therefore locks the keys of its last attempt before
+reading them again. Validation still decides the outcome, so these locks may be missing or expire
+early. A group releases them automatically if the client goes away.
 """
 
 import asyncio
@@ -23,15 +22,15 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Runs its body while nobody writes what ``parts`` have read, as far as that can be had soon.
+    """Try to block writes to the keys that `parts` read, for the duration of the block.
 
-    The body gets a function that gives the locks back before its end.
+    Yields a function that releases the locks early.
     """
     primary = min(parts)
     deadline = asyncio.get_running_loop().time() + timeout
     identity = await new_identity(caller, primary, deadline)
-    unjudged = {group: unjudged_part(part) for group, part in parts.items()}
-    coordinator = ThreePhaseCoordinator(identity, unjudged)  # which never gets to its second phase
+    unvalidated = {group: unjudged_part(part) for group, part in parts.items()}
+    coordinator = ThreePhaseCoordinator(identity, unvalidated)  # only its first phase is used
     are_held = True
 
     def release() -> None:
@@ -48,19 +47,17 @@ async def early_locks(
 
 
 def unjudged_part(part: TransactionPart) -> TransactionPart:
-    """The same keys and ranges, whatever was written there: only how many keys there are must not
-    have changed.
-    """
-    unjudged = TransactionPart()
+    """Return the same keys and ranges, validated only by their key counts, not by revisions."""
+    unvalidated = TransactionPart()
     for read in part.reads:
-        unjudged.scans.add(
+        unvalidated.scans.add(
             key=read.key,
             range_end=read.key + b"\x00",
             revision=INT64_MAX,
             count=1 if read.mod_revision else 0,
         )
     for scan in part.scans:
-        unjudged.scans.add(
+        unvalidated.scans.add(
             key=scan.key, range_end=scan.range_end, revision=INT64_MAX, count=scan.count
         )
-    return unjudged
+    return unvalidated

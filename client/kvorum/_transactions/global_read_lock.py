@@ -1,10 +1,9 @@
-"""A moment in which no group of a cluster changes, so that all can be looked at together.
+"""Block writes in all groups, so that a backup can read them at the same moment.
 
-It is a transaction in three phases that writes nothing and locks everything. Preparing locks the
-groups against writers, each as soon as no other transaction is about to end there. While the body
-runs, all are as they were when the last one was locked. A group that has waited for too long lets
-go by itself; so the second phase, after the body, asks each whether it has not. Who hears yes from
-all knows that nothing was written meanwhile.
+The lock is a three-phase transaction that locks everything and writes nothing. Each group prepares
+as soon as no other transaction is finishing there. A group releases the lock automatically if it is
+held too long, so the second phase, after the block, verifies that every group still holds it. If
+all do, nothing was written in between.
 """
 
 import asyncio
@@ -21,21 +20,22 @@ from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcome, TransactionPart
 
 HOLD_ROUNDS = 16
-"""How long the groups are asked to stay locked, in round trips of a command. This covers waiting
-for running transactions, locking, and opening a TLS connection and a view for each group."""
+"""How long the groups stay locked, in command round trips. This covers waiting for running
+transactions, locking, and opening a TLS connection and a view for each group.
+"""
 
 PAUSE_SECONDS = 0.002
-"""Before a group is asked again in which a transaction is about to end."""
+"""The delay before retrying in a group where another transaction is finishing."""
 
 
 @asynccontextmanager
 async def global_read_lock(
     caller: Caller, groups: Sequence[int], timeout: float
 ) -> AsyncIterator[None]:
-    """Runs its body while nobody can write.
+    """Block all writes to `groups` for the duration of the block.
 
-    Raises Locked when other transactions are always in the way, and TransactionAborted *after* the
-    body when that took too long for a group: what was seen is worth nothing then. Try again.
+    Raises `Locked` if other transactions keep holding locks. Raises `TransactionAborted` after the
+    block if a group released the lock early; the caller must then discard its reads and retry.
     """
     # Two samples, because the first may include opening connections and sessions.
     round_seconds = min([await _round_trip(caller, groups, timeout) for _ in range(2)])
@@ -53,7 +53,7 @@ async def global_read_lock(
         coordinator.answered(await lock(caller, coordinator.messages(), timeout, hold_seconds))
         yield
         if clock() >= until:
-            raise TransactionAborted("the groups have waited too long and gone on")
+            raise TransactionAborted("the global read lock expired before the views were open")
         coordinator.answered(await send_round(caller, coordinator.messages(), timeout))
     finally:
         reservation.release()
@@ -81,17 +81,17 @@ async def lock(
 ) -> Answers:
     """Send the prepares, and retry those that are rejected as LOCKED.
 
-    The other groups keep their locks for ``hold_seconds``; retries use less than half of that.
+    The other groups keep their locks for `hold_seconds`; retries use less than half of that.
     """
     loop = asyncio.get_running_loop()
     give_up_at = loop.time() + 0.4 * hold_seconds
 
     async def lock(group: int) -> "TransactionOutcome | KvorumError":
         while True:
-            answer = (await send_round(caller, {group: messages[group]}, timeout))[group]
-            may_retry = isinstance(answer, Locked) and not isinstance(answer, MaybePrepared)
+            response = (await send_round(caller, {group: messages[group]}, timeout))[group]
+            may_retry = isinstance(response, Locked) and not isinstance(response, MaybePrepared)
             if not may_retry or loop.time() >= give_up_at:
-                return answer
+                return response
             await asyncio.sleep(PAUSE_SECONDS)
 
     return dict(zip(messages, await asyncio.gather(*map(lock, messages)), strict=True))

@@ -1,10 +1,9 @@
-"""What a transaction has read and what it will write, until it is committed. No I/O.
+"""The read set and the buffered writes of a transaction. No I/O.
 
-Of each group a transaction sees one moment: the first answer of a group fixes the revision, and
-everything else there is read at that revision. What was read is remembered by its revision, of
-scans as far as they were followed; at the commit the groups judge whether it is still true. Writes
-are kept here and shown to the reads that follow; a key that is written twice keeps what the writes
-come to.
+A transaction reads one snapshot per group: the first response fixes the revision for all later
+reads there. Reads are recorded with their revisions, and scans as far as they were consumed, for
+validation at commit. Writes are buffered and visible to later reads. Several writes to one key are
+merged.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -28,11 +27,11 @@ from kvorum._types import Item
 from kvorum_proto.command_pb2 import TransactionPart
 
 Write: TypeAlias = Put | Delete | Increment
-"""What a transaction does to a key; keys and values are bytes."""
+"""A buffered write. Its key and value are bytes."""
 
 
 def sum_of(value: bytes | None, increment: Increment) -> bytes:
-    """What an increment makes of a value, exactly as the cluster would, refusals included.
+    """Apply `increment` to `value` exactly as the cluster would, including its errors.
 
     >>> sum_of(None, Increment("n", 2)), sum_of(b"40", Increment("n", 2))
     (b'2', b'42')
@@ -51,7 +50,7 @@ def sum_of(value: bytes | None, increment: Increment) -> bytes:
 
 
 def combined(earlier: Write | None, later: Write) -> Write:
-    """What two writes of one key come to.
+    """Merge two consecutive writes to one key.
 
     >>> combined(Put("n", b"1"), Increment("n", 2))
     Put(key='n', value=b'3', previous=False, lease=None, ttl=None)
@@ -62,7 +61,7 @@ def combined(earlier: Write | None, later: Write) -> Write:
         return later
     if isinstance(earlier, Increment):
         by = as_int64(earlier.by + later.by, "by")
-        # The bounds of the first sum, moved by what is added to it now, are bounds of the second.
+        # The bounds of the first sum, shifted by the second increment, also bound the second sum.
         minima = [later.minimum, _moved(earlier.minimum, later.by)]
         maxima = [later.maximum, _moved(earlier.maximum, later.by)]
         return Increment(
@@ -80,7 +79,7 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """What a key will hold. Its revisions and its version are 0: it has none before the commit."""
+    """Return the item after `write`. Its revisions and version are 0 until the commit."""
     match write:
         case Put():
             return Item(key, as_bytes(write.value, "value"), 0, 0, 0)
@@ -91,7 +90,7 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """How far a scan has come, and how many keys each group had there."""
+    """The progress of a scan, and the number of keys that it found in each group."""
 
     __slots__ = ("counts", "range", "range_end", "reverse", "start")
 
@@ -103,18 +102,17 @@ class Scanned:
         self.reverse = reverse
         self.counts = dict.fromkeys(groups, 0)
         self.range: tuple[bytes, bytes] | None = None
-        """Everything in it was seen; None: nothing yet."""
+        """The range that was consumed so far, or None."""
 
     def includes(self, key: bytes) -> bool:
-        """Whether a key lies in the range."""
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
     def reach(self, key: bytes) -> None:
-        """Everything up to this key was seen, the key too."""
+        """Mark the range as consumed up to and including `key`."""
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
-        """The whole range was seen."""
+        """Mark the whole range as consumed."""
         self.range = (self.start, self.range_end)
 
 
@@ -125,35 +123,36 @@ class Parts:
 
     def __init__(self) -> None:
         self.writes: dict[bytes, Write] = {}
-        """What will be written, by key."""
+        """The buffered writes by key."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
         self._scans: list[Scanned] = []
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to be judged or written."""
+        """Whether there is nothing to validate or write."""
         return not (self.writes or self._reads or self._scans)
 
     @property
     def has_reads(self) -> bool:
-        """Whether any key was read by itself."""
+        """Whether any single key was read; scans do not count."""
         return bool(self._reads)
 
     # --- Reading ---
 
     def revision_of(self, group: int) -> int:
-        """The revision at which a group is read; 0 = now, for the first time."""
+        """Return the snapshot revision of `group`, or 0 before the first read."""
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Whether an answer of now, which was this revision, is of the moment that is read. It is
-        not when two first reads were on their way together: then the later one is repeated.
+        """Fix the snapshot revision of `group` if unset, and return whether it is `revision`.
+
+        Two concurrent first reads can return different revisions; the later one is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 
     def remember(self, key: bytes, item: Item | None) -> Item | None:
-        """A key was read; what it holds for the transaction."""
+        """Record a read, and return the item with this transaction's writes applied."""
         self._reads[key] = 0 if item is None else item.mod_revision
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
@@ -165,10 +164,10 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """At most ``limit`` items (0 = all) of a range as the transaction sees them, by the page.
+        """Merge the buffered writes into the cluster's `pages`, up to `limit` items (0 for all).
 
-        ``pages`` are those of the cluster. Writes that come after the first page are not shown. An
-        item counts as seen when it is taken out of its page, not before.
+        Writes made after the first page are not included. An item joins the read set only when the
+        caller consumes it.
         """
         self._scans.append(scanned)
         own = {key: write for key, write in self.writes.items() if scanned.includes(key)}
@@ -200,13 +199,13 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Keeps what the writes of a key come to."""
+        """Buffer a write, merging it with earlier writes to `key`."""
         self.writes[key] = combined(self.writes.get(key), write)
 
-    # --- For the commit ---
+    # --- Committing ---
 
     def by_group(self, table: RoutingTable) -> dict[int, TransactionPart]:
-        """The part of each group that was read or will be written, in the order of the groups."""
+        """Return the reads and writes of each group, ordered by group."""
         parts: dict[int, TransactionPart] = {}
 
         def part_of(group: int) -> TransactionPart:
@@ -233,8 +232,9 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """The keys up to the end of a page in the order of the scan, with their items in the cluster:
-    those that are there, and among them our ``own``, which leave the end of their list.
+    """Merge the written keys `own` into `page` in scan order, with None for keys not stored.
+
+    Merged keys are popped from the end of `own`.
     """
     for item in page:
         while own and own[-1] != item.key and (own[-1] > item.key) == scanned.reverse:

@@ -1,4 +1,4 @@
-"""Reservations: a place in the lock queues of the groups whose keys a transaction needs.
+"""Reservations: positions in the lock queues of the groups whose keys a transaction needs.
 
 While a reservation is granted, later transactions and writes on its keys are rejected as LOCKED. It
 only affects the order: validation at commit still decides whether the transaction is serializable,
@@ -19,7 +19,7 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """The keys of ``parts``, by group. Call ``release`` when the transaction has ended."""
+    """A reservation for the keys of `parts`. Call `release` when the transaction has ended."""
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
         self._caller = caller
@@ -29,13 +29,13 @@ class Reservation:
         """A transaction uses the reservation by starting its number with this."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether ``parts`` has exactly the keys of this reservation."""
+        """Return whether `parts` has exactly the keys of this reservation."""
         return self._parts == _keys_only(parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
         """Wait until every group has granted the reservation, and return whether that happened.
 
-        Each group keeps it for ``hold_seconds``. ``deadline`` is a time of the event loop.
+        Each group keeps it for `hold_seconds`. `deadline` is a time of the event loop.
         """
         if not self._is_supported:
             return False
@@ -56,7 +56,7 @@ class Reservation:
                 try:
                     await self._caller.query(route, query, VALIDATED, deadline - loop.time())
                 except Locked:
-                    continue  # the leader has already delayed its response; the place is kept
+                    continue  # the leader already delayed its response; the position is kept
                 except KvorumError:
                     return False
                 granted.append(group)
@@ -73,7 +73,7 @@ class Reservation:
             self._send(list(self._parts), hold_seconds)
 
     def release(self) -> None:
-        """Give up the reservation without waiting for the responses."""
+        """Release the reservation without waiting for the responses."""
         self._send(sorted(self._requested), 0.0)
         self._requested.clear()
 
@@ -96,7 +96,7 @@ class Reservation:
 
 
 def hold_seconds_for(expected_seconds: float) -> float:
-    """Return the duration of a reservation for work that may take ``expected_seconds``.
+    """Return the duration of a reservation for work that may take `expected_seconds`.
 
     >>> [hold_seconds_for(seconds) for seconds in (0.01, 2.0, 60.0)]
     [0.5, 2.0, 10.0]

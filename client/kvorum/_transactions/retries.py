@@ -1,4 +1,4 @@
-"""When a transaction that lost to others makes its next attempt."""
+"""Schedule the next attempt of a transaction after a conflict."""
 
 import asyncio
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ transaction delays others for nothing, for example because its function writes t
 
 
 class Retries:
-    """The attempts of one transaction. Call ``close`` after the last one."""
+    """The attempts of one transaction. Call `close` after the last one."""
 
     def __init__(self, caller: Caller, timeout: float) -> None:
         self.budget = CommitBudget(timeout)
@@ -36,7 +36,7 @@ class Retries:
     async def wait(self, parts: Mapping[int, TransactionPart]) -> bool:
         """Wait for the next attempt, and return whether there is time for it.
 
-        ``parts`` is what the failed attempt has read and written, if it got as far as the commit.
+        `parts` is what the failed attempt has read and written, if it got as far as the commit.
         """
         loop = asyncio.get_running_loop()
         elapsed = loop.time() - self._started_at
@@ -51,8 +51,8 @@ class Retries:
     async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
         if not parts or self._failures <= RANDOM_RETRIES or self._overruns >= OVERRUNS_MAX:
             return False
-        # A reservation for the same keys keeps its place. One for other keys starts again, because
-        # places that were taken at different times could form a cycle.
+        # A reservation for the same keys keeps its position. One for other keys starts again,
+        # because positions acquired at different times could form a cycle.
         if self._reservation is None or not self._reservation.is_for(parts):
             self.close()
             self._reservation = Reservation(self._caller, parts)

@@ -1,7 +1,7 @@
-"""One round of a commit: a message for each of several groups, and their answers.
+"""Send one round of a commit to several groups and collect the responses.
 
-What is sent, and what the answers mean, is decided by the coordinators (``coordinator``,
-``three_phases``). Here is known which message needs a session, because a second copy would do harm.
+The coordinators (`coordinator`, `three_phases`) choose the messages and interpret the responses.
+This module knows which messages are not idempotent and need a session.
 """
 
 import asyncio
@@ -20,18 +20,18 @@ from kvorum_proto.command_pb2 import (
 )
 
 LIFETIME_SECONDS_MAX = 30.0
-"""A commit takes milliseconds. Whatever its timeout, others should not have to wait for
-longer than this if it dies; and the cluster gives nobody more than ``transaction_ms_max``.
+"""Limits how long a crashed client's commit can block others, regardless of its timeout. The
+cluster also enforces `transaction_ms_max`.
 """
 
 
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """The id of a transaction that has until ``deadline``, a time of the loop, to be decided, and
-    at most ``LIFETIME_SECONDS_MAX``; none at all if that has passed while the cluster was asked.
+    """Create the id of a transaction that must be decided by the event loop time `deadline`.
 
-    Its number starts with ``ticket``, which links it to a reservation.
+    The lifetime is at most `LIFETIME_SECONDS_MAX`, and zero if the deadline has passed. The number
+    starts with `ticket`, which links it to a reservation.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
@@ -44,25 +44,23 @@ async def new_identity(
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Tells the primary what a coordinator has to say last, if anything; nobody waits for that."""
+    """Send the coordinator's final message, if any, to the primary without waiting."""
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
 
 
 async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout: float) -> Answers:
-    """Sends everything at once. The round is over as soon as anybody refuses: the others need not
-    be waited for.
-    """
-    answers: dict[int, TransactionOutcome | KvorumError] = {}
+    """Send `messages` concurrently; return when all groups have responded or one has failed."""
+    responses: dict[int, TransactionOutcome | KvorumError] = {}
     calls: dict[int, Pending[TransactionOutcome]] = {}
     for group, message in messages.items():
         try:
             calls[group] = _start(caller, group, message, timeout)
         except KvorumError as error:
-            answers[group] = error
+            responses[group] = error
     futures = [future for _, future in calls.values()]
     try:
-        if futures and not answers:
+        if futures and not responses:
             await asyncio.wait(futures, return_when=asyncio.FIRST_EXCEPTION)
     finally:
         for group, (call, future) in calls.items():
@@ -70,12 +68,16 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
                 caller.dispatcher.give_up(call)
             else:
                 failure = future.exception()
-                assert failure is None or isinstance(failure, KvorumError), "calls end as said"
-                answers[group] = future.result() if failure is None else _judged(call, failure)
-    return answers
+                assert failure is None or isinstance(failure, KvorumError), (
+                    "calls raise only KvorumError"
+                )
+                responses[group] = (
+                    future.result() if failure is None else _effective_error(call, failure)
+                )
+    return responses
 
 
-def _judged(call: Request, failure: KvorumError) -> KvorumError:
+def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
     """Return the error that holds for all copies of a message that was sent more than once."""
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
@@ -93,10 +95,10 @@ def _start(
 ) -> Pending[TransactionOutcome]:
     route, batch = caller.dispatcher.route(group), CommandBatch(submissions=[message])
     if message.HasField("prepare"):
-        # Only a session can tell a second copy of a prepare that comes after the end.
+        # Only a session can detect a duplicate prepare that arrives after the transaction ended.
         if not caller.dispatcher.has_sessions:
             raise InvalidRequest(
-                "what spans several partitions needs a client with sessions: leave out "
+                "an operation on several partitions needs a client with sessions: leave out "
                 "sessions=False"
             )
         return caller.start_command(route, batch, PREPARED, timeout)

@@ -1,9 +1,9 @@
-"""The coordinator of a commit in three phases; what it shares with that of two is told there.
+"""The coordinator of a three-phase commit, with the same interface as `Coordinator`. No I/O.
 
-All groups **prepare**, the primary too. When all have, all **pre-commit**. When all have done that
-the transaction is committed, whatever happens next, and the caller may go. Before the second phase
-a group that hears nothing more drops the transaction by itself; after it the groups bring it to its
-end together. So nobody waits for a dead client. See ``docs/guide/transactions.md``.
+All groups prepare, including the primary, and then all pre-commit. Once all have pre-committed, the
+transaction is committed. A group that loses contact with the client aborts on its own before the
+second phase; after it, the groups finish the transaction together. A crashed client therefore
+blocks no one. See `docs/guide/transactions.md`.
 """
 
 import enum
@@ -23,7 +23,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 
 
 class Phase(enum.Enum):
-    """What a coordinator waits for."""
+    """The round that a coordinator is waiting for, or the outcome."""
 
     PREPARE = enum.auto()
     PRE_COMMIT = enum.auto()
@@ -32,7 +32,7 @@ class Phase(enum.Enum):
 
 
 class ThreePhaseCoordinator:
-    """The commit of one transaction in several groups."""
+    """Coordinates the three-phase commit of one transaction."""
 
     __slots__ = ("_identity", "_parts", "phase")
 
@@ -43,7 +43,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.PREPARE
 
     def messages(self) -> dict[int, Submission]:
-        """The next round, by group."""
+        """Return the messages of the next round, by group."""
         identity, participants = self._identity, sorted(self._parts)
         match self.phase:
             case Phase.PREPARE:
@@ -59,9 +59,9 @@ class ThreePhaseCoordinator:
             case _:
                 return {}
 
-    def answered(self, answers: Answers) -> None:
-        """Takes in the answers to a round, and goes on. Raises what has ended the transaction."""
-        errors = [answer for answer in answers.values() if isinstance(answer, KvorumError)]
+    def answered(self, responses: Answers) -> None:
+        """Process a round's responses and advance; raise the error that ends the transaction."""
+        errors = [response for response in responses.values() if isinstance(response, KvorumError)]
         if self.phase is Phase.PREPARE:
             for error in errors:
                 if isinstance(error, (UnknownOutcome, DeadlineExceeded)):
@@ -73,7 +73,7 @@ class ThreePhaseCoordinator:
             if isinstance(error, TransactionAborted):
                 self.phase = Phase.DROPPED
                 raise TransactionAborted(
-                    "a group has waited too long for the second phase and dropped the transaction; "
+                    "a group timed out waiting for the second phase and dropped the transaction; "
                     "nothing was written"
                 ) from error
         if errors:
@@ -81,7 +81,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """What the primary should hear when the commit ends here; None: the groups know best."""
+        """Return the decision to send to the primary, or None if the groups must decide."""
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None
         others = [group for group in sorted(self._parts) if group != self._identity.primary]
@@ -91,12 +91,12 @@ class ThreePhaseCoordinator:
         )
 
     def late(self) -> KvorumError:
-        """What a caller is told who has no time for the next round."""
+        """Return the error for a commit that has no time for its next round."""
         if self.phase is Phase.PREPARE:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)
         return UnknownOutcome(
-            f"transaction {name} may or may not be committed: not every group has answered in "
-            "time; ask for its transaction_outcome",
+            f"transaction {name} may or may not be committed: not every group responded in time; "
+            "check with transaction_outcome",
             transaction=name,
         )

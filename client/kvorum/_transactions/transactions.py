@@ -1,10 +1,9 @@
-"""Transactions over any keys, for users: methods of AsyncClient and the object they work with.
+"""The public `Transaction` class and the transaction methods of `AsyncClient`.
 
-Reads are *optimistic*: the leader of a group answers without asking the others whether it still
-leads, because everything that was read is judged in the end anyhow. A transaction that wrote
-nothing asks the groups whether all that it read is still so and not about to change (``validate``);
-then it was true at one moment. One that meets a lock at the end releases its own and tries again.
-After a *conflict* the body has to read again.
+Reads are optimistic: a leader responds without confirming its leadership, because all reads are
+validated at the end. A read-only transaction validates that its reads are unchanged and not locked,
+which proves that they were all current at one moment. A commit that meets a lock releases its own
+locks and retries. After a conflict, the caller must run the whole block again.
 """
 
 import asyncio
@@ -89,8 +88,11 @@ _OUTCOMES: dict[TransactionOutcome, Outcome] = {
 
 
 class Transaction:
-    """Reads and writes that happen at one moment or not at all; see
-    :meth:`AsyncClient.transaction`.
+    """A serializable transaction over keys in any partitions.
+
+    Created by `AsyncClient.transaction` and `AsyncClient.run_transaction`; do not construct it
+    directly. Writes are buffered and committed when the `async with` block ends. After that, its
+    methods raise `InvalidRequest`.
     """
 
     __module__ = "kvorum"
@@ -110,12 +112,12 @@ class Transaction:
         self._caller = caller
         self._timeout_max = timeout
         self._retries = retries
-        """Those of ``run_transaction``; None for a transaction that is run once."""
+        """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
         self._attempted: dict[int, TransactionPart] = {}
-        """What the transaction has tried to commit or validate, by group."""
+        """The parts that the transaction tried to commit or validate, by group."""
         self._is_repeated = is_repeated
-        """Whether its caller will begin again when others are in the way."""
+        """Whether the caller reruns the transaction after a conflict."""
         self._is_over = False
         self._identity: TransactionId | None = None
 
@@ -124,16 +126,18 @@ class Transaction:
 
     @property
     def id(self) -> str:
-        """What :meth:`AsyncClient.transaction_outcome` wants to know. There is one as soon as the
-        commit has begun; InvalidRequest before, and for a transaction that wrote nothing.
+        """The id to pass to `AsyncClient.transaction_outcome`.
+
+        Raises:
+            InvalidRequest: The commit has not started, or the transaction wrote nothing.
         """
         if self._identity is None:
-            raise InvalidRequest("a transaction gets its id when it commits what it has written")
+            raise InvalidRequest("a transaction has no id until it starts to commit its writes")
         return text_of(self._identity)
 
     @property
     def _timeout(self) -> float:
-        """What is left for the next step."""
+        """The seconds available for the next step."""
         if self._retries is None:
             return self._timeout_max
         return max(0.0, self._retries.budget.deadline - asyncio.get_running_loop().time())
@@ -141,10 +145,23 @@ class Transaction:
     # --- Reading ---
 
     async def get(self, key: Bytes) -> Item | None:
-        """The item under a key, None when it is absent.
+        """Read a key, including this transaction's own writes.
 
-        An item that this transaction has written itself has no revisions yet: they are 0, and so is
-        its version.
+        Args:
+            key: The key.
+
+        Returns:
+            The item, or None if the key is absent. An item written by this transaction has 0 for
+            its revisions and version.
+
+        Raises:
+            Conflict: The transaction's snapshot has been compacted.
+
+        Example::
+
+            await kv.put("color", "red")
+            async with kv.transaction() as t:
+                assert (await t.get("color")).value == b"red"
         """
         self._check_open()
         name = as_key(key)
@@ -169,11 +186,31 @@ class Transaction:
         limit: int = 0,
         reverse: bool = False,
     ) -> AsyncIterator[Item]:
-        """The items of [start, end), or all with a prefix, or all, in the order of their keys.
+        """Iterate over a range in key order, including this transaction's earlier writes.
 
-        With the writes of this transaction as they are when the scan begins. Nobody can add a key
-        to what was seen before the commit: leave the scan early, or give a ``limit``, to watch over
-        less. A transaction may see about 1000 keys of each partition in this way.
+        The commit fails if another client changes the part of the range that was consumed, or adds
+        a key to it. Stop early or set `limit` to reduce conflicts. A transaction can scan about
+        1000 keys per partition.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            limit: The maximum number of items; 0 means no limit.
+            reverse: Iterate in descending key order.
+
+        Returns:
+            An iterator over the items.
+
+        Raises:
+            Conflict: The transaction's snapshot has been compacted.
+
+        Example::
+
+            await kv.put("cart/tea", "1")
+            async with kv.transaction() as t:
+                t.put("cart/milk", "2")
+                assert [item.value async for item in t.scan(prefix="cart/")] == [b"2", b"1"]
         """
         self._check_open()
         key, range_end = range_of(start, end, prefix)
@@ -194,7 +231,7 @@ class Transaction:
         return _scan.Paged(pages())
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
-        """A page of a scan, at the revision at which the group is read."""
+        """Read one page at the snapshot revision of `group`."""
         while True:
             query.range.revision = self._parts.revision_of(group)
             page = await self._read(group, query, RANGE)
@@ -202,25 +239,45 @@ class Transaction:
                 return page
 
     async def _read(self, group: int, query: Query, decoder: Decoder[T]) -> T:
-        """What the leader of a group says. Conflict when the moment at which the group is read is
-        not kept any more.
-        """
+        """Query the leader of `group`; raise `Conflict` if the snapshot has been compacted."""
         query.consistency = Query.OPTIMISTIC
         route = self._caller.dispatcher.route(group)
         try:
             return await self._caller.query(route, query, decoder, self._timeout)
         except Compacted as error:
-            raise Conflict(f"the transaction reads too old a state: {error}", None) from error
+            raise Conflict(f"the transaction's snapshot is too old: {error}", None) from error
 
     # --- Writing ---
 
     def put(self, key: Bytes, value: Bytes) -> None:
-        """Will store a value."""
+        """Store a value when the transaction commits.
+
+        Args:
+            key: The key.
+            value: The value.
+
+        Example::
+
+            async with kv.transaction() as t:
+                t.put("color", "red")
+            assert (await kv.get("color")).value == b"red"
+        """
         name = as_key(key)
         self._write(name, Put(name, as_bytes(value, "value")))
 
     def delete(self, key: Bytes) -> None:
-        """Will delete a key; an absent one is no error."""
+        """Delete a key when the transaction commits. Deleting an absent key is not an error.
+
+        Args:
+            key: The key.
+
+        Example::
+
+            await kv.put("color", "red")
+            async with kv.transaction() as t:
+                t.delete("color")
+            assert await kv.get("color") is None
+        """
         name = as_key(key)
         self._write(name, Delete(name))
 
@@ -232,11 +289,26 @@ class Transaction:
         minimum: int | None = None,
         maximum: int | None = None,
     ) -> None:
-        """Will add to the decimal integer under a key (absent = 0), whatever it is by then.
+        """Add to a decimal integer when the transaction commits.
 
-        So two transactions that count the same do not conflict for long, as they would if they had
-        read it. The end of the block raises NotAnInteger for another value, and OutOfBounds when
-        the sum would be below ``minimum`` or above ``maximum``; nothing is written then.
+        This does not read the key, so concurrent increments do not invalidate each other. The
+        errors below are usually raised at the end of the block; nothing is written then.
+
+        Args:
+            key: The key. An absent key counts as 0.
+            by: The number to add; may be negative.
+            minimum: The lowest allowed result.
+            maximum: The highest allowed result.
+
+        Raises:
+            NotAnInteger: The stored value is not a decimal integer.
+            OutOfBounds: The sum would exceed the bounds.
+
+        Example::
+
+            async with kv.transaction() as t:
+                t.increment("stock", by=5)
+            assert (await kv.get("stock")).value == b"5"
         """
         name = as_key(key)
         self._write(name, Increment(name, as_int64(by, "by"), minimum, maximum))
@@ -247,9 +319,9 @@ class Transaction:
 
     def _check_open(self) -> None:
         if self._is_over:
-            raise InvalidRequest("the transaction is over; begin another one")
+            raise InvalidRequest("the transaction is over; start a new one")
 
-    # --- The end ---
+    # --- Committing ---
 
     async def __aenter__(self) -> Self:
         self._check_open()
@@ -297,7 +369,7 @@ class Transaction:
                     raise
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
-        """Everything was so at one moment, or Conflict, or Locked."""
+        """Verify that all reads were current at one moment; raise `Conflict` or `Locked` if not."""
         calls, seconds = [], max(0.0, deadline - asyncio.get_running_loop().time())
         for group, part in parts.items():
             query = Query()
@@ -307,17 +379,17 @@ class Transaction:
         await self._caller.finish_all(calls)
 
     async def _commit(self, parts: dict[int, TransactionPart], retries: Retries) -> None:
-        """One attempt, under an id of its own."""
+        """Make one commit attempt, with a new transaction id."""
         deadline = retries.budget.deadline
         clock, primary = self._caller.environment.clock, primary_of(parts)
         until = clock() + deadline - asyncio.get_running_loop().time()
         self._identity = await new_identity(self._caller, primary, deadline, retries.ticket)
-        # Where there is nobody else to agree with, one step is enough.
+        # A single group commits in one step, which the 2PC coordinator does.
         protocol: Protocol = self._protocol if len(parts) > 1 else "2pc"
         coordinator = COORDINATORS[protocol](self._identity, parts)
         try:
             while messages := coordinator.messages():
-                # Who was suspended between two rounds may not go on: the others have given up.
+                # A client that was suspended between rounds must stop: the groups may have aborted.
                 seconds = until - clock()
                 if seconds <= 0:
                     raise coordinator.late()
@@ -327,16 +399,19 @@ class Transaction:
 
 
 def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
-    """Refuses what one partition would refuse, before any other is asked to lock anything."""
+    """Reject an oversized part before any partition locks keys."""
     size = max(part.ByteSize() for part in parts.values())
     if size > REQUEST_BYTES_MAX:
         raise LimitExceeded(
-            f"the transaction takes {size} bytes in one partition; it may take {REQUEST_BYTES_MAX}"
+            f"the transaction has {size} bytes in one partition; the limit is {REQUEST_BYTES_MAX}"
         )
 
 
 class BlockingTransaction(BlockingContext[Transaction]):
-    """A Transaction for threads; see there."""
+    """Blocking version of `Transaction`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
 
     __module__ = "kvorum"
 
@@ -354,16 +429,27 @@ class TransactionMethods(KeyValue):
     def transaction(
         self, *, protocol: Protocol = "2pc", timeout: float | None = None
     ) -> Transaction:
-        """Reads and writes over any keys that happen at one moment, or not at all: ``async with``.
+        """Create a serializable transaction over keys in any partitions.
 
-        What you write is kept until the block ends, and committed then; an exception inside gives it
-        up. The end raises Conflict when something that was read has changed, Locked when others had
-        locked it until the timeout, TransactionAborted when the time was over: nothing was written
-        then, begin again (``run_transaction`` does). After UnknownOutcome ask ``transaction_outcome``.
+        Writes are buffered and committed atomically when the `async with` block ends. An exception
+        in the block discards them. The errors below are raised at the end of the block. After all
+        except `UnknownOutcome`, nothing was written and the transaction can be retried;
+        `run_transaction` does that automatically.
 
-        ``timeout`` is for each read and for the commit. That is also how long others may have to wait
-        for a client that dies while it commits; with ``protocol="3pc"`` they do not, and every commit
-        over several partitions takes a round trip more.
+        Args:
+            protocol: `"2pc"` or `"3pc"`. With 3PC, a client that dies while committing does not
+                block others, but a commit across partitions takes one more round trip.
+            timeout: The deadline for each read and for the commit, in seconds. With 2PC, it also
+                limits how long a client that dies while committing blocks others.
+
+        Returns:
+            A `Transaction` to enter with `async with`.
+
+        Raises:
+            Conflict: Data that the transaction read has changed.
+            Locked: Other transactions held locks on its keys until the deadline.
+            TransactionAborted: The transaction expired before it was decided.
+            UnknownOutcome: The transaction may be committed; call `transaction_outcome`.
 
         Example::
 
@@ -384,16 +470,28 @@ class TransactionMethods(KeyValue):
         attempts_max: int = ATTEMPTS_MAX,
         timeout: float | None = None,
     ) -> T:
-        """Runs a coroutine function in a transaction, again if others were faster; answers what it
-        answers.
+        """Run a function in a transaction, and retry it after conflicts.
 
-        The function gets the transaction and may be called many times, so it should do nothing else.
-        The first retries follow a random pause. Later ones queue for their keys, so that every
-        client makes progress on a contended key.
+        The first retries follow a random delay. Later ones queue for their keys, so that every
+        client makes progress on a contended key. An exception from `function` discards the writes
+        and is propagated. When the attempts or the time run out, the last `Conflict`, `Locked` or
+        `TransactionAborted` is raised.
 
-        Raises the last Conflict, Locked or TransactionAborted after ``attempts_max`` attempts or when
-        ``timeout`` leaves no time for another commit, and UnknownOutcome at once: the transaction may
-        be committed. What the function raises ends it, and nothing is written.
+        Args:
+            function: A coroutine function (a plain function for `Client`) that receives the
+                transaction. It may be called many times, so it should have no side effects.
+            protocol: `"2pc"` or `"3pc"`; see `transaction`.
+            attempts_max: The maximum number of attempts.
+            timeout: The deadline for all attempts together, in seconds.
+
+        Returns:
+            The return value of `function`.
+
+        Raises:
+            Conflict: Data that the last attempt read has changed.
+            Locked: Other transactions held locks during the last attempt.
+            TransactionAborted: The last attempt expired before it was decided.
+            UnknownOutcome: The transaction may be committed. It is not retried.
 
         Example::
 
@@ -410,7 +508,7 @@ class TransactionMethods(KeyValue):
         """
         if attempts_max < 1:
             raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-        caller, attempts, late_reads, refusal = self._caller, 1, 0, None
+        caller, attempts, late_reads, last_error = self._caller, 1, 0, None
         attempted: dict[int, TransactionPart] = {}
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
             while True:
@@ -421,28 +519,43 @@ class TransactionMethods(KeyValue):
                         async with t:
                             return await function(t)
                     async with early_locks(caller, attempted, t._timeout) as release, t:
-                        answer = await function(t)
+                        result = await function(t)
                         if t._parts.writes:
                             release()
-                        return answer
+                        return result
                 except (Conflict, Locked, TransactionAborted) as error:
-                    refusal, attempted = error, t._attempted
+                    last_error, attempted = error, t._attempted
                     late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
                     if not may_repeat or not await retries.wait(attempted):
                         raise
                     attempts += 1
                 except DeadlineExceeded as error:
-                    if refusal is not None and retries.budget.is_exhausted:
-                        raise refusal from error  # it says what was in the way
+                    if last_error is not None and retries.budget.is_exhausted:
+                        raise last_error from error  # more informative than the timeout
                     raise
 
     async def transaction_outcome(
         self, transaction: str, *, timeout: float | None = None
     ) -> Outcome:
-        """How a transaction ended, by its ``id``: after UnknownOutcome, or found in a log.
+        """Look up the outcome of a transaction, for example after `UnknownOutcome`.
 
-        "pending" means that it may yet be committed; it is decided at the latest when its time is over.
-        "unknown" means that the cluster has forgotten it, by default ten minutes later.
+        Args:
+            transaction: The id, from `Transaction.id` or `UnknownOutcome.transaction`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            `"committed"`, `"aborted"`, `"pending"` or `"unknown"`. A pending transaction may still
+            commit, and is decided at the latest when it expires. The outcome is unknown once the
+            cluster has deleted the record, by default after ten minutes.
+
+        Raises:
+            InvalidRequest: `transaction` is not a valid id.
+
+        Example::
+
+            async with kv.transaction() as t:
+                t.put("color", "red")
+            assert await kv.transaction_outcome(t.id) == "committed"
         """
         identity = identity_of(transaction)
         batch = CommandBatch()
@@ -453,9 +566,21 @@ class TransactionMethods(KeyValue):
         return _OUTCOMES[await self._caller.finish(call)]
 
     async def transactions(self, *, timeout: float | None = None) -> tuple[TransactionInfo, ...]:
-        """The transactions that are not over everywhere, oldest first; seldom any for long.
+        """List the transactions that have not finished in every partition.
 
-        Every group is asked at about the same time: what ends meanwhile may look as if it went on.
+        The groups are queried concurrently, so a transaction that finishes during the call may
+        still be listed.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The transactions, oldest first. Usually there are none.
+
+        Example::
+
+            for info in await kv.transactions():
+                print(info.id, info.outcome, info.age)
         """
         table = await self._caller.table("transactions", timeout)
         query = Query()
@@ -487,12 +612,12 @@ def blocking_run_transaction(
     attempts_max: int = ATTEMPTS_MAX,
     timeout: float | None = None,
 ) -> T:
-    """The same for threads: a plain function, which gets the twin of the transaction."""
+    """Run a plain function with a `BlockingTransaction`; see `run_transaction`."""
 
     def with_twin(t: Transaction) -> T:
         return function(BlockingTransaction(t, self._thread))
 
-    # What runs in the thread of the caller is awaited by the loop, see ``_blocking``.
+    # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)
     return _run_transaction(
         self, awaitable, protocol=protocol, attempts_max=attempts_max, timeout=timeout

@@ -252,7 +252,7 @@ async def test_the_owner_is_the_thread_or_the_task(door: BlockingDoor) -> None:
 
 
 def test_a_thread_cannot_be_told_of_a_loss_by_cancelling_it(client: Client) -> None:
-    with pytest.raises(InvalidRequest, match="look at 'lost'"):
+    with pytest.raises(InvalidRequest, match="check 'lost'"):
         client.lock("nightly", cancel_on_loss=True)
     assert not client.lock("nightly").held
 

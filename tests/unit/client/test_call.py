@@ -28,7 +28,7 @@ def test_a_command_keeps_its_number_for_life() -> None:
     call.encode_with(session)
     submission = wire.CommandBatch.FromString(call.encoded).submissions[0]
     assert (submission.session, submission.sequence, submission.put.key) == (7, 1, b"k")
-    with pytest.raises(AssertionError, match="keeps its number"):
+    with pytest.raises(AssertionError, match="keeps its sequence"):
         call.encode_with(session)
 
 

@@ -88,13 +88,13 @@ async def test_what_a_node_sends_becomes_a_file() -> None:
     [
         (encoded(BackupChunk(error=Error(code=BUSY, message="enough"))), Busy, "enough"),
         (encoded(BackupChunk(error=Error(code=WRONG_GROUP))), WrongGroup, "error code"),
-        ([], Unavailable, "ended the backup too early; begin again"),
+        ([], Unavailable, "ended the backup too early; start it again"),
         (encoded(START, PART), Unavailable, "ended the backup too early"),
-        ([b"\xff"], Unavailable, "is no part of a backup; begin again"),
+        ([b"\xff"], Unavailable, "invalid backup chunk; start it again"),
         (
             encoded(START, BackupChunk(items=ITEMS[:-1] + b"w", count=1, checksum=PART.checksum)),
             Unavailable,
-            "was changed on its way",
+            "was corrupted in transit",
         ),
     ],
     ids=["busy", "wrong group", "nothing", "no end", "garbage", "changed"],
@@ -107,5 +107,5 @@ async def test_what_is_no_backup_is_refused(
 
 
 async def test_a_node_that_falls_silent_is_not_waited_for_for_ever() -> None:
-    with pytest.raises(Unavailable, match=r"was silent for 0\.2 seconds; begin again"):
+    with pytest.raises(Unavailable, match=r"sent nothing for 0\.2 seconds; start the backup"):
         await save(RogueNode(encoded(START), silent=True), patience_seconds=0.2)

@@ -209,8 +209,8 @@ def test_variables_stand_in_for_arguments(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("told", "reason"),
     [
-        (("ann", None, "t"), "in place of user and password"),
-        ((None, "secret", None), "whose password"),
+        (("ann", None, "t"), "either a token, or user and password"),
+        ((None, "secret", None), "a password requires a user"),
     ],
 )
 def test_what_contradicts_itself_is_refused(
@@ -246,8 +246,8 @@ def test_a_password_file_that_is_not_there_is_named() -> None:
     ("arguments", "reason"),
     [
         (("a", "b", None, None, True, True), "a key or a range"),
-        ((None, None, None, None, True, False), "to read or write what"),
-        (("a", None, None, None, False, False), "to read, to write, or both"),
+        ((None, None, None, None, True, False), "read and write require keys"),
+        (("a", None, None, None, False, False), "must allow read, write or both"),
     ],
 )
 def test_a_grant_says_what_and_to_what(arguments: tuple[object, ...], reason: str) -> None:

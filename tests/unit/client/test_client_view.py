@@ -50,7 +50,7 @@ async def test_a_view_shows_what_is_there_and_what_happens() -> None:
             assert view.stale_for < 5.0
         await until(lambda: not node.watches)
         assert len(view) == 2, "what was there stays"
-        with pytest.raises(ClientClosed, match="do not change any more"):
+        with pytest.raises(ClientClosed, match="is no longer updated"):
             await view.wait_for(13)
 
 

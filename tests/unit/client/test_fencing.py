@@ -51,7 +51,7 @@ def test_tokens_outlive_the_process_that_checks_them(database: sqlite3.Connectio
 
     with FencedResource(remember).access(7):
         assert database.in_transaction is False
-    with pytest.raises(StaleToken, match="token 7 was here"), FencedResource(remember).access(6):
+    with pytest.raises(StaleToken, match="has seen token 7"), FencedResource(remember).access(6):
         raise AssertionError("an old holder was let in")
 
 

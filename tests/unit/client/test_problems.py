@@ -80,7 +80,7 @@ def test_one_node_can_have_many() -> None:
     assert found[-1] == "note: versions differ: 0.9 on n3; 1.0 on n1 and n2"
     text = "\n".join(found)
     assert "n3 has 5 MiB of disk space left" in text
-    assert "n3 stood still for 700 ms" in text
+    assert "n3 stalled for 700 ms" in text
     assert "n3 is 12,345 entries behind in partition 1" in text
 
 

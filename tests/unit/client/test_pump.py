@@ -248,7 +248,7 @@ async def test_closing_says_goodbye_and_ends_what_is_pending() -> None:
             await pending
         batch = wire.CommandBatch.FromString(node.frames[-1].proposals[0].commands)
         assert batch.submissions[0].session_close.session == 77
-        with pytest.raises(ClientClosed, match="make a new one"):
+        with pytest.raises(ClientClosed, match="create a new one"):
             await kv.get("k")
         await kv.close()
 

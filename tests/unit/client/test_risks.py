@@ -36,7 +36,7 @@ def test_a_slow_disk_few_files_and_an_interpreted_core() -> None:
         "warning: the disk of n1 took 80 ms to make writes durable; after 500 ms of silence a "
         "leader is replaced",
         "warning: n1 may have only 1,024 files and connections open",
-        "note: the core of n1 is interpreted and takes more processor time",
+        "note: the core of n1 is interpreted and uses more CPU time",
         "note: the clock of n1 was set 2 times while it ran",
     ]
     assert told(sound(1, open_files=900, open_files_max=1000))[0].startswith("critical: n1 has 900")
@@ -49,7 +49,7 @@ def test_certificates_that_end() -> None:
     assert told(sound(1, **days)) == ["warning: the certificate of n1 expires in 20 days"]
     days["ca_ends"] = NOW - 1
     assert told(sound(1, **days))[1] == (
-        "critical: the CA of n1 has expired: nobody who checks it connects any more"
+        "critical: the CA of n1 has expired: clients and peers that verify it cannot connect"
     )
 
 
