@@ -1,12 +1,10 @@
-"""The command line of kvorum: ``kvorum put``, ``kvorum up`` and the rest.
+"""The ``kvorum`` command-line tool.
 
-It talks to a cluster only through the SDK, like any other program, and starts nodes as processes;
-of the server it imports nothing. Read it in this order: ``exits`` (what a shell sees of a result),
-``settings`` (what stands before or after every verb), ``output`` (bytes for people and for
-programs), then the verbs: ``kv``, ``txn``, ``cluster``, ``local_cluster`` behind ``up``, ``load``
-behind ``bench``. ``main`` puts them together.
+The CLI reaches a cluster only through the SDK and starts nodes as subprocesses; it never imports
+the server. Start reading at ``exits`` (exit codes), ``settings`` (global options) and
+``views.output`` (formatting), then ``commands``. ``main`` is the entry point.
 
-Two rules hold everywhere. A mistake of the user, or a cluster that does not answer, is one line on
-standard error and a documented exit code, never a traceback. And whatever is slow to import
-(asyncio, rich) is imported by the functions that need it, so that help and completion come at once.
+Two rules apply throughout. A user error or an unreachable cluster produces one line on standard
+error and a documented exit code, never a traceback. Slow imports (asyncio, rich) are done inside
+the functions that need them, so that help and shell completion start quickly.
 """

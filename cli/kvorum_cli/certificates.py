@@ -1,12 +1,11 @@
-"""Certificates for nodes and users, and the CA that signs them: PEM files side by side in one
-directory.
+"""Create and read the CA, node and user certificates, stored as PEM files in one directory.
 
-``ca.pem`` is for everybody, ``ca.key`` stays where certificates are made. Whom the others name is
-told by ``kvorum_proto/net/tls.py``. A CA of somebody else does as well: ``ca.pem`` may hold
-several, and the one that ``ca.key`` belongs to signs; what links it to its root goes into each
-certificate's file.
+``ca.pem`` is public; ``ca.key`` stays on the machine that issues certificates. See
+``kvorum_proto/net/tls.py`` for how certificates identify nodes and users. An external CA also
+works: ``ca.pem`` may contain several certificates, and the one that matches ``ca.key`` signs. The
+intermediate certificates are appended to each issued certificate file.
 
-Import this module where it is used: it needs a package that only nodes bring.
+Import this module lazily: it requires ``cryptography``, which only the server extra installs.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ from kvorum_cli.views.output import as_typed
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
 
 BACKDATED = timedelta(minutes=5)
-"""Clocks may be behind by so much."""
+"""Certificates start this much earlier, to tolerate clock skew."""
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
-"""In the certificate of every node: whoever dials these is on its machine, and operators do."""
+"""Included in every node certificate, so that operators can connect from the node's machine."""
 CA_NAME = "ca"
 USER_NAME_BYTES_MAX = 64
 
@@ -57,13 +56,13 @@ SigningKey: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """What a certificate says, for people."""
+    """The fields of a certificate that the CLI displays."""
 
     kind: str
-    """``ca``, ``node`` or ``user``; ``other`` for what names neither."""
+    """``ca``, ``node``, ``user``, or ``other`` if the certificate names neither."""
     name: str
     hosts: tuple[str, ...]
-    """What clients may dial to reach the node."""
+    """The host names and addresses that clients may use to connect to the node."""
     issuer: str
     begins: datetime
     ends: datetime
@@ -71,7 +70,7 @@ class Certificate:
 
     @classmethod
     def of(cls, certificate: x509.Certificate) -> Certificate:
-        """Reads one."""
+        """Extract the fields from an X.509 certificate."""
         names = _alternative_names(certificate)
         node = next((name for name in names if name.endswith(NODE_SUFFIX)), "")
         common_name = _common_name(certificate.subject)
@@ -94,52 +93,52 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """Where a certificate is, or will be, and what belongs to it."""
+    """The paths of a certificate and its related files."""
 
     directory: Path
     stem: str
 
     @property
     def certificate(self) -> Path:
-        """The certificate itself; anybody may read it."""
+        """The certificate file, which is public."""
         return self.directory / f"{self.stem}.pem"
 
     @property
     def key(self) -> Path:
-        """Its key, which is a secret."""
+        """The private key file."""
         return self.directory / f"{self.stem}.key"
 
     @property
     def browser(self) -> Path:
-        """Certificate and key together, as browsers import them."""
+        """The PKCS #12 bundle of certificate and key, for browsers."""
         return self.directory / f"{self.stem}.p12"
 
     @property
     def ca(self) -> Path:
-        """What others judge it by."""
+        """The CA certificate that verifies this certificate."""
         return self.directory / f"{CA_NAME}.pem"
 
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """A certificate that was written, and where."""
+    """A newly issued certificate and its files."""
 
     certificate: Certificate
     files: Files
     replaced: Certificate | None = None
-    """The certificate that was in the file before."""
+    """The certificate that the file contained before, if any."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Authority:
-    """A CA that can sign: its certificate, its key, and what links it to its root."""
+    """A signing CA: its certificate, key and intermediate certificates."""
 
     certificate: x509.Certificate
     key: SigningKey
     links: tuple[x509.Certificate, ...]
 
 
-# --- Making ---
+# --- Issuing ---
 
 
 def make_ca(
@@ -149,15 +148,15 @@ def make_ca(
     force: bool = False,
     now: datetime | None = None,
 ) -> Made:
-    """A new CA in a directory, which is made if there is none. Raises Stop."""
-    files = _place(directory, CA_NAME, force=force)
+    """Create a CA in `directory`, creating the directory if needed. Raise Stop on failure."""
+    files = _target_files(directory, CA_NAME, force=force)
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise Stop(Exit.REFUSED, f"cannot make {directory}: {error.strerror}") from None
+        raise Stop(Exit.REFUSED, f"cannot create {directory}: {error.strerror}") from None
     key = ec.generate_private_key(ec.SECP256R1())
     serial = x509.random_serial_number()
-    # Programs that know several CAs tell them apart by their names.
+    # Use a unique name, because programs that trust several CAs distinguish them by name.
     subject = _subject(f"kvorum-{serial % (1 << 32):08x}")
     now = now or datetime.now(UTC)
     certificate = (
@@ -181,16 +180,16 @@ def make_node(
     force: bool = False,
     now: datetime | None = None,
 ) -> Made:
-    """A certificate for a node, which clients reach by these hosts and addresses. Raises Stop.
+    """Issue a node certificate that is valid for `hosts`. Raise Stop on failure.
 
-    One that takes the place of another without naming any has those of the old one.
+    With `force` and no `hosts`, the hosts of the replaced certificate are reused.
     """
     check_node_name(name)
     if force and not hosts:
         hosts = _hosts_in(directory / f"{name}.pem")
     names = dict.fromkeys(map(_alternative_name, (*hosts, *LOCAL_HOSTS)))
     return _make(
-        _leaf_place(directory, name, force=force),
+        _leaf_files(directory, name, force=force),
         name,
         [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
         x509.SubjectAlternativeName([x509.DNSName(node_host(name)), *names]),
@@ -208,27 +207,24 @@ def make_user(
     force: bool = False,
     now: datetime | None = None,
 ) -> Made:
-    """A certificate for a user. Raises Stop."""
+    """Issue a user certificate. Raise Stop on failure."""
     fits = 0 < len(name.encode(errors="replace")) <= USER_NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name or ":" in name:
         raise Stop(
             Exit.USAGE,
-            f"{name!r} is no name of a user: it has 1 to {USER_NAME_BYTES_MAX} bytes, no colon, "
-            "and no blank at its ends",
+            f"{name!r} is not a valid user name: use 1 to {USER_NAME_BYTES_MAX} bytes, without "
+            "colons or leading or trailing spaces",
         )
-    files = _leaf_place(directory, name.replace("/", "_"), force=force)
+    files = _leaf_files(directory, name.replace("/", "_"), force=force)
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
     return _make(files, name, usages, None, days=days, force=force, now=now)
 
 
 def make_browser_file(files: Files) -> str:
-    """Writes a certificate of ours once more, as browsers import it; the password of that file.
-
-    Raises Stop.
-    """
+    """Write a PKCS #12 bundle for browsers and return its password. Raise Stop on failure."""
     password = secrets.token_urlsafe(9)
     key = serialization.load_pem_private_key(_read(files.key), None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey), "we have just made it"
+    assert isinstance(key, ec.EllipticCurvePrivateKey), "the key was just generated"
     own, *links = read_certificates(files.certificate)
     content = pkcs12.serialize_key_and_certificates(
         files.stem.encode(),
@@ -239,7 +235,7 @@ def make_browser_file(files: Files) -> str:
     )
     try:
         with ExitStack() as undo:
-            _write_aside(files.browser, content, 0o600, undo).replace(files.browser)
+            _write_temporary(files.browser, content, 0o600, undo).replace(files.browser)
             undo.pop_all()
     except OSError as error:
         raise Stop(Exit.REFUSED, f"cannot write {files.browser}: {error.strerror}") from None
@@ -247,18 +243,18 @@ def make_browser_file(files: Files) -> str:
 
 
 def check_node_name(name: str) -> None:
-    """Raises Stop unless a node may have this name and a certificate can hold it."""
+    """Raise Stop unless `name` is valid both as a node name and in a certificate."""
     if not _NODE_NAME.fullmatch(name):
         raise Stop(
             Exit.USAGE,
-            f"{name!r} is no name of a node; it must be 1 to 64 letters, digits, dots, dashes and "
-            "underscores, with a letter or digit at both ends",
+            f"{name!r} is not a valid node name; it must be 1 to 64 letters, digits, dots, dashes "
+            "and underscores, with a letter or digit at both ends",
         )
     if not all(0 < len(label) < 64 for label in name.split(".")):
         raise Stop(
             Exit.USAGE,
-            f"{name!r} cannot stand in a certificate: like a host name it may have at most 63 "
-            "characters between two dots, and at least one; name the node differently",
+            f"{name!r} cannot be used in a certificate: each dot-separated part must have 1 to 63 "
+            "characters; choose another node name",
         )
 
 
@@ -324,66 +320,68 @@ def _authority_identifier(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifi
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
-    """A host or an address as certificates name it. Raises Stop."""
+    """Convert a host name or address to a subject alternative name. Raise Stop if invalid."""
     bare = host.removeprefix("[").removesuffix("]")
     with suppress(ValueError):
         return x509.IPAddress(ip_address(bare))
     try:
         name = bare.removesuffix(".").encode("idna").decode()
-    except UnicodeError:  # a label of more than 63 characters, or of none
+    except UnicodeError:  # a label is empty or longer than 63 characters
         name = ""
     if not _HOST_NAME.fullmatch(name) or name.rpartition(".")[2].isdigit():
         raise Stop(
             Exit.USAGE,
-            f"{host!r} is no host name or address; give it without a port, and --host again for "
-            "each other one",
+            f"{host!r} is not a valid host name or address; omit the port, and repeat --host for "
+            "each host",
         )
     if f".{name}".endswith(NODE_SUFFIX):
-        raise Stop(Exit.USAGE, f"{host!r} would name a node: only its own certificate does that")
+        raise Stop(Exit.USAGE, f"{host!r} is reserved for node names: choose another host")
     return x509.DNSName(name)
 
 
 def _authority(directory: Path, now: datetime) -> _Authority:
-    """The CA of a directory. Raises Stop."""
+    """Load and validate the CA in `directory`. Raise Stop if it cannot sign."""
     path, key_path = directory / f"{CA_NAME}.pem", directory / f"{CA_NAME}.key"
     option = (
         "" if directory == Path(CERTIFICATES_DEFAULT) else f" --directory {as_typed(directory)}"
     )
     if not path.exists():
         raise Stop(
-            Exit.NOT_FOUND, f"there is no CA in {directory}: 'kvorum cert ca{option}' makes one"
+            Exit.NOT_FOUND,
+            f"there is no CA in {directory}: create one with 'kvorum cert ca{option}'",
         )
     if not key_path.exists():
         raise Stop(
             Exit.NOT_FOUND,
-            f"{key_path} is not there, and only it can sign: make certificates where the CA was "
-            "made",
+            f"{key_path} is missing: issue certificates on the machine that has the CA key",
         )
     known = read_certificates(path)
     try:
         key = serialization.load_pem_private_key(_read(key_path), None)
     except TypeError:
-        raise Stop(Exit.REFUSED, f"{key_path} has a password: give a copy without") from None
+        raise Stop(
+            Exit.REFUSED, f"{key_path} is password-protected: use an unencrypted copy"
+        ) from None
     except (ValueError, UnsupportedAlgorithm):
-        raise Stop(Exit.REFUSED, f"{key_path} holds no key in PEM form") from None
+        raise Stop(Exit.REFUSED, f"{key_path} contains no PEM key") from None
     if not isinstance(key, SigningKey):
-        raise Stop(Exit.REFUSED, f"{key_path} holds a key that cannot sign certificates")
+        raise Stop(Exit.REFUSED, f"{key_path} contains a key that cannot sign certificates")
     own = [one for one in known if one.public_key() == key.public_key()]
     if not own:
-        raise Stop(Exit.REFUSED, f"{key_path} is not the key of {path}: they were mixed up")
+        raise Stop(Exit.REFUSED, f"{key_path} is not the key of {path}: use a matching pair")
     if not _is_ca(own[0]):
-        raise Stop(Exit.REFUSED, f"{path} is no CA: others trust nothing that it signs")
+        raise Stop(Exit.REFUSED, f"{path} is not a CA certificate, so it cannot sign others")
     if own[0].not_valid_after_utc <= now:
         raise Stop(
             Exit.REFUSED,
-            f"{path} has expired on {day(own[0].not_valid_after_utc)}: 'kvorum cert ca --force"
-            f"{option}' makes a new CA, and then all nodes and users need new certificates",
+            f"{path} expired on {day(own[0].not_valid_after_utc)}: create a new CA with 'kvorum "
+            f"cert ca --force{option}', then reissue all node and user certificates",
         )
     if own[0].not_valid_before_utc > now:
         raise Stop(
             Exit.REFUSED,
-            f"{path} is valid from {day(own[0].not_valid_before_utc)} on: is the clock of this "
-            "machine right?",
+            f"{path} is not valid until {day(own[0].not_valid_before_utc)}: check the clock of "
+            "this machine",
         )
     links = tuple(one for one in known if one.issuer != one.subject)
     return _Authority(own[0], key, links)
@@ -393,21 +391,17 @@ def _authority(directory: Path, now: datetime) -> _Authority:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """All certificates of a file. Raises Stop."""
+    """Return all certificates in a PEM file. Raise Stop on failure."""
     content = _read(path)
     try:
         return x509.load_pem_x509_certificates(content)
     except ValueError:
-        what = (
-            "a key and no certificate"
-            if b"PRIVATE KEY" in content
-            else "no certificate in PEM form"
-        )
-        raise Stop(Exit.REFUSED, f"{path} holds {what}") from None
+        what = "a key and no certificate" if b"PRIVATE KEY" in content else "no PEM certificate"
+        raise Stop(Exit.REFUSED, f"{path} contains {what}") from None
 
 
 def _hosts_in(path: Path) -> tuple[str, ...]:
-    """Those of a certificate; none when there is none."""
+    """Return the hosts of the certificate at `path`, or () if it cannot be read."""
     found = _certificate_in(path)
     return () if found is None else found.hosts
 
@@ -420,7 +414,7 @@ def _certificate_in(path: Path) -> Certificate | None:
 
 
 def day(time: datetime) -> str:
-    """A day as people write it and programs read it."""
+    """Format a date as YYYY-MM-DD."""
     return time.strftime("%Y-%m-%d")
 
 
@@ -453,8 +447,8 @@ def _alternative_names(certificate: x509.Certificate) -> list[str]:
 # --- Writing ---
 
 
-def _place(directory: Path, stem: str, *, force: bool) -> Files:
-    """Where a certificate will be. Raises Stop when something is there already."""
+def _target_files(directory: Path, stem: str, *, force: bool) -> Files:
+    """Return the paths for a new certificate. Raise Stop if one exists, unless `force` is set."""
     files = Files(directory, stem)
     for path in () if force else (files.certificate, files.key, files.browser):
         if os.path.lexists(path):
@@ -462,21 +456,23 @@ def _place(directory: Path, stem: str, *, force: bool) -> Files:
     return files
 
 
-def _leaf_place(directory: Path, name: str, *, force: bool) -> Files:
+def _leaf_files(directory: Path, name: str, *, force: bool) -> Files:
     if name.lower() == CA_NAME:
         raise Stop(Exit.USAGE, f"{name}.pem is the file of the CA: choose another name")
-    return _place(directory, name, force=force)
+    return _target_files(directory, name, force=force)
 
 
 def _exists(path: Path) -> Stop:
-    price = ", and what the old CA has signed is void then" if path.stem == CA_NAME else ""
-    return Stop(Exit.REFUSED, f"{path} exists: --force replaces it{price}")
+    consequence = (
+        ", which invalidates all certificates of the old CA" if path.stem == CA_NAME else ""
+    )
+    return Stop(Exit.REFUSED, f"{path} exists: --force replaces it{consequence}")
 
 
 def _write(
     files: Files, key: ec.EllipticCurvePrivateKey, chain: Sequence[x509.Certificate], *, force: bool
 ) -> Made:
-    """Writes both files, or none; links are replaced and not followed. Raises Stop."""
+    """Write both files or neither, replacing symlinks instead of following them."""
     secret = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -490,7 +486,7 @@ def _write(
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
                 undo.callback(path.unlink, missing_ok=True)
             fresh = [
-                (_write_aside(path, content, mode, undo), path)
+                (_write_temporary(path, content, mode, undo), path)
                 for path, content, mode in (
                     (files.key, secret, 0o600),
                     (files.certificate, public, 0o644),
@@ -507,8 +503,8 @@ def _write(
     return Made(Certificate.of(chain[0]), files, replaced)
 
 
-def _write_aside(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:
-    """A new file beside the one that it will replace; from its first moment only ours."""
+def _write_temporary(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:
+    """Write a temporary file next to `path`; it is private from the moment of creation."""
     descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     written = Path(name)
     undo.callback(written.unlink, missing_ok=True)

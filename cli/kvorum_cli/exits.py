@@ -1,9 +1,7 @@
-"""How a verb ends: exit codes, and the one line that goes with them.
+"""Exit codes and their one-line error messages.
 
-Scripts branch on the code, people read the line, so both are part of the interface and listed in
-``docs/reference/cli.md``. A verb that cannot do what it was asked raises :class:`Stop`; errors of
-the SDK become one through :func:`stop_for`, which is the only place that knows which error means
-which code. The line names the thing and, where there is one, the remedy.
+Both are part of the interface; ``docs/reference/cli.md`` lists the codes. A command that fails
+raises :class:`Stop`. :func:`stop_for` is the only place that maps SDK errors to exit codes.
 """
 
 from __future__ import annotations
@@ -16,11 +14,11 @@ if TYPE_CHECKING:
 
 
 DIED_BY_SIGNAL = 128
-"""Add the number of the signal, as a shell does."""
+"""Added to a signal number to form the exit code, as in a shell."""
 
 
 class Exit(IntEnum):
-    """The exit codes of every verb; ``docs/reference/cli.md`` explains them."""
+    """The exit codes of all commands, documented in ``docs/reference/cli.md``."""
 
     OK = 0
     NOT_FOUND = 1
@@ -42,9 +40,9 @@ class Exit(IntEnum):
 
 
 class Stop(Exception):
-    """Ends a verb with a code and one line for standard error; an empty line is not printed.
+    """Ends a command with an exit code and an optional line for standard error.
 
-    The code is an Exit, or that of a command which the verb has run.
+    The code is an `Exit`, or the exit code of a child process.
 
     >>> stop = Stop(Exit.NOT_FOUND, "key 'x' not found")
     >>> int(stop.code), str(stop)
@@ -57,15 +55,15 @@ class Stop(Exception):
 
 
 class OutputClosed(Exception):
-    """The reader of our output went away; click does not know this, as it would EPIPE."""
+    """The reader of standard output has exited. Replaces EPIPE, which click would intercept."""
 
 
 def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop:
-    """The end of a verb whose call of the SDK failed.
+    """Convert an SDK error to a Stop.
 
-    ``subject`` is the verb and what it was about: refusals do not repeat it. ``endpoints_given`` is
-    false when nobody said where the cluster is: then the likeliest cause of silence is that there
-    is none, and the line says how to get one.
+    `subject` names the command and its argument, which the server's errors omit. If
+    `endpoints_given` is false, probably no cluster is running, so the message suggests starting
+    one.
     """
     from kvorum import (
         Conflict,
@@ -83,7 +81,9 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
     line = str(error) or type(error).__name__
     match error:
         case Unavailable() | DeadlineExceeded():
-            was_there = " TLS" in line or "certificate" in line  # and it says what to do
+            was_there = (
+                " TLS" in line or "certificate" in line
+            )  # a node responded; the error has the remedy
             if type(error) is Unavailable and not endpoints_given and not was_there:
                 line += "; 'kvorum up' starts a cluster, --endpoints names another one"
             return Stop(Exit.UNAVAILABLE, line)

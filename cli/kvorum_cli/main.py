@@ -1,11 +1,9 @@
-"""The console script ``kvorum``: the verbs put together, and the one place where they end.
+"""The entry point of ``kvorum``: the command table and all error handling.
 
-Click parses; everything that it would print about a mistake is made one line here, because a line
-can be read in a log and a screen of usage cannot. The rule for what a shell gets to see: a result
-on standard output; one line ``kvorum: ...`` on standard error when there is none; the code of
-``exits.Exit``. A reader that goes away (``kvorum scan | head``) ends the verb silently. An
-exception that no module expects is a bug of ours: it keeps its traceback, and its code cannot be
-mistaken for "not found".
+Results are written to standard output. An error is one ``kvorum: ...`` line on standard error, plus
+a code from ``exits.Exit``; click's usage errors are also reduced to one line, which suits logs. A
+closed output pipe (``kvorum scan | head``) ends the command silently. An unexpected exception is a
+bug: it keeps its traceback and has its own exit code.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ try:
     from kvorum_cli.settings import Verbs, VerbsOnDemand, show_help_without_verb
     from kvorum_cli.views.output import discard, write_note
     from kvorum_proto.shorten import shorten
-except KeyboardInterrupt:  # imports take longer than some people, and nothing has begun
+except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clean up
     sys.stderr.write("kvorum: interrupted\n")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.raise_signal(signal.SIGINT)
@@ -35,7 +33,7 @@ except KeyboardInterrupt:  # imports take longer than some people, and nothing h
 
 PROGRAM = "kvorum"
 GARBAGE_AFTER_OBJECTS = 100_000
-"""So many more that are in use there have to be before somebody looks for garbage among them."""
+"""The net number of allocations that triggers a garbage collection."""
 VERBS = {
     "up": "kvorum_cli.commands.up",
     "down": "kvorum_cli.commands.up",
@@ -70,7 +68,7 @@ VERBS = {
     "bench": "kvorum_cli.commands.bench",
     "completion": "kvorum_cli.commands.completion",
 }
-"""Where each verb is, a function of that name; in the order in which one meets them."""
+"""The module that defines each command as a function of the same name, in help order."""
 
 
 @click.group(
@@ -80,34 +78,34 @@ VERBS = {
 )
 @click.pass_context
 def cli(context: click.Context) -> None:
-    """A replicated key-value server: start a cluster, use it, look at it.
+    """Start, use and inspect a kvorum cluster, a replicated key-value store.
 
-    'kvorum up' starts three nodes on this machine; from a second shell, 'kvorum put greeting hello'
-    and 'kvorum get greeting'. 'kvorum VERB --help' explains a verb.
+    'kvorum up' starts three nodes on this machine. In a second shell, try 'kvorum put greeting
+    hello' and 'kvorum get greeting'. Run 'kvorum COMMAND --help' for help on a command.
     """
     show_help_without_verb(context)
 
 
 def main() -> None:
-    """Runs the command line of this process and exits."""
-    # A shell that closes a stream (``>&-``) means that nobody reads or writes it.
-    # Reading from it then fails, for nothing that was meant to be written comes from there.
+    """Run the command in ``sys.argv`` and exit."""
+    # Replace streams that the shell closed (``>&-``). Standard input is opened write-only, so that
+    # reading fails instead of returning an empty value.
     sys.stdin = sys.stdin or open(os.devnull, "w")  # noqa: SIM115 - for the life of the process
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
-    # What imports make stays: to look through it for garbage takes long, and finds none.
+    # Objects created by imports are never garbage, and scanning them slows down startup.
     gc.set_threshold(GARBAGE_AFTER_OBJECTS)
     code = run(sys.argv[1:])
     gc.freeze()
     if code == Exit.INTERRUPTED and signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
-        # A loop in a shell goes on after an exit code, and ends when a command dies of Ctrl-C.
+        # Die from SIGINT instead of exiting, so that an enclosing shell loop stops too.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGINT)
     sys.exit(code)
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs one command line; the exit code. Prints, and never raises but for ``SystemExit``."""
+    """Run one command line and return its exit code. Only ``SystemExit`` propagates."""
     try:
         code = cli.main(args=list(arguments), prog_name=PROGRAM, standalone_mode=False)
         sys.stdout.flush()
@@ -128,12 +126,12 @@ def run(arguments: Sequence[str]) -> int:
     except Exception:  # noqa: BLE001 - reported in full on standard error, with the exit code of a bug
         with suppress(OSError):
             traceback.print_exc()
-        return _end(Exit.BUG, "this is a bug of kvorum, please report it with the lines above")
+        return _end(Exit.BUG, "this is a bug in kvorum; please report it with the traceback above")
     return code if isinstance(code, int) else Exit.OK
 
 
 def usage_line(error: click.UsageError) -> str:
-    """A mistake in a command line, as one line that says where to read more."""
+    """Format a usage error as one line that points to ``--help``."""
     message = " ".join(error.format_message().split()).rstrip(".")
     if isinstance(error, click.NoSuchOption):
         message += hint_for(error)
@@ -146,7 +144,7 @@ def usage_line(error: click.UsageError) -> str:
 
 
 def hint_for(error: click.NoSuchOption) -> str:
-    """What somebody may have meant who did not mean an option."""
+    """Return a hint if the unknown option is probably a value or part of a child command."""
     if error.option_name[1:2].isdigit():
         return "; a value that begins with a dash goes after --"
     if error.ctx and any(one.name == "command" for one in error.ctx.command.params):

@@ -1,6 +1,4 @@
-"""Passwords from people: typed where nobody sees them, or in a file, never in a command line, which
-every user of a machine can read.
-"""
+"""Read passwords from a prompt or a file, never from arguments, which other users can see."""
 
 from __future__ import annotations
 
@@ -14,13 +12,15 @@ STANDARD_INPUT = "-"
 
 
 def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = False) -> str:
-    """The password in a file, ``-`` for standard input, else what somebody types. A new one is
-    asked for twice. Raises UsageError; ``option`` names the one for the file.
+    """Read a password from `file` (``-`` for standard input), or prompt for it.
+
+    A new password is prompted for twice. Raise UsageError on failure; `option` names the file
+    option in the message.
     """
     if file is not None:
         return _in_file(file, option)
     if not sys.stdin.isatty():
-        raise click.UsageError(f"nobody is there to type a password: give {option}")
+        raise click.UsageError(f"cannot prompt for a password without a terminal: give {option}")
     try:
         return str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
     except UnicodeError:

@@ -1,13 +1,12 @@
-"""What may stand before or after every verb, and how a verb reaches the cluster.
+"""Global options, client creation and the click classes shared by all commands.
 
-``kvorum --output json get x`` and ``kvorum get x --output json`` are the same: every command
-carries the options of :func:`_global_options`, each of which replaces one field of the
-:class:`Settings` kept in the root context, so the later one wins. A verb reads them with
-:func:`settings` and calls the cluster through :func:`call`, which opens a client, translates the
-errors of the SDK and closes it.
+``kvorum --output json get x`` and ``kvorum get x --output json`` are equivalent. Every command has
+the options of :func:`_global_options`, and each option replaces one field of the :class:`Settings`
+in the root context, so the last one wins. Commands read them with :func:`settings` and reach the
+cluster through :func:`call`.
 
-:class:`Verb` and :class:`Verbs` are what click's Command and Group lack: the global options in a
-section of their own, examples at the end of the help, and a suggestion for a mistyped verb.
+:class:`Verb` and :class:`Verbs` extend click's Command and Group with a help section for the global
+options, examples, and suggestions for mistyped commands.
 """
 
 from __future__ import annotations
@@ -43,25 +42,25 @@ T = TypeVar("T")
 
 INT64_MAX = (1 << 63) - 1
 DATA_DEFAULT = "./kvorum-data"
-"""What ``kvorum up`` and ``kvorum down`` mean when nobody says where."""
+"""The default data directory of ``kvorum up`` and ``kvorum down``."""
 CERTIFICATES_DEFAULT = "./kvorum-certs"
-"""Where ``kvorum cert`` makes certificates when nobody says where."""
+"""The default directory of ``kvorum cert``."""
 CA_DAYS_DEFAULT = 3650
 DAYS_DEFAULT = 365
-"""How long a CA and all other certificates are valid."""
+"""The default validity of CAs (above) and of other certificates."""
 ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 BALANCING_VARIABLE = "KVORUM_BALANCING"
 BALANCING = ("sticky", "round_robin", "least_loaded")
-"""What the SDK calls the ways to spread requests; the first is the default."""
+"""The SDK's balancing policies; the first is the default."""
 TRANSPORT_VARIABLE = "KVORUM_TRANSPORT"
 TRANSPORTS = ("frames", "grpc")
-"""Over what the SDK speaks with nodes; the first is the default."""
+"""The SDK's transports; the first is the default."""
 TLS_VARIABLES = {
     "tls_ca": "KVORUM_TLS_CA",
     "tls_certificate": "KVORUM_TLS_CERTIFICATE",
     "tls_key": "KVORUM_TLS_KEY",
 }
-"""By field of the settings, where the SDK looks for the same."""
+"""The SDK's environment variable for each TLS field of the settings."""
 USER_VARIABLE = "KVORUM_USER"
 PASSWORD_VARIABLE = "KVORUM_PASSWORD"
 PASSWORD_FILE_VARIABLE = "KVORUM_PASSWORD_FILE"
@@ -69,12 +68,12 @@ TOKEN_VARIABLE = "KVORUM_TOKEN"
 NAMESPACE_VARIABLE = "KVORUM_NAMESPACE"
 TIMEOUT_DEFAULT_SECONDS = 5.0
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
-"""Where ``kvorum up`` starts a cluster, as the SDK has it; importing that would import asyncio."""
+"""The endpoints of ``kvorum up``. Duplicated, because importing the SDK imports asyncio."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The global options; None stands for what nobody has said anything about."""
+    """The global options. None means that the option was not given."""
 
     endpoints: str | None = None
     balancing: str | None = None
@@ -91,33 +90,33 @@ class Settings:
 
     @property
     def json(self) -> bool:
-        """Whether the answer is for a program."""
+        """Whether the output format is JSON."""
         return self.output == "json"
 
     @property
     def timeout_seconds(self) -> float:
-        """How long to wait for an answer of the cluster."""
+        """The timeout for each request."""
         return TIMEOUT_DEFAULT_SECONDS if self.timeout is None else self.timeout
 
     @property
     def endpoints_or_default(self) -> str:
-        """Where the cluster is: option, environment, or the ports of ``kvorum up``."""
+        """The endpoints from the option, the environment or the default of ``kvorum up``."""
         return self.endpoints or os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
 
     @property
     def namespace_or_default(self) -> str:
-        """Below what all keys and names lie: option or environment; empty: they are as written."""
+        """The namespace from the option or the environment, or "" for none."""
         given = self.namespace
         return os.environ.get(NAMESPACE_VARIABLE, "") if given is None else given
 
     @property
     def endpoints_given(self) -> bool:
-        """Whether somebody said where the cluster is."""
+        """Whether the endpoints differ from the default."""
         return self.endpoints_or_default != DEFAULT_ENDPOINTS
 
     @property
     def variables(self) -> dict[str, str]:
-        """How programs that a verb runs reach the same cluster, and the same keys."""
+        """The environment variables that give a child process the same cluster and namespace."""
         paths = {name: getattr(self, field) for field, name in TLS_VARIABLES.items()}
         paths[PASSWORD_FILE_VARIABLE] = self.password_file
         given = {
@@ -135,7 +134,7 @@ class Settings:
 
 
 def settings() -> Settings:
-    """The settings of the verb that runs."""
+    """Return the settings of the current command."""
     root = click.get_current_context().find_root()
     return root.obj if isinstance(root.obj, Settings) else Settings()
 
@@ -147,11 +146,10 @@ def call(
     endpoints: str = "",
     tls: TLS | bool | None = None,
 ) -> T:
-    """Runs an operation with a client of the cluster. Raises Stop when it fails.
+    """Run `operation` with a new client and return its result. Raise Stop on an SDK error.
 
-    ``about`` is what the verb works on, for the line that says why the cluster refused it. The
-    cluster is that of the global options unless the verb knows its ``endpoints`` and how it speaks
-    ``tls``.
+    `about` names the command's argument in error messages. `endpoints` and `tls` override the
+    global options.
     """
     import asyncio
 
@@ -176,7 +174,7 @@ def call(
 def open_client(
     chosen: Settings, endpoints: str = "", tls: TLS | bool | None = None
 ) -> AsyncClient:
-    """A client of the cluster that the settings name, or of the one at ``endpoints``."""
+    """Return a client for the configured cluster, or for `endpoints` if given."""
     from kvorum import TLS, AsyncClient
 
     user, password, password_file = login_of(chosen)
@@ -185,11 +183,11 @@ def open_client(
         tls = TLS(*paths.values()) if any(paths.values()) else False
     balancing = chosen.balancing or os.environ.get(BALANCING_VARIABLE) or BALANCING[0]
     transport = chosen.transport or os.environ.get(TRANSPORT_VARIABLE) or TRANSPORTS[0]
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # what goes wrong is told in our own words
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
     return AsyncClient(
         endpoints or chosen.endpoints_or_default,
         timeout=chosen.timeout_seconds,
-        balancing=cast("Balancing", balancing),  # the client refuses what is none
+        balancing=cast("Balancing", balancing),  # the client validates the value
         transport=cast("Transport", transport),
         tls=tls,
         user=user,
@@ -221,12 +219,12 @@ def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
 
 @functools.cache
 def _password_of(user: str, file: str | None) -> str:
-    """Asked for once, however many clients a verb opens."""
+    """Read the password once, even if a command opens several clients."""
     return read_password(file, "--password-file", f"Password of {user}")
 
 
 def tls_paths(chosen: Settings) -> dict[str, str]:
-    """The files for TLS, of options or environment, by field of the settings; empty: none."""
+    """Return the TLS paths from the options or environment, by field name; "" if unset."""
     variables = {**os.environ, **chosen.variables}
     return {field: variables.get(name, "") for field, name in TLS_VARIABLES.items()}
 
@@ -244,7 +242,7 @@ def _remember(field: str) -> Callable[[click.Context, click.Parameter, Any], Non
 
 
 def check_endpoints(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
-    """Refuses what the SDK would refuse later, as a mistake in the command line."""
+    """Report invalid endpoints as a usage error, before the SDK rejects them."""
     try:
         for endpoint in [] if value is None else value.split(","):
             parse_endpoint(endpoint.strip())
@@ -260,7 +258,7 @@ def _show_version(context: click.Context, _parameter: click.Parameter, value: bo
 
 
 def version() -> str:
-    """The version of the installed distribution."""
+    """Return the version of the installed distribution."""
     from importlib import metadata
 
     return metadata.version("kvorum")
@@ -268,30 +266,30 @@ def version() -> str:
 
 @functools.cache
 def _global_options() -> tuple[click.Parameter, ...]:
-    """Those of all verbs, which share them: making them takes longer than the rest of a verb."""
+    """Return the global options, which are cached because creating them is slow."""
     return (
         click.Option(
             ["--endpoints"],
             metavar="HOST:PORT,...",
             expose_value=False,
             callback=check_endpoints,
-            help="Nodes of the cluster, or dns:///NAME:PORT, or srv:///NAME; also "
-            f"{ENDPOINTS_VARIABLE}. [{DEFAULT_ENDPOINTS}]",
+            help=f"Cluster nodes, dns:///NAME:PORT or srv:///NAME; also {ENDPOINTS_VARIABLE}. "
+            f"[{DEFAULT_ENDPOINTS}]",
         ),
         click.Option(
             ["--balancing"],
             type=click.Choice(BALANCING),
             expose_value=False,
             callback=_remember("balancing"),
-            help="Who serves watches and reads that may be stale: one node until it fails, all in "
-            f"turn, or the least loaded; also {BALANCING_VARIABLE}. [{BALANCING[0]}]",
+            help="How to choose the node for watches and stale reads; also "
+            f"{BALANCING_VARIABLE}. [{BALANCING[0]}]",
         ),
         click.Option(
             ["--transport"],
             type=click.Choice(TRANSPORTS),
             expose_value=False,
             callback=_remember("transport"),
-            help="How to reach nodes: grpc where only HTTP/2 gets through; also "
+            help="Wire protocol; use grpc if only HTTP/2 is allowed; also "
             f"{TRANSPORT_VARIABLE}. [{TRANSPORTS[0]}]",
         ),
         *_tls_options(),
@@ -303,14 +301,14 @@ def _global_options() -> tuple[click.Parameter, ...]:
             type=click.Choice(["text", "json"]),
             expose_value=False,
             callback=_remember("output"),
-            help="text for people, json for programs: one object. [text]",
+            help="Output format. [text]",
         ),
         click.Option(
             ["--color/--no-color"],
             default=None,
             expose_value=False,
             callback=_remember("color"),
-            help="Colours in tables. [on terminals, unless NO_COLOR is set]",
+            help="Use colours in tables. [on terminals, unless NO_COLOR is set]",
         ),
         click.Option(
             ["--version"],
@@ -318,7 +316,7 @@ def _global_options() -> tuple[click.Parameter, ...]:
             is_eager=True,
             expose_value=False,
             callback=_show_version,
-            help="Show the version and stop.",
+            help="Show the version and exit.",
         ),
     )
 
@@ -330,7 +328,7 @@ def _login_options() -> list[click.Parameter]:
             metavar="NAME",
             expose_value=False,
             callback=_remember("user"),
-            help="Who you are, where no certificate tells; the password is asked for. Also "
+            help="User for password login; prompts for the password if needed; also "
             f"{USER_VARIABLE}.",
         ),
         click.Option(
@@ -339,7 +337,7 @@ def _login_options() -> list[click.Parameter]:
             metavar="FILE",
             expose_value=False,
             callback=_remember("password_file"),
-            help=f"A file that holds your password and no more; also {PASSWORD_FILE_VARIABLE}.",
+            help=f"File that contains only your password; also {PASSWORD_FILE_VARIABLE}.",
         ),
     ]
 
@@ -350,7 +348,7 @@ def _namespace_option() -> click.Parameter:
         metavar="NAME",
         expose_value=False,
         callback=_remember("namespace"),
-        help=f"Every key and every name means one below NAME/; also {NAMESPACE_VARIABLE}. [none]",
+        help=f"Prefix every key and name with NAME/; also {NAMESPACE_VARIABLE}. [none]",
     )
 
 
@@ -361,7 +359,7 @@ def _timeout_option() -> click.Parameter:
         metavar="SECONDS",
         expose_value=False,
         callback=_remember("timeout"),
-        help="How long to wait for each answer of the cluster. [5]",
+        help="Timeout for each request. [5]",
     )
 
 
@@ -376,20 +374,20 @@ def _tls_options() -> list[click.Parameter]:
             help=f"{what}; also {TLS_VARIABLES[field]}.",
         )
         for field, what in (
-            ("tls_ca", "Speak TLS, with nodes that this CA has signed"),
-            ("tls_certificate", "Who you are, for a cluster that asks"),
-            ("tls_key", "The key of that certificate"),
+            ("tls_ca", "Use TLS and verify nodes against this CA"),
+            ("tls_certificate", "Client certificate"),
+            ("tls_key", "Private key of the client certificate"),
         )
     ]
 
 
 class UserPath(click.Path):
-    """A path; ``~`` is the home directory also behind ``--data=``, where shells let it be."""
+    """A path type that expands ``~``, which shells leave unexpanded after ``--data=``."""
 
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """The Path of a word."""
+        """Expand the home directory and validate the path."""
         return super().convert(expand_home(value, write_note), parameter, context)
 
 
@@ -397,7 +395,7 @@ class UserPath(click.Path):
 
 
 class Number(_IntegerType):
-    """An integer within bounds, both included."""
+    """An integer within inclusive bounds."""
 
     name = "integer"
 
@@ -408,7 +406,7 @@ class Number(_IntegerType):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> int:
-        """The number of a word."""
+        """Parse the integer and check its bounds."""
         try:
             number = int(value)
         except ValueError:
@@ -421,7 +419,7 @@ class Number(_IntegerType):
 
 
 class Seconds(_FloatType):
-    """A time: more than 0 seconds, unless ``zero`` is allowed, and at most ``most``."""
+    """A duration in seconds: positive (or 0 if `zero` is set) and at most `most`."""
 
     name = "seconds"
 
@@ -432,7 +430,7 @@ class Seconds(_FloatType):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> float:
-        """The number of a word."""
+        """Parse the duration and check its bounds."""
         try:
             seconds = float(value)
         except ValueError:
@@ -455,11 +453,11 @@ class Verb(click.Command):
         self.params.extend(self.global_options)
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """The options of the verb, then those of all verbs."""
+        """Write the command's options, then the global options."""
         _format_options(self, self.global_options, context, formatter)
 
     def format_epilog(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """The examples, line by line as they are written."""
+        """Write the examples without rewrapping them."""
         if self.examples:
             with formatter.section("Examples"):
                 for line in self.examples.strip().splitlines():
@@ -467,9 +465,9 @@ class Verb(click.Command):
 
 
 class VerbsOnDemand(UserDict[str, Any]):
-    """The verbs of a group, each imported when it is asked for: a command line has one of them.
+    """A mapping of commands that imports each one on first access.
 
-    It begins with the module of each verb, where that is a function of the same name.
+    Each initial value is the name of the module that defines the command.
     """
 
     def __getitem__(self, name: str) -> click.Command:
@@ -480,41 +478,41 @@ class VerbsOnDemand(UserDict[str, Any]):
 
 
 class Verbs(click.Group):
-    """A group of verbs with global options; knows what a mistyped one was meant to be."""
+    """A command group with global options and suggestions for mistyped commands."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        kwargs = {"subcommand_metavar": "VERB ...", **kwargs}
+        kwargs = {"subcommand_metavar": "COMMAND ...", **kwargs}
         super().__init__(*args, **{"invoke_without_command": True, **kwargs})
         self.global_options = _global_options()
         self.params.extend(self.global_options)
 
     def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
-        """Parses, perhaps prints help; a reader that goes away is told to ``main``, not click."""
+        """Parse the arguments. Convert a broken pipe so that ``main`` handles it, not click."""
         try:
             return super().make_context(*args, **kwargs)
         except BrokenPipeError:
             raise OutputClosed from None
 
     def invoke(self, context: click.Context) -> Any:
-        """Runs the verb; the same for its reader."""
+        """Run the command, converting a broken pipe as in `make_context`."""
         try:
             return super().invoke(context)
         except BrokenPipeError:
             raise OutputClosed from None
 
     def list_commands(self, _context: click.Context) -> list[str]:
-        """In the order in which they were added."""
+        """Return the command names in definition order."""
         return list(self.commands)
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """The verbs, then the options."""
+        """Write the commands, then the options."""
         self.format_commands(context, formatter)
         _format_options(self, self.global_options, context, formatter)
 
     def resolve_command(
         self, context: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The verb; a mistyped one is a usage error that suggests the nearest."""
+        """Resolve a command name, or raise a usage error that suggests the closest names."""
         word = args[0]
         if word in self.commands or word.startswith("-") or context.resilient_parsing:
             return super().resolve_command(context, args)
@@ -522,11 +520,11 @@ class Verbs(click.Group):
 
         near = difflib.get_close_matches(word, self.commands, n=2, cutoff=0.5)
         suggestion = f"; did you mean {' or '.join(map(repr, near))}?" if near else ""
-        raise click.UsageError(f"there is no verb {word!r}{suggestion}", context)
+        raise click.UsageError(f"unknown command {word!r}{suggestion}", context)
 
 
 def show_help_without_verb(context: click.Context) -> None:
-    """What a group does by itself: with a verb nothing, without one it explains itself."""
+    """Print the group's help if no subcommand was given."""
     if context.invoked_subcommand is None:
         click.echo(context.get_help())
 

@@ -1,4 +1,4 @@
-"""Handling signals in the event loop, for as long as a body runs."""
+"""Temporary signal handlers that run in the event loop."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from contextlib import contextmanager
 
 @contextmanager
 def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) -> Iterator[None]:
-    """Calls an action in the event loop for each of these signals; one that whoever started us has
-    ignored stays ignored.
+    """Call `action` in the event loop for each signal received during the block.
+
+    Signals that the parent process set to be ignored stay ignored.
     """
     loop = asyncio.get_running_loop()
 

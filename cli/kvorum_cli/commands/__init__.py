@@ -1,1 +1,1 @@
-"""The verbs, one module a subject."""
+"""The subcommands, with one module per topic."""

@@ -1,12 +1,10 @@
-"""The verbs backup save, backup inspect and backup restore.
+"""``kvorum backup``: save, inspect and restore backups.
 
-*Save* asks the cluster, through the SDK, and writes a file that appears under its name only when it
-is whole and synced: until then it has another one beside it. *Inspect* needs no cluster: it judges
-every byte of a file and says what is in it. *Restore* makes the data directories of a new cluster.
-What is in those is the node's business, so the node does it, as a process (``kvorum-server
-restore``); here its progress is shown, and the directory is laid out as ``kvorum up`` expects it.
+``save`` streams a backup through the SDK into a temporary file, which is renamed once it is
+complete and synced. ``inspect`` verifies a file offline. ``restore`` runs ``kvorum-server restore``
+for each data directory and lays them out as ``kvorum up`` expects.
 
-While it lasts, a terminal shows how far it has got; a log does not need to know.
+Progress bars are shown only on a terminal.
 """
 
 from __future__ import annotations
@@ -63,23 +61,25 @@ def backup(context: click.Context) -> None:
     """,
 )
 @click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
-@click.option("--from", "source", default="", metavar="NAME", help="Node to read. [the leader]")
+@click.option(
+    "--from", "source", default="", metavar="NAME", help="Node to read from. [the leader]"
+)
 @click.option(
     "--without",
     type=Number(1),
     multiple=True,
     metavar="GROUP",
-    help="A partition that is lost for good: saved as empty.",
+    help="Save this permanently lost partition as empty; may be repeated.",
 )
-@click.option("--force", is_flag=True, help="Replace a file that exists.")
+@click.option("--force", is_flag=True, help="Overwrite an existing file.")
 def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None:
     """Save all keys and values to FILE.
 
-    The cluster goes on meanwhile. The file holds the state at one revision, every write included
-    that was acknowledged before.
+    The cluster keeps serving requests. The file contains the state at one revision, including every
+    write that was acknowledged before the backup started.
     """
     if file.exists() and not file.is_file():
-        raise Stop(Exit.REFUSED, f"{file} is no regular file, and is not replaced by one")
+        raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
     if file.exists() and not force:
         raise Stop(Exit.REFUSED, f"{file} exists; --force replaces it")
     part = file.with_name(f".{file.name}.{os.getpid()}.part")
@@ -112,8 +112,8 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 
 
 def _save(file: Path, part: Path, source: str, without: tuple[int, ...]) -> BackupSummary:
-    """Writes and syncs the file. Raises Stop or OSError."""
-    with open(part, "xb", opener=private_opener) as opened, _shown("saving") as show:
+    """Write the backup to `part` and sync it. Raise Stop or OSError on failure."""
+    with open(part, "xb", opener=private_opener) as opened, _progress_bar("saving") as show:
         summary = call(
             lambda client: client.backup(
                 opened,
@@ -149,10 +149,10 @@ def _sync_directory(path: Path) -> None:
 )
 @click.argument("file", type=BACKUP_FILE)
 def inspect(file: Path) -> None:
-    """Verify FILE and say what is in it.
+    """Verify FILE and summarize its contents.
 
-    Reads every byte and checks every checksum; needs no cluster. Exits with 5 when the file is
-    damaged, naming the byte.
+    Verifies every checksum and does not need a cluster. If the file is corrupt, reports the byte
+    offset and exits with 5.
     """
     contents = _read(file)
     if settings().json:
@@ -163,11 +163,11 @@ def inspect(file: Path) -> None:
 
 
 def _read(file: Path) -> BackupContents:
-    """What a whole and undamaged file holds. Raises Stop."""
+    """Verify the whole file and return its summary. Raise Stop on failure."""
     from kvorum_proto.wire.backup_file import BackupError, read_through
 
     try:
-        with file.open("rb") as opened, _shown("reading") as show:
+        with file.open("rb") as opened, _progress_bar("reading") as show:
 
             def progress(reader: BackupReader) -> None:
                 show("", reader.offset, reader.size_bytes)
@@ -256,19 +256,19 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     type=UserPath(file_okay=False, path_type=Path),
     required=True,
     metavar="DIRECTORY",
-    help="What to make: it must be empty or not exist.",
+    help="Directory to create; it must be empty or not exist.",
 )
 @click.option(
-    "--nodes", type=Number(1, NODES_MAX), metavar="N", help="Nodes on this machine, for 'up'. [1]"
+    "--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of local nodes, for 'up'. [1]"
 )
 @click.option(
-    "--base-port", type=Number(1, 65_535), metavar="PORT", help="Port of the first one. [7400]"
+    "--base-port", type=Number(1, 65_535), metavar="PORT", help="Port of the first node. [7400]"
 )
-@click.option("--name", metavar="NAME", help="Make one node of a cluster of several machines.")
-@click.option("--initial-cluster", metavar="NAME=HOST:PORT,...", help="All its nodes.")
-@click.option("--token", metavar="TEXT", help="Names this restore: the same on every machine.")
+@click.option("--name", metavar="NAME", help="Restore only this node of a multi-machine cluster.")
+@click.option("--initial-cluster", metavar="NAME=HOST:PORT,...", help="All nodes of that cluster.")
+@click.option("--token", metavar="TEXT", help="ID of this restore; the same on every machine.")
 @click.option(
-    "--partitions", type=Number(1), metavar="N", help="Partitions of the new cluster. [as before]"
+    "--partitions", type=Number(1), metavar="N", help="Number of partitions. [as in the backup]"
 )
 @click.option(
     "--replicas",
@@ -280,24 +280,24 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     "--write-quorum",
     type=Number(0),
     metavar="N",
-    help="With paxos: so many replicas have a write when it is acknowledged. [more than half]",
+    help="With paxos: replicas that must store a write before it is acknowledged. [a majority]",
 )
 @click.option(
     "--revision-bump",
     type=Number(1, REVISION_BUMP_MAX),
     metavar="N",
-    help="How far revisions jump. [1000000000]",
+    help="Amount to add to the revisions. [1000000000]",
 )
 @click.option(
     "--revision-min",
     type=Number(1, REVISION_MIN_MAX),
     metavar="N",
-    help="Revisions begin here at least. [with --nodes: the microseconds since 1970]",
+    help="Minimum initial revision. [for a local cluster: microseconds since 1970]",
 )
 @click.option(
     "--without-users",
     is_flag=True,
-    help="Leave out users and roles: whoever reaches the new cluster may do everything.",
+    help="Omit users and roles, so that the new cluster accepts every client.",
 )
 def restore(
     file: Path,
@@ -314,15 +314,16 @@ def restore(
     revision_bump: int | None,
     revision_min: int | None,
 ) -> None:
-    """Make a new cluster from FILE.
+    """Create a new cluster from FILE.
 
-    The nodes must not run yet. The new cluster has another id; the old one is not touched.
+    The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
+    affected.
     """
     from kvorum_cli.commands.restore import Options, restore_here, restore_one
 
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):
-        raise click.UsageError("--name, --initial-cluster and --token go together")
+        raise click.UsageError("--name, --initial-cluster and --token must be given together")
     if any(machine) and (nodes or base_port):
         raise click.UsageError("--nodes and --base-port are for clusters on this machine only")
     options = Options(
@@ -334,7 +335,7 @@ def restore(
         write_quorum=write_quorum,
         without_users=without_users,
     )
-    with _shown("restoring") as show:
+    with _progress_bar("restoring") as show:
         if name and initial_cluster and token:
             restored = restore_one(options, data, name, initial_cluster, token, show)
         else:
@@ -357,7 +358,7 @@ def restore(
     )
 
 
-# --- Words and progress ---
+# --- Formatting and progress ---
 
 
 def _count(items: int) -> str:
@@ -365,7 +366,7 @@ def _count(items: int) -> str:
 
 
 def _revisions(revisions: dict[int, int]) -> str:
-    """Where the groups stand.
+    """Describe the revisions of the groups.
 
     >>> _revisions({1: 18}), _revisions({1: 18, 2: 9})
     ('revision 18', 'the revisions of 2 partitions')
@@ -376,8 +377,8 @@ def _revisions(revisions: dict[int, int]) -> str:
 
 
 @contextlib.contextmanager
-def _shown(activity: str) -> Iterator[Show]:
-    """A progress bar on standard error, if that is a terminal."""
+def _progress_bar(activity: str) -> Iterator[Show]:
+    """Show a progress bar on standard error if it is a terminal."""
     if not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None
         return

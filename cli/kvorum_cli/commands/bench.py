@@ -1,8 +1,7 @@
-"""The verb bench: how fast the cluster is, from where you stand.
+"""``kvorum bench``: options, progress bar and report. The load generator is in ``load``.
 
-The measuring is in ``load``; here are the options, the progress bar and the report. The bar is
-drawn by hand, a line of text four times a second: a nicer one would take milliseconds out of the
-event loop that is being measured, and show up in the percentiles.
+The progress bar is a plain line of text, redrawn four times per second. A rich progress bar would
+block the event loop for milliseconds and distort the percentiles.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ BAR_WIDTH = 24
     default=256,
     show_default=True,
     metavar="N",
-    help="Requests that wait for an answer at any time.",
+    help="Number of concurrent requests.",
 )
 @click.option(
     "--seconds",
@@ -45,7 +44,7 @@ BAR_WIDTH = 24
     default=10.0,
     show_default=True,
     metavar="S",
-    help="How long to measure.",
+    help="Duration of the measurement.",
 )
 @click.option(
     "--value-size",
@@ -61,7 +60,7 @@ BAR_WIDTH = 24
     default=10_000,
     show_default=True,
     metavar="N",
-    help="How many keys take part.",
+    help="Number of distinct keys.",
 )
 @click.option(
     "--warm-up",
@@ -69,9 +68,9 @@ BAR_WIDTH = 24
     default=1.0,
     show_default=True,
     metavar="S",
-    help="How long to run before measuring.",
+    help="Duration of the warm-up.",
 )
-@click.option("--keep", is_flag=True, help="Leave the keys in the cluster.")
+@click.option("--keep", is_flag=True, help="Do not delete the keys afterwards.")
 def bench(
     operation: str,
     in_flight: int,
@@ -83,9 +82,8 @@ def bench(
 ) -> None:
     """Measure throughput and latency.
 
-    Of puts, of linearizable gets, or of both in equal parts, by one client, sessions on. Works on
-    keys of its own, kvorum-bench/..., writes them first where they are read, and deletes them at
-    the end.
+    Runs puts, linearizable gets, or an equal mix from one client with sessions enabled. Uses keys
+    under kvorum-bench/, writes them first if they are to be read, and deletes them at the end.
     """
     from kvorum_cli.commands.load import Plan, measure
 
@@ -108,7 +106,7 @@ def bench(
 
 
 def draw_bar(phase: str, share: float, operations: int, per_second: float) -> None:
-    """Redraws the bar on standard error; an empty phase takes it away."""
+    """Redraw the bar on standard error, or erase it if `phase` is empty."""
     if not phase:
         sys.stderr.write("\r\x1b[K")
     else:
@@ -121,7 +119,7 @@ def draw_bar(phase: str, share: float, operations: int, per_second: float) -> No
 
 
 def report_lines(report: Report) -> list[str]:
-    """The report for people."""
+    """Return the lines of the text report."""
     plan = report.plan
     lines = [
         f"{plan.operation} · {plan.in_flight} in flight · {plan.value_bytes}-byte values · "

@@ -1,6 +1,6 @@
-"""The verbs below cert: certificates for a cluster that speaks TLS, without OpenSSL.
+"""``kvorum cert``: issue, inspect and revoke TLS certificates without OpenSSL.
 
-Each says what to do next with what it has made. How the files are made is told in
+Each issuing command also prints the next step. The files are written by
 ``kvorum_cli/certificates.py``.
 """
 
@@ -29,7 +29,7 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import as_typed, escape, tell, write_json, write_line, write_note
+from kvorum_cli.views.output import as_typed, escape, write_stderr, write_json, write_line, write_note
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient
@@ -43,32 +43,32 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 @click.group(cls=Verbs)
 @click.pass_context
 def cert(context: click.Context) -> None:
-    """Make and revoke certificates for TLS.
+    """Create and revoke TLS certificates.
 
-    First the CA of the cluster, then one for each node and each user.
+    Create the cluster's CA first, then a certificate for each node and each user.
     """
     show_help_without_verb(context)
 
 
 def _options(days: int) -> Decorator:
-    """What all that make something have in common."""
+    """Return a decorator that adds the options shared by the issuing commands."""
 
     def add(function: Callable[..., Any]) -> Callable[..., Any]:
         for option in (
-            click.option("--force", is_flag=True, help="Replace what is there already."),
+            click.option("--force", is_flag=True, help="Overwrite existing files."),
             click.option(
                 "--days",
                 type=Number(1, DAYS_MAX),
                 default=days,
                 metavar="N",
-                help=f"How long it is valid. [{days}]",
+                help=f"Validity period in days. [{days}]",
             ),
             click.option(
                 "--directory",
                 type=UserPath(file_okay=False, path_type=Path),
                 default=CERTIFICATES_DEFAULT,
                 metavar="DIRECTORY",
-                help=f"Where the CA is, and all that it signs. [{CERTIFICATES_DEFAULT}]",
+                help=f"Directory of the CA and its certificates. [{CERTIFICATES_DEFAULT}]",
             ),
         ):
             function = option(function)
@@ -86,10 +86,10 @@ def _options(days: int) -> Decorator:
 )
 @_options(CA_DAYS_DEFAULT)
 def ca(directory: Path, days: int, force: bool) -> None:
-    """Make the CA of a cluster.
+    """Create the CA of a cluster.
 
-    Everybody gets ca.pem and trusts what it has signed. Who has ca.key can make certificates for
-    any node and user: keep it where you make them, and nowhere else.
+    Distribute ca.pem to all nodes and clients. ca.key can issue a certificate for any node or user,
+    so keep it only on the machine where you issue certificates.
     """
     _require_cryptography()
     from kvorum_cli.certificates import make_ca
@@ -101,7 +101,7 @@ def ca(directory: Path, days: int, force: bool) -> None:
     option = (
         "" if directory == Path(CERTIFICATES_DEFAULT) else f" --directory {as_typed(directory)}"
     )
-    write_line(f"{made.files.certificate}: {told(made.certificate)}")
+    write_line(f"{made.files.certificate}: {describe_certificate(made.certificate)}")
     write_line(f"{made.files.key}: signs certificates; keep it secret, no node needs it")
     write_line(f"next, for each node: kvorum cert node NAME --host HOST{option}")
 
@@ -119,26 +119,26 @@ def ca(directory: Path, days: int, force: bool) -> None:
     "hosts",
     multiple=True,
     metavar="HOST",
-    help="A name or address by which clients reach the node; may be repeated.",
+    help="Host name or address that clients use for the node; may be repeated.",
 )
 @_options(DAYS_DEFAULT)
 def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: bool) -> None:
-    """Make the certificate of a node.
+    """Create a node certificate.
 
-    NAME is that of its option --name. The certificate is also for localhost, 127.0.0.1 and ::1,
-    because operators ask a node from its own machine.
+    NAME must match the node's --name. The certificate is also valid for localhost, 127.0.0.1 and
+    ::1, so that operators can connect locally. It never expires later than the CA.
     """
     _require_cryptography()
     from kvorum_cli.certificates import LOCAL_HOSTS, make_node
 
     made = make_node(directory, name, hosts, days=days, force=force)
-    _tell_made(made, days)
+    _print_issued(made, days)
     if settings().json:
         return
     if made.certificate.hosts == LOCAL_HOSTS:
-        write_note("without --host only programs on the same machine can check it")
+        write_note("without --host, only clients on the node's machine can verify the certificate")
     files = made.files
-    write_line(f"bring {files.ca.name}, {files.certificate.name} and {files.key.name} to the node:")
+    write_line(f"copy {files.ca.name}, {files.certificate.name} and {files.key.name} to the node:")
     write_line(
         f"  kvorum-server --tls-ca {files.ca.name} --tls-certificate "
         f"{as_typed(files.certificate.name)} --tls-key {as_typed(files.key.name)} ..."
@@ -154,19 +154,19 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
     """,
 )
 @click.argument("name")
-@click.option("--browser", is_flag=True, help="Make NAME.p12 as well, which browsers import.")
+@click.option("--browser", is_flag=True, help="Also create NAME.p12, for import into a browser.")
 @_options(DAYS_DEFAULT)
 def client(name: str, browser: bool, directory: Path, days: int, force: bool) -> None:
-    """Make the certificate of a user, a person or a program.
+    """Create a client certificate for a user.
 
-    The cluster knows who shows it as the user NAME.
+    The cluster authenticates a client that presents it as the user NAME.
     """
     _require_cryptography()
     from kvorum_cli.certificates import make_browser_file, make_user
 
     made = make_user(directory, name, days=days, force=force)
     password = make_browser_file(made.files) if browser else ""
-    _tell_made(made, days, password)
+    _print_issued(made, days, password)
     if not settings().json:
         write_line("use it in a shell:")
         for variable, path in variables(made).items():
@@ -182,9 +182,9 @@ def client(name: str, browser: bool, directory: Path, days: int, force: bool) ->
 )
 @click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
 def show(file: Path) -> None:
-    """Say whose certificate a FILE holds.
+    """Show the certificates in FILE.
 
-    And until when it is valid, for which hosts, and who has signed it.
+    Prints the subject, validity period, hosts and issuer of each one.
     """
     _require_cryptography()
     from kvorum_cli.certificates import Certificate, read_certificates
@@ -194,7 +194,7 @@ def show(file: Path) -> None:
         write_json({"certificates": [_json_certificate(one) for one in found]})
         return
     for one in found:
-        write_line(f"{told(one)}; serial {one.serial}")
+        write_line(f"{describe_certificate(one)}; serial {one.serial}")
 
 
 @cert.command(
@@ -225,7 +225,7 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
     if settings().json:
         write_json({"serial": number, "revoked": not undo})
     else:
-        tell(f"certificate {number} {'is accepted again' if undo else 'revoked'}\n")
+        write_stderr(f"certificate {number} {'is accepted again' if undo else 'revoked'}\n")
 
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
@@ -289,7 +289,7 @@ def revoked() -> None:
 
 
 def variables(made: Made) -> dict[str, str]:
-    """What a shell has to know to use a certificate, wherever it is."""
+    """Return the environment variables that select this certificate, with absolute paths."""
     return {
         "KVORUM_TLS_CA": str(made.files.ca.absolute()),
         "KVORUM_TLS_CERTIFICATE": str(made.files.certificate.absolute()),
@@ -297,8 +297,8 @@ def variables(made: Made) -> dict[str, str]:
     }
 
 
-def told(certificate: Certificate) -> str:
-    """A certificate in one line."""
+def describe_certificate(certificate: Certificate) -> str:
+    """Describe a certificate in one line."""
     from kvorum_cli.certificates import day
 
     now = datetime.now(UTC)
@@ -316,14 +316,14 @@ def told(certificate: Certificate) -> str:
     return f"{who}, {when}{hosts}{'' if is_own else f'; signed by {certificate.issuer}'}"
 
 
-def _tell_made(made: Made, days: int, password: str = "") -> None:
-    """``password`` is that of a file for browsers, if there is one."""
+def _print_issued(made: Made, days: int, password: str = "") -> None:
+    """Print the new files. `password` is that of the browser bundle, if there is one."""
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}
         write_json({**_json_made(made), **browser})
     else:
-        write_line(f"{files.certificate}: {told(made.certificate)}")
+        write_line(f"{files.certificate}: {describe_certificate(made.certificate)}")
     if password and not settings().json:
         write_line(f"{files.browser}: import it into a browser with the password {password}")
         write_line(f"{files.ca}: import it there as well, as an authority for websites")
@@ -333,7 +333,7 @@ def _tell_made(made: Made, days: int, password: str = "") -> None:
             f"'kvorum cert revoke --serial {made.replaced.serial}'"
         )
     if made.certificate.ends < datetime.now(UTC) + timedelta(days=days - 1):
-        write_note(f"it ends with {made.files.ca}: make a new CA before that")
+        write_note(f"the certificate expires with {made.files.ca}: create a new CA before then")
 
 
 def _json_made(made: Made) -> dict[str, object]:
@@ -359,6 +359,8 @@ def _json_certificate(certificate: Certificate) -> dict[str, object]:
 
 
 def _require_cryptography() -> None:
-    """Raises Stop without the package that makes certificates: the client needs none."""
+    """Raise Stop if ``cryptography`` is missing; a client-only installation lacks it."""
     if importlib.util.find_spec("cryptography") is None:
-        raise Stop(Exit.REFUSED, "this takes what nodes need, too: pip install 'kvorum[server]'")
+        raise Stop(
+            Exit.REFUSED, "this command needs the server extra: pip install 'kvorum[server]'"
+        )

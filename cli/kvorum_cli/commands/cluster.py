@@ -1,8 +1,8 @@
-"""The verbs for the cluster itself: status, compact and its feature level.
+"""``kvorum status``, ``kvorum compact`` and ``kvorum cluster level``.
 
-``status`` asks nodes one by one and needs no quorum, because it is most wanted when there is none:
-it asks the given endpoints and every node that those name, and shows who does not answer and why.
-The others are ordinary requests. Members have a module of their own.
+``status`` must work without a quorum, so it queries each node directly: first the given endpoints,
+then every member that they report. It lists unreachable nodes with the reason. The other commands
+are ordinary requests.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0
-"""A node that does not answer this question within two seconds is shown as unreachable."""
+"""A node that does not respond within this time is shown as unreachable."""
 
 
 @click.command(
@@ -45,12 +45,12 @@ STATUS_SECONDS_MAX = 2.0
     kvorum status --output json
     """,
 )
-@click.option("--watch", is_flag=True, help="Show it again every second until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Refresh every second until Ctrl-C.")
 def status(watch: bool) -> None:
-    """Show every node and group.
+    """Show the status of every node and group.
 
-    Each node is asked, so this works without a quorum. Exits with 4 when no node answers, and with
-    9 when none of those that do holds some partition.
+    Queries each node directly, so it works without a quorum. Exits with 4 if no node responds, and
+    with 9 if no responding node has a replica of some partition.
     """
     if watch:
         call(_watch)
@@ -67,11 +67,11 @@ def status(watch: bool) -> None:
 async def ask_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
-    """The status of the endpoints given, and of the nodes that they name; each node once.
+    """Return one view per node, for the given endpoints and all members that they report.
 
-    All of one cluster, that of the first endpoint which has one. A node of another cluster is shown
-    as what it is: after a recovery the old nodes may still run. The ``earlier`` members are asked
-    when no endpoint names any.
+    The first endpoint that reports a cluster ID defines the cluster. Nodes of other clusters are
+    marked, because old nodes may still be running after a recovery. The `earlier` members are
+    queried if no endpoint reports any members.
     """
     import asyncio
 
@@ -113,7 +113,7 @@ async def ask_nodes(
 
 
 def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
-    """One for each node, from the answers and the names at each address."""
+    """Build one view per node from the responses and names, both keyed by address."""
     from kvorum import NodeStatus
     from kvorum_cli.views.table import NodeView
 
@@ -133,23 +133,24 @@ def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) ->
 
 
 def missing_partitions(statuses: Sequence[NodeStatus]) -> list[int]:
-    """Those that no node which answers holds."""
+    """Return the partitions that have no replica on any responding node."""
     known = {partition.group for status in statuses for partition in status.partitions}
     return sorted(known - {replica.group for status in statuses for replica in status.groups})
 
 
 def check_whole(statuses: Sequence[NodeStatus]) -> None:
-    """Raises Stop when a partition is missing."""
+    """Raise Stop if a partition has no replica on any responding node."""
     if missing := missing_partitions(statuses):
         raise Stop(
             Exit.INCOMPLETE,
-            f"no node that answers holds group {', '.join(map(str, missing))}: its keys are out of "
-            "reach; if they are lost for good, docs/operate/backup-and-repair.md has the way out",
+            f"no reachable node holds group {', '.join(map(str, missing))}, so its keys are "
+            "unavailable; if the replicas are permanently lost, see "
+            "docs/operate/backup-and-repair.md",
         )
 
 
 def _reason(error: Exception) -> str:
-    """The end of the SDK's sentence: the address stands in the row already."""
+    """Return the SDK's error message without the address, which the row already shows."""
     return "unreachable: " + str(error).rpartition("gave no status: ")[2]
 
 
@@ -186,7 +187,7 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
-    """The nodes, again and again; also when all that were given have left the cluster."""
+    """Yield the node views periodically, even after all given endpoints have left the cluster."""
     import asyncio
 
     members: list[PeerStatus] = []
@@ -215,7 +216,7 @@ async def _watch(client: AsyncClient) -> None:
 
 
 def json_status(views: list[NodeView]) -> dict[str, object]:
-    """Everything that the nodes said, and who said nothing."""
+    """Return the JSON form of all node statuses and the unreachable nodes."""
     return {
         "nodes": [_json_node(view.address, view.status) for view in views if view.status],
         "unreachable": [
@@ -243,12 +244,12 @@ def _json_node(address: str, node: NodeStatus) -> dict[str, object]:
 )
 @click.argument("revision", type=Number(1), required=False)
 @click.option("--keep", type=Number(1), metavar="N", help="Keep the last N revisions.")
-@click.option("--group", type=Number(1), metavar="N", help="Only of this partition. [all]")
+@click.option("--group", type=Number(1), metavar="N", help="Compact only this partition. [all]")
 def compact(revision: int | None, keep: int | None, group: int | None) -> None:
-    """Forget the history before REVISION.
+    """Discard the history before REVISION.
 
-    Present values stay. Reading at an older revision is refused afterwards. Each partition counts
-    revisions of its own: where there are several, REVISION needs --group.
+    Current values are kept, and reads at older revisions are rejected afterwards. Each partition
+    has its own revisions, so REVISION requires --group if there are several partitions.
     """
     if (revision is None) == (keep is None):
         raise click.UsageError("give either REVISION or --keep")
@@ -258,7 +259,7 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
         if group is not None:
             groups = [group]
         elif revision is not None and len(groups) > 1:
-            raise click.UsageError(f"there are {len(groups)} partitions: say which with --group")
+            raise click.UsageError(f"there are {len(groups)} partitions: select one with --group")
         if revision is None:
             assert keep is not None, "one of the two is given"
             return await _compact_all_but(client, groups, keep)
@@ -266,7 +267,7 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
             await client.compact(revision, group=one)
         return dict.fromkeys(groups, revision)
 
-    _tell_compacted(call(run))
+    _print_compacted(call(run))
 
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
@@ -283,8 +284,8 @@ async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) ->
     return compacted
 
 
-def _tell_compacted(oldest: dict[int, int]) -> None:
-    """``oldest`` is the first revision that is left, of each group where there was more."""
+def _print_compacted(oldest: dict[int, int]) -> None:
+    """Print the result. `oldest` maps each compacted group to its oldest remaining revision."""
     if settings().json:
         write_json({"oldest_revisions": oldest})
     elif not oldest:
@@ -298,7 +299,7 @@ def _tell_compacted(oldest: dict[int, int]) -> None:
 @click.group(cls=Verbs)
 @click.pass_context
 def cluster(context: click.Context) -> None:
-    """Settle what all nodes of a cluster have in common."""
+    """Manage cluster-wide settings."""
     show_help_without_verb(context)
 
 
@@ -314,9 +315,9 @@ def cluster(context: click.Context) -> None:
 def feature_level(level: int | None) -> None:
     """Show the feature level, or raise it after an upgrade.
 
-    Until it is raised, nodes of the older release can take part and take over again. Afterwards
-    they cannot, for good. Refused while a member does not support it. Succeeds without a change
-    if the cluster is at that level or above.
+    Until the level is raised, nodes can be rolled back to the older release. Raising it cannot be
+    undone, and is rejected (exit code 5) while a member does not support the level. Succeeds
+    without a change if the cluster is already at LEVEL or above.
     """
 
     async def run(client: AsyncClient) -> Membership:
@@ -332,7 +333,7 @@ def feature_level(level: int | None) -> None:
 
 
 def level_hint(membership: Membership) -> str:
-    """What an operator can do about the feature level of a cluster; empty when it is the newest."""
+    """Return a hint on how to raise the feature level, or "" if it is already the newest."""
     newest = max((member.supported_level for member in membership.members), default=0)
     if newest <= membership.level:
         return ""

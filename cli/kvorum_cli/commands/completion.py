@@ -1,8 +1,7 @@
-"""The verb completion: the script that makes a shell complete verbs and options of kvorum.
+"""``kvorum completion``: print click's shell completion script.
 
-Click knows how to complete and how each shell wants to be asked; what is added here is a verb that
-is easy to find. The script calls ``kvorum`` again for each completion, so start-up must be quick:
-nothing on this path imports asyncio.
+The script runs ``kvorum`` for every completion, so startup must be fast: nothing on this path
+imports asyncio.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ SHELLS = ("bash", "zsh", "fish")
 )
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
-    """Print the completion script of a SHELL."""
+    """Print a shell completion script."""
     completer = get_completion_class(shell)
     assert completer is not None, "click completes the shells that we offer"
     root = click.get_current_context().find_root()

@@ -1,10 +1,7 @@
-"""``kvorum counter``: numbers that many add to at the same time, without losing anything.
+"""``kvorum counter``: atomic and striped counters.
 
-A counter is an ordinary key, so ``kvorum incr`` adds to it as well. Here are the words for somebody
-who thinks of a counter, and the counters that ``incr`` does not know: striped ones, which lie on
-several keys, so that several nodes can add to them.
-
-Who is told that an addition failed adds again. So nothing that fails after it may look like that.
+An atomic counter is an ordinary key, so ``kvorum incr`` works on it too. A striped counter is
+stored across several keys, so that several nodes can process additions.
 """
 
 from __future__ import annotations
@@ -20,7 +17,9 @@ from kvorum_cli.views.output import name_of, write_json, write_line, write_note
 if TYPE_CHECKING:
     from kvorum import AsyncClient, Counter
 
-striped_option = click.option("--striped", is_flag=True, help="It lies on several keys.")
+striped_option = click.option(
+    "--striped", is_flag=True, help="Use a striped counter (several keys)."
+)
 
 
 @click.group(cls=Verbs)
@@ -38,7 +37,7 @@ def _counter(client: AsyncClient, name: str, striped: bool) -> Counter:
 @click.argument("name")
 @striped_option
 def get(name: str, striped: bool) -> None:
-    """Print the number of a counter; 0 when it does not exist."""
+    """Print the value of a counter, or 0 if it does not exist."""
     _print(call(lambda client: _counter(client, name, striped).get(), name))
 
 
@@ -54,10 +53,9 @@ def get(name: str, striped: bool) -> None:
 @click.argument("number", type=INT64, default=1)
 @striped_option
 def add(name: str, number: int, striped: bool) -> None:
-    """Add NUMBER, or 1, to a counter; prints the sum.
+    """Add NUMBER (default 1) to a counter and print the sum.
 
-    One that is striped has no sum of its own: what it has a moment later is printed, with all that
-    others have added meanwhile.
+    For a striped counter, the sum is read afterwards and may include concurrent additions.
     """
 
     async def run(client: AsyncClient) -> int | None:
@@ -69,6 +67,7 @@ def add(name: str, number: int, striped: bool) -> None:
         await chosen.add(number)
         try:
             return await chosen.get()
+        # The addition succeeded. Reporting a failure would make the caller add again.
         except (DeadlineExceeded, Unavailable):
             return None
 
@@ -84,7 +83,7 @@ def add(name: str, number: int, striped: bool) -> None:
 @click.argument("number", type=INT64)
 @striped_option
 def set_number(name: str, number: int, striped: bool) -> None:
-    """Make a counter this NUMBER, whatever it was."""
+    """Set a counter to NUMBER."""
     call(lambda client: _counter(client, name, striped).set(number), name)
     _print(number)
 

@@ -1,4 +1,4 @@
-"""``kvorum doctor``: what will hurt this machine and the cluster, worst first."""
+"""``kvorum doctor``: report problems of this machine and the cluster, most severe first."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 SEVERITIES = ("critical", "warning", "note")
 LOCKS_SECONDS_MAX = 60.0
-"""A transaction in doubt for longer does not end by itself."""
+"""A transaction that is in doubt for longer than this is considered stuck."""
 
 
 @click.command(
@@ -35,15 +35,15 @@ LOCKS_SECONDS_MAX = 60.0
     "--data",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="Where a node of this machine has its data, or shall have it. [here]",
+    help="Current or planned data directory of a node on this machine. [here]",
 )
 def doctor(data: Path | None) -> None:
-    """Say what will hurt this machine and the cluster.
+    """Check this machine and the cluster for problems.
 
-    The worst comes first. Changes nothing. Measures the disk of this machine for up to three
-    seconds. Exits with 10 when there is anything worse than a note.
+    Lists the most severe problems first and changes nothing. Measures the local disk for up to
+    three seconds. Exits with 10 if there is a warning or a critical problem.
     """
-    problems = [*_of_machine(_existing(data)), *_of_cluster()]
+    problems = [*_machine_problems(_existing(data)), *_cluster_problems()]
     if path := tls_paths(settings())["tls_certificate"]:
         problems += of_own_certificate(Path(path), time.time())
     problems.sort(key=lambda problem: SEVERITIES.index(problem.severity))
@@ -55,20 +55,20 @@ def doctor(data: Path | None) -> None:
             if problem.remedy:
                 write_line(f"{'':<9} -> {problem.remedy}")
         if not problems:
-            write_line("nothing found that will hurt")
+            write_line("no problems found")
     if any(problem.severity != "note" for problem in problems):
         raise Stop(Exit.UNWELL)
 
 
 def _existing(data: Path | None) -> Path:
-    """The directory, or the nearest above it that is there; a new node may have none yet."""
+    """Return the directory or its nearest existing parent; a new node may not have one yet."""
     directory = (data or Path(DATA_DEFAULT)).absolute()
     while not directory.is_dir():
         directory = directory.parent
     return directory
 
 
-def _of_machine(directory: Path) -> list[Problem]:
+def _machine_problems(directory: Path) -> list[Problem]:
     from kvorum import Problem
     from kvorum_cli.local.machine import findings
 
@@ -79,7 +79,7 @@ def _of_machine(directory: Path) -> list[Problem]:
 
 
 def of_own_certificate(path: Path, now: float) -> list[Problem]:
-    """That of whoever asks: the cluster knows only those of its nodes."""
+    """Check the caller's certificate; the cluster reports only on node certificates."""
     from kvorum import Problem
 
     if importlib.util.find_spec("cryptography") is None:
@@ -89,7 +89,7 @@ def of_own_certificate(path: Path, now: float) -> list[Problem]:
     try:
         certificate = Certificate.of(read_certificates(path)[0])
     except Stop as stop:
-        return [Problem("critical", str(stop), "make one with 'kvorum cert client NAME'")]
+        return [Problem("critical", str(stop), "create one with 'kvorum cert client NAME'")]
     ends = certificate.ends.timestamp()
     if not is_renewal_due(certificate.begins.timestamp(), ends, now):
         return []
@@ -104,17 +104,17 @@ def of_own_certificate(path: Path, now: float) -> list[Problem]:
     ]
 
 
-def _of_cluster() -> list[Problem]:
+def _cluster_problems() -> list[Problem]:
     from kvorum import Problem
 
     try:
-        status, in_doubt = call(_ask)
+        status, in_doubt = call(_query_cluster)
     except Stop as stop:
         return [Problem("critical", str(stop), "")]
-    return [*told_of(status), *in_doubt]
+    return [*status_problems(status), *in_doubt]
 
 
-async def _ask(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
+async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
     from kvorum import KvorumError, Problem, Unavailable
 
     status = await client.cluster_status(activity=True)
@@ -123,7 +123,7 @@ async def _ask(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
         raise Unavailable(f"no node answers: {reasons}")
     try:
         transactions = await client.transactions()
-    except KvorumError:  # without a quorum, which is told in any case
+    except KvorumError:  # no quorum, which the status already reports
         return status, []
     return status, [
         Problem(
@@ -136,8 +136,8 @@ async def _ask(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
     ]
 
 
-def told_of(status: ClusterStatus) -> list[Problem]:
-    """What the library finds in the statuses."""
+def status_problems(status: ClusterStatus) -> list[Problem]:
+    """Return the problems and risks that the SDK finds in the cluster status."""
     from kvorum import problems_of, risks_of
 
     return [*problems_of(status), *risks_of(status, time.time())]

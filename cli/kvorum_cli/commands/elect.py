@@ -1,8 +1,8 @@
-"""The verb elect: run a command where, and while, this machine leads.
+"""``kvorum elect``: run a command while this process is the elected leader.
 
-An election is a lock that everybody can see who holds, so everything about the command is as with
-``kvorum lock``. What is added: candidates have a value that says who they are, others can observe
-who leads, and a service may want to stand again when it was cut off for a while.
+An election is a lock with a visible holder, so the command is supervised as in ``kvorum lock``. In
+addition, each candidate publishes a value, others can observe the leader, and a candidate can
+campaign again after losing the leadership.
 """
 
 from __future__ import annotations
@@ -35,21 +35,23 @@ if TYPE_CHECKING:
 @click.argument("name")
 @command_argument
 @ttl_option
-@click.option("--value", metavar="TEXT", help="Who we are. [user, machine and process]")
-@click.option("--again", is_flag=True, help="Stand again when the leadership was lost.")
-@click.option("--observe", is_flag=True, help="Print who leads, now and after every change.")
+@click.option(
+    "--value", metavar="TEXT", help="Value to publish as leader. [user, host and process]"
+)
+@click.option("--again", is_flag=True, help="Campaign again after losing the leadership.")
+@click.option("--observe", is_flag=True, help="Print the leader, now and after every change.")
 def elect(
     name: str, command: tuple[str, ...], ttl: float, value: str | None, again: bool, observe: bool
 ) -> int:
-    """Run COMMAND while this process leads.
+    """Run COMMAND while this process is the leader.
 
-    Of all who do the same for NAME, one leads. Waits until that is this one, for --timeout seconds
-    if they are given. Then everything is as with 'kvorum lock': COMMAND is stopped when the
-    leadership is lost, and gives it back with its end.
+    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout seconds if
+    given. COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
+    leadership is released when it exits.
     """
     if observe:
         if command or value is not None or again:
-            raise click.UsageError("--observe goes without COMMAND, --value and --again")
+            raise click.UsageError("--observe cannot be used with COMMAND, --value or --again")
         call(lambda client: _observe(client, name), name)
         return Exit.OK
     if not command:
@@ -57,20 +59,21 @@ def elect(
     from kvorum_cli.guarded.whereabouts import Whereabouts
 
     where = Whereabouts(settings())
-    us = whoami().encode() if value is None else os.fsencode(value)
-    overcome: set[int] = set()
+    candidate = whoami().encode() if value is None else os.fsencode(value)
+    retried_codes: set[int] = set()
 
-    async def stand(client: AsyncClient) -> int:
-        if again and not overcome:
-            await client.election(name_of(name)).leader()  # fails if there never was a cluster
-            overcome.update((Exit.LOST, Exit.UNAVAILABLE))
-        return await _lead(client, name, command, ttl, us, where=where)
+    async def campaign_once(client: AsyncClient) -> int:
+        if again and not retried_codes:
+            # fail early if the cluster is unreachable
+            await client.election(name_of(name)).leader()
+            retried_codes.update((Exit.LOST, Exit.UNAVAILABLE))
+        return await _lead(client, name, command, ttl, candidate, where=where)
 
     while True:
         try:
-            return call(stand, name, endpoints=where.endpoints if where.learned else "")
+            return call(campaign_once, name, endpoints=where.endpoints if where.learned else "")
         except Stop as stop:
-            if stop.code not in overcome:
+            if stop.code not in retried_codes:
                 raise
 
 
@@ -107,10 +110,10 @@ async def _observe(client: AsyncClient, name: str) -> None:
 
 
 def leader_line(leader: Participant | None) -> str:
-    """Who leads, for people."""
+    """Format the leader as a line of text."""
     return "nobody" if leader is None else f"{leader.token}\t{escape(leader.value)}"
 
 
 def json_leader(leader: Participant) -> dict[str, object]:
-    """Who leads, for programs."""
+    """Return the JSON form of the leader."""
     return {"token": leader.token, **json_field("value", leader.value)}

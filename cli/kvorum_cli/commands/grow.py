@@ -1,12 +1,10 @@
-"""The verb grow: more nodes for the cluster of ``kvorum up``, while it serves.
+"""``kvorum grow``: add nodes to a running ``kvorum up`` cluster.
 
-What takes an operator two commands for each machine (``kvorum member add``, then start the node) is
-one here, because all nodes are on this machine: the new ones are announced to the cluster, started,
-and waited for until they have their share. Whoever watches the cluster with ``kvorum up`` sees them
-come.
+The command adds each new member, starts its process and waits until the data is rebalanced. A
+foreground ``kvorum up`` shows the new nodes.
 
-Asked again after an interruption it goes on where it was: who is expected and does not run is
-started, who is a member is left alone. Who was removed since makes room.
+It can be rerun after an interruption: expected nodes that are not running are started, and existing
+members are left unchanged. Removed nodes do not count towards the total.
 """
 
 from __future__ import annotations
@@ -43,30 +41,30 @@ if TYPE_CHECKING:
     type=UserPath(file_okay=False, path_type=Path),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
-    help=f"The directory that was given to 'kvorum up'. [{DATA_DEFAULT}]",
+    help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",
 )
 def grow(nodes: int, data: Path) -> None:
     """Add nodes to the cluster of 'kvorum up'.
 
-    Until there are NODES. It goes on serving meanwhile. Returns when the new nodes have their share
-    of the data.
+    Adds nodes until there are NODES, while the cluster keeps serving. Returns when the new nodes
+    have their share of the data. If interrupted, run it again to resume.
     """
     from kvorum_cli.local.cluster import LocalCluster
 
     if settings().endpoints is not None:
-        raise click.UsageError("grow is for the cluster of --data: leave out --endpoints")
+        raise click.UsageError("grow uses the cluster in --data: omit --endpoints")
     cluster = LocalCluster.find(data)
     present = cluster.manifest.nodes
     if not cluster.running():
         raise Stop(
             Exit.REFUSED,
-            f"the cluster in {data} does not run; 'kvorum up{cluster.data_option}' starts it",
+            f"the cluster in {data} is not running; 'kvorum up{cluster.data_option}' starts it",
         )
     if nodes < len(present):
         raise Stop(
             Exit.USAGE,
-            f"there are {len(present)} nodes; 'kvorum member remove {present[-1].name}' takes one "
-            "away",
+            f"there are already {len(present)} nodes; 'kvorum member remove {present[-1].name}' "
+            "removes one",
         )
     names = call(
         lambda client: _grow(client, cluster, nodes),
@@ -78,9 +76,10 @@ def grow(nodes: int, data: Path) -> None:
 
 
 def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
-    """With the certificate that was given, else with that of whoever started the cluster.
+    """Return TLS settings with the given certificate, or else the one that ``kvorum up`` issued.
 
-    Variables count only beside the CA of this cluster: a shell may be set up for another one.
+    Environment variables apply only if they name this cluster's CA, because the shell may be set up
+    for another cluster.
     """
     own, chosen = cluster.tls, settings()
     if not own:
@@ -93,7 +92,7 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
 
 
 async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[str]:
-    """Announces, starts and awaits the new nodes; their names."""
+    """Add, start and wait for the new nodes, and return their names."""
     known = await client.membership()
     members = {member.name for member in known.members}
     expected = {one.name for one in known.expected}
@@ -120,8 +119,8 @@ async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[
     await await_change(client, missing, done)
     for name in _stopped(cluster):
         write_note(
-            f"{name} does not run (see {cluster.log_of(name)}); "
-            f"'kvorum up{cluster.data_option} --detach' starts it"
+            f"{name} is not running (see {cluster.log_of(name)}); 'kvorum up{cluster.data_option} "
+            "--detach' starts it"
         )
     return names
 
@@ -132,21 +131,21 @@ def _stopped(cluster: LocalCluster) -> list[str]:
 
 
 def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
-    """Raises Stop when a new node has ended: nobody would come."""
+    """Raise Stop if a new node has exited, because it would never join."""
     stopped = _stopped(cluster)
     for node in newcomers:
         if node.name in stopped:
             raise Stop(
                 Exit.UNAVAILABLE,
                 f"{node.name} ended; the last line of {cluster.log_of(node.name)}: "
-                f"{cluster.last_words(node.name)}",
+                f"{cluster.last_log_line(node.name)}",
             )
 
 
 def missing_to_spread(membership: Membership, stopped: Collection[str] = ()) -> str:
-    """What is missing until everybody has come and has its share; empty when nothing is.
+    """Describe what remains until all nodes have joined and are balanced; "" if nothing.
 
-    Who is ``stopped`` keeps what it has, be that more or less than its share.
+    The `stopped` nodes keep their replicas and are ignored when checking the balance.
     """
     from kvorum_cli.views.table import CATALOG_GROUP
 

@@ -1,8 +1,8 @@
-"""The verbs for keys: put, get, delete, scan, cas, incr.
+"""The key-value commands: put, get, delete, scan, cas and incr.
 
-Arguments are turned back into the very bytes that were typed (the shell may pass what is no UTF-8).
-Values come from an argument, a file, or standard input (``-``); a value read from a file is not
-touched, not even its last newline. Each verb is one call of the SDK and the printing of its result.
+Arguments are converted back to the exact bytes that the shell passed, which may not be UTF-8.
+Values come from an argument, a file or standard input (``-``). File contents are used unchanged,
+including a trailing newline.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
 VALUE_BYTES_MAX = 2 << 20
-"""No request holds a larger value, whatever the nodes allow."""
+"""No request can carry a larger value, regardless of the node configuration."""
 NAME_LENGTH_MAX = 60
-"""Longer keys and values are described, not shown, in the line that says what went wrong."""
+"""Error messages show only the size of longer keys and values."""
 
 
 def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -57,14 +57,14 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 @_key_argument()
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the value from a file, '-' for standard input.")
-@click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Let KEY go after so long.")
-@click.option("--lease", type=Number(1), metavar="ID", help="Let KEY go when this lease ends.")
+@click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Delete KEY after this time.")
+@click.option("--lease", type=Number(1), metavar="ID", help="Delete KEY when this lease ends.")
 def put(
     key: str, value: str | None, file: str | None, ttl: float | None, lease: int | None
 ) -> None:
     """Set KEY to VALUE and print the new revision.
 
-    VALUE '-' means what standard input holds.
+    If VALUE is '-', it is read from standard input.
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
@@ -86,19 +86,19 @@ def put(
     """,
 )
 @_key_argument()
-@click.option("--raw", is_flag=True, help="Write the value as it is, without a newline.")
-@click.option("--at", type=REVISION, metavar="REVISION", help="Read as it was at a revision.")
+@click.option("--raw", is_flag=True, help="Write the exact bytes, without a newline.")
+@click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
 @click.option(
     "--stale",
     type=Seconds(zero=True),
     metavar="SECONDS",
-    help="Let any node answer, with what it knew at most so long ago (0: however long).",
+    help="Allow a read from any node that is at most this stale (0: no limit).",
 )
 def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
     """Print the value of KEY.
 
-    Text gets a newline. A binary value is shown escaped on a terminal, and written as it is
-    elsewhere.
+    A text value is followed by a newline. A binary value is escaped on a terminal and written
+    unchanged to a pipe or file. Reads are linearizable unless --stale is given.
     """
     name = os.fsencode(key)
     item = call(lambda client: client.get(name, revision=at or 0, max_staleness=stale), _name(key))
@@ -119,19 +119,20 @@ def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
     """,
 )
 @click.argument("key", required=False)
-@click.option("--prefix", metavar="PREFIX", help="Delete every key that begins with this.")
-@click.option("--range-end", metavar="KEY", help="Delete from KEY up to this one, which stays.")
+@click.option("--prefix", metavar="PREFIX", help="Delete all keys with this prefix.")
+@click.option("--range-end", metavar="KEY", help="Delete from KEY up to this key (exclusive).")
 def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
     """Delete KEY, or a range of keys.
 
-    A large range goes in steps: after an error some keys may be gone, repeat it then.
+    A large range is deleted in batches. After an error, only some keys may have been deleted; run
+    the command again.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
     if prefix is not None and range_end is not None:
-        raise click.UsageError("--range-end goes with KEY, not with --prefix")
+        raise click.UsageError("--range-end requires KEY and cannot be used with --prefix")
     if prefix == "":
-        raise click.UsageError("an empty --prefix means every key: say --prefix with a character")
+        raise click.UsageError("an empty --prefix would delete every key: give a non-empty prefix")
     if key is not None and range_end is None:
         _delete_one(key)
         return
@@ -146,7 +147,7 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
         write_json({"deleted": gone.deleted, "revision": gone.revision})
     else:
         keys = "1 key" if gone.deleted == 1 else f"{gone.deleted} keys"
-        # From several partitions there is no revision: each counts its own.
+        # A range across partitions has no revision, because each partition has its own.
         write_line(f"deleted {keys}" + (f", revision {gone.revision}" if gone.revision else ""))
 
 
@@ -168,14 +169,14 @@ def _delete_one(key: str) -> None:
     kvorum scan --prefix user/ --count
     """,
 )
-@click.option("--prefix", metavar="PREFIX", help="Only keys that begin with this.")
-@click.option("--from", "start", metavar="KEY", help="Begin at this key. [the first]")
-@click.option("--to", "end", metavar="KEY", help="End before this key. [after the last]")
-@click.option("--limit", type=Number(1), metavar="N", help="At most so many items.")
-@click.option("--reverse", is_flag=True, help="Last key first.")
-@click.option("--keys-only", is_flag=True, help="Leave out the values.")
-@click.option("--count", is_flag=True, help="Print only how many keys there are.")
-@click.option("--at", type=REVISION, metavar="REVISION", help="Read as it was at a revision.")
+@click.option("--prefix", metavar="PREFIX", help="List only keys with this prefix.")
+@click.option("--from", "start", metavar="KEY", help="Start at this key. [the first]")
+@click.option("--to", "end", metavar="KEY", help="Stop before this key. [after the last]")
+@click.option("--limit", type=Number(1), metavar="N", help="List at most N items.")
+@click.option("--reverse", is_flag=True, help="List in descending order.")
+@click.option("--keys-only", is_flag=True, help="Omit the values.")
+@click.option("--count", is_flag=True, help="Print only the number of keys.")
+@click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
 def scan(
     prefix: str | None,
     start: str | None,
@@ -186,21 +187,20 @@ def scan(
     count: bool,
     at: int | None,
 ) -> None:
-    """List keys and values in order.
+    """List keys and values in key order.
 
-    One line each, with a tab between key and value. Newlines, tabs, backslashes and what is no text
-    are escaped as in \\n, \\t, \\\\ and \\xff, so that an item is always one line. --output json
-    gives the exact bytes.
+    Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
+    escaped as \\n, \\t, \\\\ and \\xff. Use --output json to get the exact bytes.
     """
     if prefix is not None and (start is not None or end is not None):
         raise click.UsageError("give either --prefix or --from and --to")
     if end == "":
-        raise click.UsageError("--to is empty; leave it out to reach the last key")
+        raise click.UsageError("--to is empty; omit it to scan to the last key")
     stem, first, last = (None if key is None else os.fsencode(key) for key in (prefix, start, end))
     if count:
         if limit or reverse or keys_only or at:
             raise click.UsageError(
-                "--count goes with --prefix, --from and --to only: it counts what is there now"
+                "--count counts current keys and can be used only with --prefix, --from and --to"
             )
         _print_count(call(lambda client: client.count(first, last, prefix=stem)))
         return
@@ -230,7 +230,7 @@ def _print_count(count: int) -> None:
 
 
 class _TextItems:
-    """A line for each item, as it comes: a scan of any size needs no memory."""
+    """Prints one line per item as it arrives, so that a scan uses constant memory."""
 
     def __init__(self, keys_only: bool) -> None:
         self._keys_only = keys_only
@@ -243,7 +243,7 @@ class _TextItems:
 
 
 class _JsonItems:
-    """One JSON object with all items, written as they come."""
+    """Streams all items as one JSON object."""
 
     def __init__(self, keys_only: bool) -> None:
         self._keys_only = keys_only
@@ -263,7 +263,7 @@ class _JsonItems:
 
 
 def item_line(item: Item, *, keys_only: bool = False) -> str:
-    """An item on one line: key, tab, value, both escaped."""
+    """Format an item as escaped key, tab, escaped value."""
     return escape(item.key) if keys_only else f"{escape(item.key)}\t{escape(item.value)}"
 
 
@@ -276,11 +276,11 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
     """,
 )
 @_key_argument()
-@click.option("--expect", metavar="VALUE", help="Only if KEY has this value.")
-@click.option("--expect-file", metavar="PATH", help="Only if KEY has the value of this file.")
-@click.option("--expect-absent", is_flag=True, help="Only if KEY does not exist.")
+@click.option("--expect", metavar="VALUE", help="Require KEY to have this value.")
+@click.option("--expect-file", metavar="PATH", help="Require KEY to equal this file's contents.")
+@click.option("--expect-absent", is_flag=True, help="Require KEY not to exist.")
 @click.option("--set", "value", metavar="VALUE", help="The new value.")
-@click.option("--set-file", metavar="PATH", help="The file with the new value.")
+@click.option("--set-file", metavar="PATH", help="Read the new value from this file.")
 def cas(
     key: str,
     expect: str | None,
@@ -289,18 +289,16 @@ def cas(
     value: str | None,
     set_file: str | None,
 ) -> None:
-    """Change KEY only if it is as expected.
+    """Set KEY only if it has the expected value.
 
-    Compare and set, in one atomic step; exits with 3 when KEY is not as expected. One of the values
-    may be '-': standard input.
+    The comparison and the write are atomic. Exits with 3 if the comparison fails. One of the values
+    may be '-' for standard input.
     """
     if (expect, expect_file, value, set_file).count(STANDARD_INPUT) > 1:
-        raise click.UsageError("standard input can serve as one of the values only")
+        raise click.UsageError("only one of the values can be read from standard input")
     expected = read_value("--expect", expect, "--expect-file", expect_file)
     if (expected is None) != expect_absent:
-        raise click.UsageError(
-            "say once what to expect: --expect, --expect-file or --expect-absent"
-        )
+        raise click.UsageError("give exactly one of --expect, --expect-file and --expect-absent")
     content = read_value("--set", value, "--set-file", set_file)
     if content is None:
         raise click.UsageError("the new value is missing: give --set or --set-file")
@@ -336,14 +334,14 @@ async def _compare_and_set(
     """,
 )
 @_key_argument()
-@click.option("--by", type=INT64, default=1, show_default=True, metavar="N", help="What to add.")
-@click.option("--min", "minimum", type=INT64, metavar="N", help="Refuse a smaller sum.")
-@click.option("--max", "maximum", type=INT64, metavar="N", help="Refuse a larger sum.")
+@click.option("--by", type=INT64, default=1, show_default=True, metavar="N", help="Amount to add.")
+@click.option("--min", "minimum", type=INT64, metavar="N", help="Reject a sum below N.")
+@click.option("--max", "maximum", type=INT64, metavar="N", help="Reject a sum above N.")
 def incr(key: str, by: int, minimum: int | None, maximum: int | None) -> None:
-    """Add to the number under KEY and print the sum.
+    """Add to the integer in KEY and print the sum.
 
-    An absent key counts as 0. A sum out of bounds, or a value that is no decimal 64-bit integer, is
-    refused with exit code 5.
+    A missing key counts as 0. Exits with 5 if the sum is out of bounds or the value is not a
+    decimal 64-bit integer.
     """
     total = call(
         lambda client: client.increment(os.fsencode(key), by, minimum=minimum, maximum=maximum),
@@ -355,11 +353,11 @@ def incr(key: str, by: int, minimum: int | None, maximum: int | None) -> None:
         write_line(str(total))
 
 
-# --- Common parts ---
+# --- Helpers ---
 
 
 def read_value(argument: str, value: str | None, option: str, file: str | None) -> bytes | None:
-    """The bytes of a value given as an argument or a file; None when neither was given."""
+    """Return the value given as an argument or a file, or None if neither was given."""
     if value is not None and file is not None:
         raise click.UsageError(f"give either {argument} or {option}, not both")
     if file is not None:
@@ -370,14 +368,14 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
 
 
 def read_file(path: str, most: int = VALUE_BYTES_MAX) -> bytes:
-    """The bytes of a file, or of standard input when it is ``-``; refuses more than ``most``."""
+    """Read a file, or standard input for ``-``. Raise Stop if it exceeds `most` bytes."""
     if path == STANDARD_INPUT:
         if sys.stdin.isatty():
             write_note("reading from the terminal; end with Ctrl-D")
         try:
             content = sys.stdin.buffer.read(most + 1)
         except UnsupportedOperation:
-            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed, or not for reading") from None
+            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable") from None
     else:
         try:
             with expand_home(path, write_note).open("rb") as file:
@@ -386,7 +384,7 @@ def read_file(path: str, most: int = VALUE_BYTES_MAX) -> bytes:
             raise Stop(Exit.USAGE, f"cannot read {path}: {error.strerror}") from None
     if len(content) > most:
         name = "standard input" if path == STANDARD_INPUT else path
-        raise Stop(Exit.REFUSED, f"{name} is too large: at most {most >> 20} MiB can be taken")
+        raise Stop(Exit.REFUSED, f"{name} is too large: the limit is {most >> 20} MiB")
     return content
 
 

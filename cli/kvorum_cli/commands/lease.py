@@ -1,9 +1,8 @@
-"""``kvorum lease``: leases for people, and for scripts that keep something alive.
+"""``kvorum lease``: grant, renew, revoke and inspect leases.
 
-A lease is a number. Keys that are put with it (``kvorum put --lease``) go when it ends: when nobody
-has renewed it for its time to live, or when it is revoked. A program is better off with
-``AsyncClient.lease``, which renews by itself, and a single key that shall go after a while with
-``kvorum put --ttl``.
+Keys attached with ``kvorum put --lease`` are deleted when the lease expires or is revoked. Programs
+should use ``AsyncClient.lease``, which renews automatically. For a single expiring key, ``kvorum
+put --ttl`` is simpler.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ RENEWALS_PER_TTL = 3
 @click.group(cls=Verbs)
 @click.pass_context
 def lease(context: click.Context) -> None:
-    """Let keys go when nobody renews them."""
+    """Manage leases, which delete their keys on expiry."""
     show_help_without_verb(context)
 
 
@@ -52,9 +51,9 @@ def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 )
 @click.argument("ttl", type=Seconds())
 def grant(ttl: float) -> None:
-    """Grant a lease of TTL seconds and print its number.
+    """Grant a lease of TTL seconds and print its ID.
 
-    It ends after that time unless 'kvorum lease keep-alive' renews it, and its keys with it.
+    The lease expires and its keys are deleted unless 'kvorum lease keep-alive' renews it in time.
     """
     granted = call(lambda client: client.grant_lease(ttl))
     if settings().json:
@@ -72,12 +71,12 @@ def grant(ttl: float) -> None:
     """,
 )
 @_lease_argument()
-@click.option("--once", is_flag=True, help="Renew it a single time.")
+@click.option("--once", is_flag=True, help="Renew once and exit.")
 def keep_alive(lease: int, once: bool) -> None:
-    """Renew a LEASE, again and again until Ctrl-C.
+    """Renew LEASE repeatedly until Ctrl-C.
 
-    While the cluster is out of reach it goes on trying, for the lease may still be alive. Exits
-    with 1 when there is no such lease, and with 7 when it has ended later.
+    Keeps retrying while the cluster is unreachable, because the lease may still be valid. Exits
+    with 1 if the lease does not exist, and with 7 if it expires or is revoked later.
     """
 
     async def run(client: AsyncClient) -> None:
@@ -94,7 +93,9 @@ def keep_alive(lease: int, once: bool) -> None:
             except (Unavailable, DeadlineExceeded, UnknownOutcome):
                 continue
             except LeaseNotFound:
-                raise Stop(Exit.LOST, f"lease {lease} has ended, and its keys with it") from None
+                raise Stop(
+                    Exit.LOST, f"lease {lease} has ended and its keys were deleted"
+                ) from None
             _print_renewal(lease, ttl)
 
     call(run, str(lease))
@@ -111,7 +112,7 @@ def _print_renewal(lease: int, ttl: float) -> None:
 @lease.command(cls=Verb, examples="kvorum lease revoke 4711")
 @_lease_argument()
 def revoke(lease: int) -> None:
-    """End a LEASE now, and delete its keys."""
+    """Revoke LEASE and delete its keys."""
     deleted = call(lambda client: client.revoke_lease(lease), str(lease))
     if settings().json:
         write_json({"lease": lease, "deleted": deleted})
@@ -128,7 +129,7 @@ def revoke(lease: int) -> None:
 )
 @_lease_argument()
 def info(lease: int) -> None:
-    """Show a LEASE and its keys."""
+    """Show the remaining time and the keys of LEASE."""
     found = call(lambda client: client.lease_info(lease), str(lease))
     if found is None:
         raise Stop(Exit.NOT_FOUND, f"lease {lease} does not exist")
@@ -152,7 +153,8 @@ def info(lease: int) -> None:
 def list_leases() -> None:
     """List all leases.
 
-    Those of locks and elections too, and those that 'kvorum put --ttl' has made for a single key.
+    Includes the leases of locks and elections, and those that 'kvorum put --ttl' created for a
+    single key.
     """
     from kvorum_cli.views.table import console, print_renderables, table_of
 
@@ -167,7 +169,7 @@ def list_leases() -> None:
 
 
 def lease_row(lease: LeaseInfo) -> tuple[str, ...]:
-    """The cells of one row, in the order of the columns."""
+    """Return the table cells for a lease."""
     state = "ending" if lease.ending else "of one key" if lease.private else "alive"
     left = f"{lease.remaining:.0f} s"
     return str(lease.id), f"{lease.ttl:g} s", left, str(lease.key_count), state

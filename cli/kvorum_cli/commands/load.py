@@ -1,10 +1,10 @@
-"""The load that ``kvorum bench`` makes, and what it measures.
+"""The load generator of ``kvorum bench``.
 
-N workers share one AsyncClient; each sends an operation, waits for its answer, notes how long it
-took and goes on (a closed loop: a slow cluster is asked less, and latencies are those at the rate
-that was reached). At tens of thousands of operations a second a microsecond here is a few per cent
-of the result. So the loop of a worker holds nothing but the call, one reading of the clock and one
-``append``; keys and values are made before, percentiles are found afterwards.
+N workers share one AsyncClient in a closed loop: each waits for its response before it sends the
+next request, so latencies are measured at the achieved rate. At tens of thousands of operations per
+second, a microsecond of overhead changes the result by several percent. The worker loop therefore
+contains only the call, one clock read and one ``append``. Keys and values are prepared beforehand,
+and percentiles are computed afterwards.
 """
 
 from __future__ import annotations
@@ -28,25 +28,24 @@ from kvorum_cli.settings import Settings, open_client
 T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
-"""Called with the phase, the share of it that is done, operations, and operations a second."""
+"""Called with the phase, its completed fraction, the operation count and the rate per second."""
 Call = Callable[[], Awaitable[object]]
 
 KEY_PREFIX = b"kvorum-bench/"
 VALUES = 64
 PATTERN_LENGTH = 4099
-"""Prime, so that the pattern of a mixed load never falls into step with the keys."""
+"""A prime, so that the pattern of a mixed load does not align with the key cycle."""
 PROGRESS_SECONDS = 0.25
 FAILURE_PAUSE_SECONDS = 0.05
 PASSING = (Unavailable, DeadlineExceeded, UnknownOutcome)
-"""Errors that a measurement survives: it is about clusters that fail, too. The operation is counted
-and not repeated."""
+"""Errors that are counted, not retried, so that a failing cluster can be measured too."""
 PERCENTILES = (("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999))
 NANOSECONDS = 1_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to measure."""
+    """The parameters of a benchmark run."""
 
     operation: str
     in_flight: int
@@ -59,7 +58,7 @@ class Plan:
 
 @dataclass(slots=True)
 class Samples:
-    """What the workers of a phase have seen: nanoseconds of each success, failures by name."""
+    """The results of one phase: the latency of each success, and failure counts by error name."""
 
     latencies_ns: array[int] = field(default_factory=lambda: array("q"))
     failures: Counter[str] = field(default_factory=Counter)
@@ -67,7 +66,7 @@ class Samples:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What came out. Latencies are kept in steps of a microsecond."""
+    """The results of a run. Latencies have a resolution of one microsecond."""
 
     plan: Plan
     seconds: float
@@ -76,27 +75,27 @@ class Report:
 
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
-        """Counts the samples of a phase that took ``seconds``."""
+        """Aggregate the samples of a phase that lasted `seconds`."""
         latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns)
         return cls(plan, seconds, latencies, samples.failures)
 
     @property
     def operations(self) -> int:
-        """How many operations succeeded."""
+        """The number of successful operations."""
         return self.latencies_us.total()
 
     @property
     def failures_total(self) -> int:
-        """How many operations failed."""
+        """The number of failed operations."""
         return self.failures.total()
 
     @property
     def per_second(self) -> float:
-        """Successful operations a second."""
+        """Successful operations per second."""
         return self.operations / self.seconds
 
     def latencies_ms(self) -> list[tuple[str, float]]:
-        """Percentiles by the nearest rank, and the largest latency.
+        """Return the nearest-rank percentiles and the maximum latency.
 
         >>> plan = Plan(
         ...     operation="put", in_flight=1, seconds=1, warm_up_seconds=0, value_bytes=1, keys=1
@@ -117,7 +116,7 @@ class Report:
         return [*found, ("max", ordered[-1][0] / 1000)]
 
     def as_json(self) -> dict[str, object]:
-        """The report for programs."""
+        """Return the JSON form of the report."""
         latencies = self.latencies_ms() if self.operations else []
         return {
             "operation": self.plan.operation,
@@ -133,7 +132,7 @@ class Report:
 
 
 def measure(plan: Plan, settings: Settings, progress: Progress | None) -> Report:
-    """Runs a plan against the cluster of the settings. Raises Stop when it cannot be run."""
+    """Run `plan` against the configured cluster. Raise Stop if it cannot be run."""
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_measure(plan, settings, progress))
@@ -146,7 +145,7 @@ def measure(plan: Plan, settings: Settings, progress: Progress | None) -> Report
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop where it is installed (it comes with the server), else asyncio's own."""
+    """Return uvloop's factory if the server extra installed it, or None for asyncio's default."""
     try:
         import uvloop
     except ImportError:
@@ -175,7 +174,7 @@ async def _measure(plan: Plan, settings: Settings, progress: Progress | None) ->
 
 
 def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Call]:
-    """An endless supply of calls, ready to be made, out of C iterators only."""
+    """Return an endless iterator of prepared calls, built only from C iterators for speed."""
     values = cycle([os.urandom(plan.value_bytes) for _ in range(VALUES)])
     puts: Iterator[Call] = map(partial, cycle([client.put]), cycle(keys), values)
     gets: Iterator[Call] = map(partial, cycle([client.get]), cycle(keys))
@@ -189,19 +188,19 @@ def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Cal
 async def _fill(
     plan: Plan, client: AsyncClient, keys: list[bytes], progress: Progress | None
 ) -> None:
-    """Writes every key once."""
+    """Write every key once."""
     value = os.urandom(plan.value_bytes)
     calls: Iterator[Call] = map(partial, cycle([client.put]), keys, cycle([value]))
     started, written = perf_counter_ns(), 0
-    tell_at = started
+    next_report_at = started
 
     async def write() -> None:
-        nonlocal written, tell_at
+        nonlocal written, next_report_at
         for call in calls:
             await call()
             written += 1
-            if progress is not None and (now := perf_counter_ns()) > tell_at:
-                tell_at = now + int(PROGRESS_SECONDS * NANOSECONDS)
+            if progress is not None and (now := perf_counter_ns()) > next_report_at:
+                next_report_at = now + int(PROGRESS_SECONDS * NANOSECONDS)
                 rate = written / (now - started) * NANOSECONDS
                 progress("filling", written / len(keys), written, rate)
 
@@ -211,7 +210,7 @@ async def _fill(
 async def _run_for(
     phase: str, seconds: float, in_flight: int, calls: Iterator[Call], progress: Progress | None
 ) -> tuple[float, Samples]:
-    """Keeps ``in_flight`` calls going for a while: how long it took, and what was seen."""
+    """Run `in_flight` workers for `seconds`, and return the elapsed time and the samples."""
     samples = Samples()
     started = perf_counter_ns()
     until = started + int(seconds * NANOSECONDS)

@@ -1,8 +1,7 @@
-"""The verb lock: run a command that nobody else runs at the same time, on any machine.
+"""``kvorum lock``: run a command under a distributed lock.
 
-What becomes of the command when the lock is lost is told in ``held_command``; here are the options,
-and who waits for it. The name of the user and of the machine stand beside the lock for those who
-wonder who has it.
+This module has the options and acquires the lock; ``guarded.held_command`` supervises the command.
+The user and host names are stored with the lock to identify the holder.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
 
 TOKEN_VARIABLE = "KVORUM_FENCING_TOKEN"
 QUIET_SECONDS = 1.0
-"""Who waits for longer wants to know for whom."""
+"""After waiting this long, print the current holder."""
 
 command_argument = click.argument(
     "command", nargs=-1, type=click.UNPROCESSED, metavar="-- COMMAND..."
@@ -37,7 +36,7 @@ ttl_option = click.option(
     default=10,
     show_default=True,
     metavar="SECONDS",
-    help="How long it outlives a holder that is dead or cut off.",
+    help="Time until release if the holder crashes or is disconnected.",
 )
 
 
@@ -53,21 +52,22 @@ ttl_option = click.option(
 @click.argument("name")
 @command_argument
 @ttl_option
-@click.option("--no-wait", is_flag=True, help="Give up at once when somebody has the lock.")
+@click.option("--no-wait", is_flag=True, help="Exit immediately if the lock is held.")
 def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
     """Run COMMAND while holding the lock NAME.
 
-    Who asks first gets it first. Waits for its turn, for --timeout seconds if that is given; exits
-    with 3 when others had the lock for so long, else with the code of COMMAND.
+    Waiters acquire the lock in order of arrival. Waits for at most --timeout seconds if given, and
+    exits with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
 
-    The lock is kept while COMMAND runs, and free when it has ended, with all that it started. If
-    the cluster is out of reach for too long, COMMAND gets SIGTERM when a quarter of --ttl is left
-    (five seconds at most), and SIGKILL before anybody else can get the lock; the exit code is 7. A
-    COMMAND that is suspended (Ctrl-Z) for longer than --ttl is killed as well.
+    The lock is renewed while COMMAND runs, and released when COMMAND and its child processes have
+    exited. If the lock cannot be renewed, COMMAND gets SIGTERM when a quarter of --ttl is left (at
+    most five seconds), and SIGKILL before another client can acquire the lock; the exit code is
+    then 7. COMMAND is also killed if it is suspended (Ctrl-Z) for longer than --ttl.
 
-    No lock can stop a write that is on its way already, nor a machine that stood still. For these
-    COMMAND finds a number in KVORUM_FENCING_TOKEN that is greater than that of every holder before:
-    let what the lock protects refuse a smaller one than it has seen.
+    A lock cannot stop a write that is already in flight, or a paused machine that resumes. To guard
+    against these, COMMAND receives KVORUM_FENCING_TOKEN, which is greater than the token of every
+    earlier holder. The protected resource should reject a token smaller than the largest it has
+    seen.
     """
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
@@ -91,28 +91,29 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """A lock or a leadership, when it is our turn; on a terminal it is said whom we wait for.
+    """Hold a lock or leadership for the duration of the block.
 
-    Raises Stop when others have it for longer than we want to wait.
+    While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
+    or if it is held and `wait` is false.
     """
     import asyncio
 
     from kvorum import Locked
 
-    async def tell() -> None:
+    async def report_holder() -> None:
         await asyncio.sleep(QUIET_SECONDS)
-        write_note(f"waiting for {title}, which {await _holder(wanted)} has")
+        write_note(f"waiting for {title}, held by {await _holder(wanted)}")
 
-    telling = asyncio.create_task(tell()) if sys.stderr.isatty() else None
+    reporter = asyncio.create_task(report_holder()) if sys.stderr.isatty() else None
     try:
         is_ours = await wanted.acquire() if wait else await wanted.try_acquire()
     except Locked:
         is_ours = False
     finally:
-        if telling is not None:
-            telling.cancel()
+        if reporter is not None:
+            reporter.cancel()
     if not is_ours:
-        raise Stop(Exit.CONFLICT, f"{await _holder(wanted)} has {title}")
+        raise Stop(Exit.CONFLICT, f"{title} is held by {await _holder(wanted)}")
     try:
         yield wanted
     finally:
@@ -120,23 +121,23 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
 
 
 async def _holder(lock: Lock) -> str:
-    """Who has a lock, in its own words; it may have gone by now, or have said nothing."""
+    """Return the holder's description, or a placeholder if it has released the lock or set none."""
     holder = await lock.holder()
-    return escape(holder.value) if holder is not None and holder.value else "somebody else"
+    return escape(holder.value) if holder is not None and holder.value else "another client"
 
 
 def environment(held: Lock | Job, where: Whereabouts) -> dict[str, str]:
-    """What a command finds in its environment while something is held for it."""
+    """Return the environment variables for a command that runs under a lock or job."""
     return {TOKEN_VARIABLE: str(held.token), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:
-    """Who runs this, or another process, in the words of an administrator."""
+    """Describe this process, or `process`, as ``user@host, process PID``."""
     import getpass
     import socket
 
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # in a container, a user may have nothing but a number
+    except (KeyError, OSError):  # in a container, the UID may have no user name
         user = str(os.getuid())
     return f"{user}@{socket.gethostname()}, process {process or os.getpid()}"

@@ -1,13 +1,10 @@
-"""``kvorum member``: who belongs to the cluster.
+"""``kvorum member``: list and change the cluster membership.
 
-An operator says what shall be, and the cluster gets there by itself, in small steps of which none
-may cost a quorum. So each verb here says what was noted, and then waits until the groups have
-really changed (or not, with ``--no-wait``), with one line of progress that names what is still
-missing: a node to be started, a learner that catches up, a node that has to answer first. Waiting
-ends with Ctrl-C and changes nothing: the cluster goes on.
+The operator declares the target membership, and the cluster converges to it in steps that each
+preserve a quorum. Each command prints the recorded change and then, unless ``--no-wait`` is given,
+shows a progress line until the groups have changed. Ctrl-C stops only the waiting.
 
-A name that no member has is refused here, with the nearest one that exists; every other refusal is
-the cluster's own sentence.
+Unknown member names are rejected here, with a suggestion. All other errors come from the cluster.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import as_typed, tell, write_json, write_line
+from kvorum_cli.views.output import as_typed, write_stderr, write_json, write_line
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient, ClusterStatus, Member, Membership
@@ -38,11 +35,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 EXPECTED_FIRST_LEVEL = 2
-"""From this feature level on, to remove a name means first the node that has not come yet."""
+"""From this feature level on, removing a name removes an expected node before a member."""
 
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0
-"""A node that does not answer within two seconds is shown as unreachable."""
+"""A node that does not respond within this time is shown as unreachable."""
 
 wait_option = click.option(
     "--wait/--no-wait", default=True, help="Wait until the groups have changed. [--wait]"
@@ -71,9 +68,9 @@ def member(context: click.Context) -> None:
     """,
 )
 def list_members() -> None:
-    """List the nodes and how they are.
+    """List the members and their state.
 
-    Who votes, who learns, who is expected and has not come yet, who is leaving.
+    Shows voters, learners, nodes that are expected to join, and nodes that are leaving.
     """
 
     async def run(client: AsyncClient) -> tuple[Membership, ClusterStatus]:
@@ -133,12 +130,15 @@ def _json_members(membership: Membership, views: list[MemberView]) -> dict[str, 
 )
 @click.argument("name")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--learner", is_flag=True, help="It receives everything and does not vote.")
+@click.option(
+    "--learner", is_flag=True, help="Add a learner: it replicates data but does not vote."
+)
 @start_option
 def add(name: str, address: str, learner: bool, wait: bool) -> None:
-    """Let a node join, and print the command that starts it.
+    """Add a node and print the command that starts it.
 
-    It votes once it has caught up. HOST:PORT is where the other nodes will reach it.
+    HOST:PORT is the address that the other nodes use to reach it. The node becomes a voter once it
+    has caught up.
     """
     _check_address(address)
 
@@ -147,7 +147,7 @@ def add(name: str, address: str, learner: bool, wait: bool) -> None:
         return await client.membership()
 
     membership = call(run, name)
-    _tell_start(name, address, membership, {"added": name})
+    _print_start_command(name, address, membership, {"added": name})
     if wait:
         _wait_for(lambda now: missing_to_join(now, name), f"{name} is a member")
 
@@ -164,11 +164,11 @@ def add(name: str, address: str, learner: bool, wait: bool) -> None:
 @click.argument("address", metavar="[HOST:PORT]", required=False)
 @start_option
 def replace(name: str, new_name: str | None, address: str | None, wait: bool) -> None:
-    """Let a new node take the places of a member.
+    """Replace a member with a new node.
 
-    Prints the command that starts it. The old one leaves when the new one has caught up; it may be
-    dead. Without NEW_NAME and HOST:PORT the new node has those of the old one: a machine that comes
-    back with an empty disk.
+    Prints the command that starts the new node. The old member, which may be down, is removed once
+    the new one has caught up. Without NEW_NAME and HOST:PORT, the new node reuses the old name and
+    address; use this for a machine that lost its disk.
     """
     if new_name is not None and address is None:
         raise click.UsageError("give HOST:PORT of the new node as well, or only the old name")
@@ -183,7 +183,7 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
 
     newcomer = new_name or name
     target, membership = call(run, name)
-    _tell_start(newcomer, target, membership, {"replaced": name, "by": newcomer})
+    _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
     if wait:
         _wait_for(lambda now: missing_to_join(now, newcomer), f"{newcomer} has replaced {name}")
 
@@ -192,14 +192,14 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
 @click.argument("name")
 @wait_option
 def promote(name: str, wait: bool) -> None:
-    """Let a learner vote."""
+    """Promote a learner to voter once it has caught up."""
 
     async def run(client: AsyncClient) -> None:
         await _find(client, name)
         await client.promote_member(name)
 
     call(run, name)
-    _tell({"promoted": name}, f"{name} shall vote")
+    _print_result({"promoted": name}, f"{name} will become a voter")
     if wait:
         _wait_for(lambda now: missing_to_join(now, name), f"{name} votes")
 
@@ -208,11 +208,11 @@ def promote(name: str, wait: bool) -> None:
 @click.argument("name")
 @wait_option
 def remove(name: str, wait: bool) -> None:
-    """Remove a member.
+    """Remove a member, or a node that has not joined yet.
 
-    Or a node that was expected and has not come; if it was to replace a member of the same name,
-    that one stays. Refused when a group could not do without it. A removed node stops by itself;
-    its data directory is of no use to this cluster any more.
+    If an expected node was to replace a member of the same name, only the expected node is removed.
+    Rejected if a group would lose its quorum of connected nodes. A removed node stops
+    automatically, and its data directory cannot rejoin the cluster.
     """
 
     async def run(client: AsyncClient) -> bool:
@@ -223,16 +223,17 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"{name} is a member, and another {name} is expected in its place: at feature "
-                f"level {membership.level} both would go; raise it first ('kvorum cluster level')",
+                f"{name} is a member, and a replacement with the same name is expected: at feature "
+                f"level {membership.level} both would be removed; raise the level first ('kvorum "
+                "cluster level')",
             )
         await client.remove_member(name)
         return is_expected
 
     if call(run, name):
-        _tell({"removed": name}, f"{name} is not expected any more")
+        _print_result({"removed": name}, f"{name} is not expected any more")
         return
-    _tell({"removed": name}, f"{name} shall leave")
+    _print_result({"removed": name}, f"{name} will be removed")
     if wait:
         _wait_for(missing_to_settle, f"{name} is no member any more")
 
@@ -245,13 +246,13 @@ def remove(name: str, wait: bool) -> None:
     """,
 )
 @click.argument("name")
-@click.option("--undo", is_flag=True, help="It may hold partitions again.")
+@click.option("--undo", is_flag=True, help="Allow the member to hold partitions again.")
 @wait_option
 def drain(name: str, undo: bool, wait: bool) -> None:
-    """Empty a member that stays a member.
+    """Move all partitions off a member without removing it.
 
-    Its partitions move to the others: before long work on the machine, or to see whether the rest
-    can do without it. For clusters with several partitions.
+    Use it before long maintenance, or to check that the other nodes can carry the load. Requires a
+    cluster with several partitions, and enough other nodes to hold them.
     """
 
     async def run(client: AsyncClient) -> None:
@@ -260,9 +261,9 @@ def drain(name: str, undo: bool, wait: bool) -> None:
 
     call(run, name)
     if undo:
-        _tell({"filled": name}, f"{name} may hold partitions again")
+        _print_result({"filled": name}, f"{name} may hold partitions again")
         return
-    _tell({"drained": name}, f"{name} shall hold no partition")
+    _print_result({"drained": name}, f"{name} will be drained")
     if wait:
         _wait_for(lambda now: missing_to_drain(now, name), f"{name} holds no partition")
 
@@ -278,7 +279,11 @@ def drain(name: str, undo: bool, wait: bool) -> None:
 @click.option("--group", type=Number(0), metavar="N", help="Only this group. [all]")
 @wait_option
 def transfer(name: str, group: int | None, wait: bool) -> None:
-    """Make a member the leader, of every group or of one."""
+    """Transfer leadership to a member.
+
+    Applies to every group in which NAME votes, unless --group is given. Exits with 4 if NAME does
+    not become leader in time.
+    """
 
     async def run(client: AsyncClient) -> list[int]:
         await _find(client, name)
@@ -292,7 +297,7 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
         return wanted
 
     wanted = call(run, name)
-    _tell({"leader": name, "groups": wanted}, f"{name} shall lead {_named_groups(wanted)}")
+    _print_result({"leader": name, "groups": wanted}, f"{name} will lead {_named_groups(wanted)}")
     if wait:
         call(lambda client: _await_leader(client, name, wanted), name)
 
@@ -301,10 +306,10 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
 @click.argument("name")
 @click.argument("address", metavar="HOST:PORT")
 def move(name: str, address: str) -> None:
-    """Say where a member is reached from now on.
+    """Change the address of a member.
 
-    It keeps its data and its vote. A node that is started with its new address tells the cluster by
-    itself; this is for one that nobody can reach for it.
+    The member keeps its data and its vote. A node that restarts with a new address normally reports
+    it automatically; use this command if the node cannot.
     """
     _check_address(address)
 
@@ -313,14 +318,14 @@ def move(name: str, address: str) -> None:
         await client.move_member(name, address)
 
     call(run, name)
-    _tell({"moved": name, "address": address}, f"{name} is reached at {address}")
+    _print_result({"moved": name, "address": address}, f"{name} is reached at {address}")
 
 
 # --- Names ---
 
 
 async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Member:
-    """The member of a name. Raises Stop with the nearest name that there is."""
+    """Return the member called `name`. Raise Stop with the closest names if there is none."""
     from kvorum import Member
 
     membership = await client.membership()
@@ -352,26 +357,28 @@ def _check_address(address: str) -> None:
         raise click.UsageError(f"{address!r} must be host:port")
 
 
-# --- What is told ---
+# --- Output ---
 
 
-def _tell(answer: dict[str, object], line: str) -> None:
+def _print_result(answer: dict[str, object], line: str) -> None:
     if settings().json:
         write_json(answer)
     else:
         write_line(line)
-    sys.stdout.flush()  # what follows may wait for somebody who acts on it
+    sys.stdout.flush()  # the caller may need this output before the wait below can end
 
 
-def _tell_start(name: str, address: str, membership: Membership, answer: dict[str, object]) -> None:
-    """The command that starts a node which may join now."""
+def _print_start_command(
+    name: str, address: str, membership: Membership, answer: dict[str, object]
+) -> None:
+    """Print the command that starts the new node."""
     members = [one.address for one in membership.members if not one.leaving and one.name != name]
     join = as_typed(",".join(members))
     command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
     if any(tls_paths(settings()).values()):
         files = f"--tls-certificate {as_typed(name)}.pem --tls-key {as_typed(name)}.key"
         command += f" {files} --tls-ca ca.pem"
-    _tell(
+    _print_result(
         {**answer, "start": command},
         f"{name} may join; start it with an empty --data directory:\n  {command}",
     )
@@ -381,14 +388,14 @@ def _tell_start(name: str, address: str, membership: Membership, answer: dict[st
 
 
 def missing_to_join(membership: Membership, name: str) -> str:
-    """What is missing until a node is a member in all of its groups; empty when nothing is."""
+    """Describe what remains until the node is a member of all its groups; "" if nothing."""
     if any(one.name == name for one in membership.expected):
         return f"{name} to be started"
     return missing_to_settle(membership)
 
 
 def missing_to_settle(membership: Membership) -> str:
-    """What is missing until every group has the members that it shall have."""
+    """Describe what remains until every group has its target members; "" if nothing."""
     unsettled = sum(not group.settled for group in membership.groups)
     if unsettled:
         return f"{unsettled} of {len(membership.groups)} groups to change"
@@ -397,7 +404,7 @@ def missing_to_settle(membership: Membership) -> str:
 
 
 def missing_to_drain(membership: Membership, name: str) -> str:
-    """What is missing until a member holds no partition; empty when it holds none."""
+    """Describe what remains until the member holds no partition; "" if nothing."""
     from kvorum_cli.views.table import CATALOG_GROUP
 
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
@@ -412,7 +419,7 @@ def _wait_for(missing: Callable[[Membership], str], done: str) -> None:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Shows what is missing until nothing is."""
+    """Show progress until `missing` returns an empty string, then print `done`."""
     import asyncio
 
     line = ProgressLine()
@@ -424,7 +431,7 @@ async def await_change(
 
 
 async def _reasons(client: AsyncClient) -> str:
-    """What the leaders of the groups wait for."""
+    """Return the reasons why the group leaders are waiting."""
     status = await client.cluster_status(timeout=STATUS_SECONDS_MAX)
     reasons = {
         f"group {group.group}: {group.waiting}"
@@ -436,7 +443,7 @@ async def _reasons(client: AsyncClient) -> str:
 
 
 async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> None:
-    """Until the node leads; a leader that could not hand over is asked again, up to the timeout."""
+    """Wait until the node leads all `groups`, retrying the transfers until the timeout."""
     import asyncio
 
     line = ProgressLine()
@@ -469,24 +476,24 @@ async def _led_elsewhere(client: AsyncClient, name: str, groups: list[int]) -> l
 
 
 class ProgressLine:
-    """One line on standard error that is written over; where nobody watches, one per change."""
+    """A progress line on standard error: overwritten on a terminal, otherwise one per change."""
 
     def __init__(self) -> None:
         self._shown = ""
 
     def show(self, text: str) -> None:
-        """What is going on now."""
+        """Show `text` if it has changed."""
         if text == self._shown:
             return
         if sys.stderr.isatty():
             sys.stderr.write(f"\r\x1b[K{text}")
             sys.stderr.flush()
         else:
-            tell(f"{text}\n")
+            write_stderr(f"{text}\n")
         self._shown = text
 
     def end(self, text: str) -> None:
-        """It is done."""
+        """Erase the progress line and print the final `text`."""
         if self._shown and sys.stderr.isatty():
             sys.stderr.write("\r\x1b[K")
         if not settings().json:

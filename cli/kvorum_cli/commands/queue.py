@@ -1,9 +1,9 @@
-"""``kvorum queue``: jobs for whoever is there, from scripts.
+"""``kvorum queue``: work queues for shell scripts.
 
-A job is a value. Whoever takes it has it until the work is done: then it is deleted. If the work
-fails, or the worker dies, the job is free again at its old place. So a job is done at least once.
-The command that works on a job runs as with ``kvorum lock``: it is stopped before the job can be
-given to somebody else.
+A worker holds a job until it has finished, and then the job is deleted. If the work fails or the
+worker crashes, the job returns to its original position, so each job is processed at least once.
+The worker command is supervised as in ``kvorum lock``: it is stopped before the job can be
+redelivered.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @click.group(cls=Verbs)
 @click.pass_context
 def queue(context: click.Context) -> None:
-    """Put jobs into queues, and do them."""
+    """Add jobs to queues and process them."""
     show_help_without_verb(context)
 
 
@@ -42,9 +42,9 @@ def queue(context: click.Context) -> None:
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the job from a file, '-' for standard input.")
 def push(name: str, value: str | None, file: str | None) -> None:
-    """Put a job into a queue and print its number.
+    """Append a job to a queue and print its ID.
 
-    Behind all others. VALUE '-' means what standard input holds.
+    If VALUE is '-', it is read from standard input.
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
@@ -68,14 +68,14 @@ def push(name: str, value: str | None, file: str | None) -> None:
 @command_argument
 @ttl_option
 def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
-    """Have COMMAND do the next job of a queue.
+    """Process the next job of a queue with COMMAND.
 
-    It finds the job on its standard input. When it fails, the job goes back to its place. Without
-    COMMAND the job is printed, and done with that. Waits for a job, for --timeout seconds if that
-    is given; exits with 1 when none came.
+    COMMAND reads the job from standard input. If it fails, the job returns to its original
+    position. Without COMMAND, the job is printed and marked as done. Waits for a job, for at most
+    --timeout seconds if given, and exits with 1 if none arrives.
 
-    COMMAND finds the number of the job in KVORUM_JOB, and in KVORUM_DELIVERIES how often it was
-    taken: more than once when somebody has failed before.
+    COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
+    above 1 means that an earlier attempt failed.
     """
 
     async def run(client: AsyncClient) -> int:
@@ -97,7 +97,7 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
 async def _work(
     client: AsyncClient, job: Job, name: str, command: tuple[str, ...], ttl: float
 ) -> int:
-    """Has a command do a job, which it reads from its standard input."""
+    """Run `command` with the job's value on its standard input."""
     from kvorum_cli.guarded.held_command import run_while_held
     from kvorum_cli.guarded.whereabouts import Whereabouts
 
@@ -130,13 +130,13 @@ def _print(job: Job) -> None:
         write_json({**fields, **json_field("value", job.value)})
     else:
         write_value(job.value, raw=False)
-    sys.stdout.flush()  # the job is not done before somebody has it
+    sys.stdout.flush()  # deliver the job before it is marked as done
 
 
 @queue.command(cls=Verb, examples="kvorum queue size mail")
 @click.argument("name")
 def size(name: str) -> None:
-    """Print how many jobs of a queue are not done."""
+    """Print the number of unfinished jobs in a queue."""
     count = call(lambda client: client.queue(name_of(name)).size(), name)
     if settings().json:
         write_json({"size": count})

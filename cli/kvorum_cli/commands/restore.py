@@ -1,14 +1,13 @@
-"""How ``kvorum backup restore`` makes data directories: a process of the node for each, in turn.
+"""Create data directories for ``kvorum backup restore``, one subprocess per node.
 
-The command line knows the layout of a cluster on one machine (``local_cluster``) and nothing of
-what is in a data directory; ``kvorum-server restore`` knows that and makes one directory, or none.
-Several of them become a cluster by the file ``cluster.json``, which is written last: without it
-``kvorum up`` refuses what it finds. When one directory cannot be made, those made before it are
+The CLI knows the layout of a local cluster (``local.cluster``); only ``kvorum-server restore``
+knows the contents of a data directory, and it creates one atomically. ``cluster.json`` is written
+last, so ``kvorum up`` rejects an incomplete restore. If one directory fails, the earlier ones are
 removed.
 
-A process tells its progress as lines of JSON, and in the last one what it has restored; what went
-wrong is one line on its standard error, which is shown as ours. It runs in a session of its own, so
-that Ctrl-C reaches it once, through us, and leaves it the time to clean up.
+The subprocess reports progress and its final result as JSON lines, and an error as one line on
+standard error. It runs in its own session, so that it receives Ctrl-C exactly once, forwarded by
+this process, and has time to clean up.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 Show = Callable[[str, int, int | None], None]
-"""Told what has been done: in words, in bytes, and of how many bytes."""
+"""A progress callback: label, bytes done and total bytes."""
 
 USAGE_CODE = 2
 REFUSED_CODE = 1
@@ -40,7 +39,7 @@ REFUSED_CODE = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What all nodes have in common; None = the default of ``kvorum-server restore``."""
+    """The options shared by all nodes. None selects the default of ``kvorum-server restore``."""
 
     file: Path
     partitions: int | None = None
@@ -53,20 +52,20 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What has been made; ``revisions`` has the one of each group."""
+    """The result of a restore. `revisions` maps each group to its revision."""
 
     names: tuple[str, ...]
     cluster_id: str
     items: int
     revisions: dict[int, int]
     file_items: int
-    """Those of the whole file: a node may hold some partitions only."""
+    """The number of items in the whole file; a node may hold only some partitions."""
 
 
 def restore_one(
     options: Options, data: Path, name: str, initial_cluster: str, token: str, show: Show
 ) -> Restored:
-    """One node of a cluster on several machines. Raises Stop."""
+    """Restore one node of a multi-machine cluster. Raise Stop on failure."""
     require_server()
     size_bytes = options.file.stat().st_size
     return _run(
@@ -82,7 +81,7 @@ def restore_one(
 def restore_here(
     options: Options, data: Path, nodes: int, base_port: int | None, show: Show
 ) -> Restored:
-    """A cluster on this machine, ready for ``kvorum up``. Raises Stop."""
+    """Restore a local cluster for ``kvorum up``. Raise Stop on failure."""
     require_server()
     header = _header(options.file)
     manifest = Wanted(
@@ -95,8 +94,8 @@ def restore_here(
     ).manifest()
     options = replace(options, replicas=manifest.replicas)
     if options.revision_bump is None and options.revision_min is None:
-        # No partition writes a million times a second for its whole life: this is above all that an
-        # earlier restore of the same file has given out.
+        # No partition sustains a million writes per second, so this exceeds every revision issued
+        # after an earlier restore of the same file.
         options = replace(options, revision_min=time.time_ns() // 1000)
     if data.exists() and any(data.iterdir()):
         raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
@@ -131,7 +130,7 @@ def restore_here(
 
 
 def _header(file: Path) -> BackupHeader:
-    """The beginning of a file, judged so far. Raises Stop."""
+    """Read and validate the backup header. Raise Stop if it is invalid."""
     try:
         with file.open("rb") as opened:
             return BackupReader(opened, str(file)).header
@@ -147,7 +146,7 @@ def _run(
     token: str,
     progress: Callable[[int], None],
 ) -> Restored:
-    """Has the node make one directory. Raises Stop."""
+    """Run ``kvorum-server restore`` for one directory. Raise Stop on failure."""
     command = [sys.executable, "-P", "-m", "kvorum_server", "restore"]
     command += ["--data", str(data.absolute()), "--name", name]
     command += ["--initial-cluster", initial_cluster, f"--token={token}"]
@@ -173,34 +172,34 @@ def _run(
         text=True,
         start_new_session=True,
     ) as child:
-        assert child.stdout is not None, "its output comes to us"
-        assert child.stderr is not None, "and what it complains about"
+        assert child.stdout is not None, "stdout is a pipe"
+        assert child.stderr is not None, "stderr is a pipe"
         try:
             for line in child.stdout:
                 last = json.loads(line)
                 if "read_bytes" in last:
                     progress(int(str(last["read_bytes"])))
-            complaint = child.stderr.read()
+            stderr_text = child.stderr.read()
         except BaseException:
             child.send_signal(signal.SIGINT)
             raise
     if child.returncode != 0:
-        raise _stop(child.returncode, complaint)
+        raise _stop(child.returncode, stderr_text)
     return _restored(name, last["restored"])
 
 
-def _stop(code: int, complaint: str) -> Stop:
-    """The end of a process as ours; what it did not mean to say is a bug and shown in full."""
-    line = complaint.strip().removeprefix("kvorum-server: ")
+def _stop(code: int, stderr_text: str) -> Stop:
+    """Convert a subprocess failure to a Stop. Unexpected output is reported in full as a bug."""
+    line = stderr_text.strip().removeprefix("kvorum-server: ")
     if code == USAGE_CODE:
         return Stop(Exit.USAGE, line)
     if code == REFUSED_CODE and "\n" not in line:
         return Stop(Exit.REFUSED, line)
-    return Stop(Exit.BUG, f"kvorum-server restore ended with {code}: {line}")
+    return Stop(Exit.BUG, f"kvorum-server restore exited with {code}: {line}")
 
 
-def _restored(name: str, told: object) -> Restored:
-    assert isinstance(told, dict), "the last line says what was restored"
-    revisions = {int(group): int(revision) for group, revision in told["revisions"].items()}
-    items, file_items = int(told["items"]), int(told["file_items"])
-    return Restored((name,), str(told["cluster_id"]), items, revisions, file_items)
+def _restored(name: str, result: object) -> Restored:
+    assert isinstance(result, dict), "the last line contains the result"
+    revisions = {int(group): int(revision) for group, revision in result["revisions"].items()}
+    items, file_items = int(result["items"]), int(result["file_items"])
+    return Restored((name,), str(result["cluster_id"]), items, revisions, file_items)

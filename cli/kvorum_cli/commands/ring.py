@@ -1,7 +1,6 @@
-"""``kvorum ring``: how the keys are spread over the nodes.
+"""``kvorum ring``: show how keys are distributed across nodes, as a table, JSON or SVG.
 
-Like ``status`` it asks the nodes themselves and needs no quorum. The same view is shown as a table,
-as JSON and as a picture; with a key, only where that key is.
+Like ``status``, it queries the nodes directly and needs no quorum.
 """
 
 from __future__ import annotations
@@ -39,20 +38,20 @@ PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")
     "--svg",
     type=UserPath(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Draw it into this file.",
+    help="Write a diagram to this SVG file.",
 )
 def ring(key: str | None, svg: Path | None) -> None:
-    """Show which node holds which keys, or where KEY is.
+    """Show the partition placement, or locate KEY.
 
-    How many replicas and leaders each node has, what part of all keys it holds, and who serves each
-    partition. Exits with 4 when no node answers.
+    Lists each node's replicas, leaderships and share of the keys, and each partition's leader and
+    replicas. Exits with 4 if no node responds.
     """
     if key is not None and svg is not None:
-        raise click.UsageError("the picture shows everything: leave out KEY")
+        raise click.UsageError("--svg draws all partitions: omit KEY")
     if key is not None:
         _show_key(key)
         return
-    view = call(_look)
+    view = call(_fetch_ring)
     if svg is not None:
         from kvorum_cli.views.ring_picture import draw
 
@@ -68,7 +67,7 @@ def ring(key: str | None, svg: Path | None) -> None:
         print_renderables(target, *ring_parts(target, view))
 
 
-async def _look(client: AsyncClient) -> RingView:
+async def _fetch_ring(client: AsyncClient) -> RingView:
     from kvorum_cli.views.ring_view import RingView
 
     views = await ask_nodes(client, settings())
@@ -81,7 +80,7 @@ async def _look(client: AsyncClient) -> RingView:
 def _show_key(key: str) -> None:
     async def run(client: AsyncClient) -> PartitionView:
         group = (await client.partition_of(name_of(key))).group
-        view = await _look(client)
+        view = await _fetch_ring(client)
         return next(part for part in view.partitions if part.group == group)
 
     part = call(run, key)
@@ -93,7 +92,7 @@ def _show_key(key: str) -> None:
 
 
 def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
-    """A line on how even it is, the nodes, the partitions."""
+    """Return the summary line, the node table and the partition table."""
     from kvorum_cli.views.table import side_by_side
 
     has_zones = any(node.zone for node in view.nodes)
@@ -123,7 +122,7 @@ def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
 
 
 def json_ring(view: RingView) -> dict[str, object]:
-    """The nodes with what they hold, and the partitions."""
+    """Return the JSON form of the nodes and partitions."""
     import dataclasses
 
     return {
@@ -133,7 +132,7 @@ def json_ring(view: RingView) -> dict[str, object]:
 
 
 def json_partition(part: PartitionView) -> dict[str, object]:
-    """One partition; tokens are hexadecimal, for many programs know no 64-bit integers."""
+    """Return the JSON form of a partition, with hex tokens because many parsers lack int64."""
     return {
         "group": part.group,
         "token_first": f"{part.token_first:016x}",

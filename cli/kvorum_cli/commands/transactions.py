@@ -1,11 +1,11 @@
-"""``kvorum transactions``: what becomes of transactions whose clients are slow, or gone.
+"""``kvorum transactions``: inspect transactions whose clients are slow or have crashed.
 
-A transaction holds locks for a few milliseconds, and whoever meets one waits. When somebody waits
-longer, these verbs say for whom and for how long. Nothing here has to be done by anybody: the
-cluster ends every transaction by itself, as soon as its client has decided or its time is over.
+A transaction normally holds its locks for a few milliseconds. These commands show which transaction
+blocks others and for how long. No operator action is needed: the cluster finishes every transaction
+once its client decides or its timeout expires.
 
-So there is no verb that forces an outcome. A client may hold the promise that its transaction is
-committed; only the group that decides knows, and ``resolve`` asks it.
+There is deliberately no command to force an outcome, because the client may already have received a
+commit confirmation. Only the primary group knows the outcome, and ``resolve`` queries it.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from kvorum import AsyncClient, TransactionInfo
 
 SHOWN_ID_LENGTH = 12
-"""The beginning of an id, which the verbs take as well."""
+"""The length of the displayed ID prefix, which the commands also accept."""
 
 
 @click.group(cls=Verbs)
 @click.pass_context
 def transactions(context: click.Context) -> None:
-    """See what holds locks, and how it ends."""
+    """Inspect unfinished transactions and their locks."""
     show_help_without_verb(context)
 
 
@@ -43,9 +43,9 @@ def transactions(context: click.Context) -> None:
     """,
 )
 def list_transactions() -> None:
-    """List the transactions that are not over, oldest first.
+    """List unfinished transactions, oldest first.
 
-    In a healthy cluster there is seldom one that is older than a few milliseconds.
+    In a healthy cluster, they are rarely older than a few milliseconds.
     """
     from kvorum_cli.views.table import console, print_renderables, table_of
 
@@ -60,14 +60,14 @@ def list_transactions() -> None:
 
 
 def transaction_row(info: TransactionInfo) -> tuple[str, ...]:
-    """The cells of one row, in the order of the columns."""
+    """Return the table cells for a transaction."""
     groups = " ".join(map(str, info.groups))
     shown = info.id[:SHOWN_ID_LENGTH]
     return shown, info.outcome, f"{info.age:.1f} s", str(info.locks), groups, next_step(info)
 
 
 def next_step(info: TransactionInfo) -> str:
-    """What happens next, and by when."""
+    """Describe what happens next to the transaction, and when."""
     groups = f"group{'s' * (len(info.groups) > 1)} {' and '.join(map(str, info.groups))}"
     match info.outcome:
         case "committed":
@@ -83,16 +83,16 @@ def next_step(info: TransactionInfo) -> str:
 @transactions.command(cls=Verb, examples="kvorum transactions show 3f2a9c")
 @click.argument("transaction", metavar="ID")
 def show(transaction: str) -> None:
-    """Show a transaction that is not over.
+    """Show an unfinished transaction.
 
-    The beginning of its ID is enough.
+    ID may be any unique prefix.
     """
     info = chosen(call(lambda client: client.transactions()), transaction)
     if info is None:
         raise Stop(
             Exit.NOT_FOUND,
-            f"no transaction {transaction} goes on; 'kvorum transactions resolve' tells how one "
-            "has ended",
+            f"transaction {transaction} is not in progress; 'kvorum transactions resolve' shows "
+            "the outcome of a finished one",
         )
     if settings().json:
         write_json(asdict(info))
@@ -112,9 +112,10 @@ def show(transaction: str) -> None:
 )
 @click.argument("transaction", metavar="ID")
 def resolve(transaction: str) -> None:
-    """Ask how a transaction ended, and when its locks will go.
+    """Show a transaction's outcome and when its locks end.
 
-    The whole ID (of 'AsyncClient.transaction', or of an UnknownOutcome) finds one that is over too.
+    With the full ID (from 'AsyncClient.transaction' or an UnknownOutcome error), it also finds
+    finished transactions.
     """
 
     async def ask(client: AsyncClient) -> tuple[str, str, TransactionInfo | None]:
@@ -130,7 +131,7 @@ def resolve(transaction: str) -> None:
 
 
 def conclusion(outcome: str, info: TransactionInfo | None) -> str:
-    """An outcome in words."""
+    """Describe an outcome in one line."""
     match outcome:
         case "committed":
             return "committed: what it wrote shows everywhere within moments"
@@ -145,8 +146,10 @@ def conclusion(outcome: str, info: TransactionInfo | None) -> str:
 
 
 def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo | None:
-    """The transaction whose id begins like that; there must not be two."""
+    """Return the transaction with this ID prefix, or None. Raise Stop if it is ambiguous."""
     matching = [one for one in found if one.id.startswith(beginning)]
     if len(matching) > 1:
-        raise Stop(Exit.USAGE, f"{len(matching)} transactions begin with {beginning}: say more")
+        raise Stop(
+            Exit.USAGE, f"{len(matching)} transactions begin with {beginning}: give a longer prefix"
+        )
     return matching[0] if matching else None

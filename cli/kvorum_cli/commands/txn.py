@@ -1,9 +1,8 @@
-"""The verb txn: conditions and operations from a file, applied in one atomic step.
+"""``kvorum txn``: atomically apply conditions and operations from a file.
 
-The text is read and understood as a whole before anything is sent (``txn_text``). The answer says
-which branch ran and what each of its operations gave, in their order. Conditions that do not hold
-are no failure of the txn, but they are what a script wants to know: then the exit code is that of a
-conflict.
+The whole text is parsed (``txn_text``) before anything is sent. The output names the branch that
+ran and lists the result of each operation. A false condition is not an error, but the command exits
+with the conflict code so that scripts can detect it.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from kvorum import AsyncClient, Operation, OperationResult, Txn, TxnResult
 
 TEXT_BYTES_MAX = 8 << 20
-"""Of a value that fills a request, every byte may be written with four characters."""
+"""Large enough for a maximum-size value in which every byte is a four-character escape."""
 
 
 @click.command(
@@ -45,7 +44,7 @@ TEXT_BYTES_MAX = 8 << 20
     "--file",
     default=STANDARD_INPUT,
     metavar="PATH",
-    help="The text of the txn. [-: standard input]",
+    help="File that contains the txn. [-: standard input]",
 )
 def txn(file: str) -> None:
     """Apply operations in one step, if conditions hold.
@@ -90,18 +89,19 @@ def txn(file: str) -> None:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """The text of a txn. Keys and values are bytes: what is no text is kept, with a word about it,
-    for it may be meant so, or be the letters of an old code page.
+    """Decode the txn text, keeping invalid bytes and printing a warning about them.
+
+    Keys and values are bytes, so they may be intended; they may also come from a legacy encoding.
     """
     try:
         return decode_text(data)
     except ValueError as error:
-        write_note(f"{name}, {error}, unless these bytes are meant: they are taken as they are")
+        write_note(f"{name}, {error}, unless these bytes are intended: they are used unchanged")
         return data.decode(errors="surrogateescape")
 
 
 async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
-    """In one step of one partition, or as a transaction when that takes several, or too much."""
+    """Apply a txn, falling back to a transaction if it spans partitions or exceeds a limit."""
     from kvorum import LimitExceeded, SeveralPartitions
     from kvorum_cli.commands.txn_across import SPREAD, run_across
 
@@ -113,18 +113,18 @@ async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
         return await run_across(client, program, str(error).partition(";")[0])
 
 
-# --- What came of it ---
+# --- Results ---
 
 
 def operations_that_ran(program: Txn, result: TxnResult) -> Sequence[Operation]:
-    """The branch that the cluster chose; there is one result for each of its operations."""
+    """Return the operations of the branch that ran; each has one result."""
     branch = program.then if result.succeeded else program.otherwise
     assert len(branch) == len(result.results), "an operation of a txn has one result"
     return branch
 
 
 def result_lines(program: Txn, result: TxnResult) -> Iterator[str]:
-    """The result for people: the branch, then a line or more for each operation."""
+    """Yield the text output: the branch, then one or more lines per operation."""
     branch = "then" if result.succeeded else "else"
     yield f"{branch}, {f'revision {result.revision}' if result.revision else 'as a transaction'}"
     for operation, answer in zip(operations_that_ran(program, result), result.results, strict=True):
@@ -163,7 +163,7 @@ def _answer_lines(operation: Operation, answer: OperationResult) -> Iterator[str
 
 
 def describe(operation: Operation) -> str:
-    """An operation in the words of the text that it came from."""
+    """Describe an operation in txn syntax."""
     from kvorum import Delete, DeleteRange, Get, Increment, Put, Scan
 
     match operation:
@@ -191,7 +191,7 @@ def _shown(key: str | bytes) -> str:
 
 
 def json_result(program: Txn, result: TxnResult) -> dict[str, object]:
-    """The result for programs."""
+    """Return the JSON form of the result."""
     return {
         "succeeded": result.succeeded,
         "revision": result.revision,

@@ -1,13 +1,12 @@
-"""A txn that does not fit one step of one partition, run as a transaction of the SDK.
+"""Run a txn as an SDK transaction when it spans partitions or exceeds the txn limits.
 
-Its keys lie in several partitions, or it has more operations than a step may have. The same text
-can be followed here: the conditions are judged on what the transaction reads, and the branch that
-they choose is written by it. It happens at one moment all the same, because the commit insists that
-everything is still as it was read; if not, all of it is done again.
+The conditions are evaluated on the transaction's reads, and the chosen branch becomes its writes.
+The result is still atomic: the commit validates all reads, and the transaction is retried if any
+has changed.
 
-What a transaction cannot do is refused before anything is written: leases and ttls, which belong to
-one partition, and a txn in the txn, whose conditions would be about items that are not written yet.
-There is no revision to tell either, because each partition counts its own.
+Unsupported operations are rejected before anything is written: leases and TTLs belong to one
+partition, and a nested txn would have conditions on uncommitted writes. The result has no revision,
+because each partition has its own.
 """
 
 from __future__ import annotations
@@ -42,7 +41,10 @@ SPREAD = "the keys lie in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
-    """What ``AsyncClient.txn`` would answer, with revisions 0; ``reason`` is why it does not."""
+    """Return the equivalent of ``AsyncClient.txn``, with all revisions 0.
+
+    `reason` explains why a plain txn failed; it is used in error messages.
+    """
     for operation in (*program.then, *program.otherwise):
         check_operation(operation, reason)
 
@@ -57,7 +59,7 @@ async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResul
 
 
 def check_operation(operation: Operation, reason: str) -> None:
-    """Refuses what only a single partition can do."""
+    """Raise Stop for an operation that works only in a single-partition txn."""
     match operation:
         case Put(lease=None, ttl=None) | Get() | Delete() | DeleteRange() | Scan() | Increment():
             return
@@ -73,7 +75,7 @@ def check_operation(operation: Operation, reason: str) -> None:
 
 
 def holds(compare: Compare, item: Item | None) -> bool:
-    """Whether a condition is true, as the cluster would judge it.
+    """Evaluate a condition the same way as the server.
 
     >>> from kvorum import AsyncClient
     >>> item = Item(b"a", b"5", 2, 7, 3)

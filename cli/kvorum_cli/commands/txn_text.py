@@ -1,8 +1,7 @@
-"""The text that ``kvorum txn`` reads, turned into a Txn of the client library.
+"""Parse the input of ``kvorum txn`` into an SDK ``Txn``.
 
-docs/reference/cli.md has the grammar. It is small on purpose, with one way to say a thing; compares
-of ranges are left to the library. Every mistake is a :class:`TxnSyntaxError` with its line, and
-nothing is sent before the whole text is read.
+The grammar is in docs/reference/cli.md. It is deliberately small; range comparisons are available
+only in the SDK. Every error is a :class:`TxnSyntaxError` with a line number.
 """
 
 from __future__ import annotations
@@ -52,11 +51,11 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 DEPTH_MAX: Final = 32
 LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
-"""Of a line: more than any statement takes, so the first one too many is complained of."""
+"""Words read per line. No statement is this long, so the first extra word is still reported."""
 
 
 class TxnSyntaxError(ValueError):
-    """The text is not a txn; ``line`` counts from 1."""
+    """A syntax error in a txn. `line` starts at 1."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -65,14 +64,14 @@ class TxnSyntaxError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A word of a line. Only a bare one can be a keyword."""
+    """A token. Only an unquoted word can be a keyword."""
 
     text: str
     quoted: bool
 
     @property
     def keyword(self) -> str:
-        """The word as a keyword; empty when it was quoted."""
+        """The word as a keyword, or "" if it was quoted."""
         return "" if self.quoted else self.text
 
     @property
@@ -83,37 +82,37 @@ class Word:
 
 @dataclass(slots=True)
 class Statement:
-    """A line: its number and the words that were not taken yet."""
+    """A line number and the unconsumed words of that line."""
 
     line: int
     words: list[Word]
 
     def error(self, message: str) -> TxnSyntaxError:
-        """A mistake in this line."""
+        """Return a syntax error for this line."""
         return TxnSyntaxError(self.line, message)
 
     def take(self, what: str) -> Word:
-        """The next word; ``what`` names it when it is missing."""
+        """Consume and return the next word. `what` names it in the error if it is missing."""
         if not self.words:
             raise self.error(f"{what} is missing at the end of the line")
         return self.words.pop(0)
 
     def take_keyword(self, keyword: str) -> bool:
-        """Whether the next word is this keyword; then it is taken."""
+        """Consume the next word if it is `keyword`, and return whether it was."""
         if self.words and self.words[0].keyword == keyword:
             self.words.pop(0)
             return True
         return False
 
     def take_integer(self, what: str) -> int:
-        """The next word as a number."""
+        """Consume the next word and return it as an integer."""
         word = self.take(what)
         if not _INTEGER.fullmatch(word.keyword):
             raise self.error(f"{what} is {word.text!r}; it must be an integer")
         return int(word.text)
 
     def end(self) -> None:
-        """Refuses words that are left."""
+        """Raise a syntax error if any words remain."""
         if self.words:
             raise self.error(
                 f"{self.words[0].text!r} is not expected here; quote a key or value with spaces"
@@ -122,7 +121,7 @@ class Statement:
 
 @dataclass(slots=True)
 class _Draft:
-    """A txn while its lines are read."""
+    """A partially parsed txn."""
 
     line: int
     heading: str = ""
@@ -138,7 +137,7 @@ class _Draft:
 
 
 def parse(text: str) -> Txn:
-    """The Txn that a text describes. Raises TxnSyntaxError.
+    """Parse `text` into a Txn. Raise TxnSyntaxError if it is invalid.
 
     >>> txn = parse('''
     ... when
@@ -171,7 +170,7 @@ def parse(text: str) -> Txn:
             statement.words.pop(0)
             statement.end()
             if len(open_txns) == DEPTH_MAX:
-                raise statement.error(f"txns stand in each other more than {DEPTH_MAX} deep")
+                raise statement.error(f"txns are nested more than {DEPTH_MAX} deep")
             open_txns.append(_Draft(line=statement.line))
         else:
             _branch(draft, statement).append(_operation(statement))
@@ -221,7 +220,7 @@ def _unescape(number: int, text: str) -> str:
             return bytes((int(escape[1:], 16),)).decode(errors="surrogateescape")
         if escape not in _ESCAPED:
             raise TxnSyntaxError(
-                number, f'\\{escape} is no escape; there are \\n \\t \\r \\" \\\\ and \\xNN'
+                number, f'\\{escape} is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'
             )
         return _ESCAPED[escape]
 
@@ -238,7 +237,7 @@ def _suggestion(word: str, candidates: Iterable[str]) -> str:
 
 def _begin_heading(draft: _Draft, heading: str, statement: Statement) -> None:
     if heading in draft.seen:
-        raise statement.error(f"{heading!r} stands twice in this txn")
+        raise statement.error(f"{heading!r} appears twice in this txn")
     if heading == "when" and draft.seen:
         raise statement.error("'when' comes before 'then' and 'else'")
     draft.seen.append(heading)
@@ -254,7 +253,7 @@ def _branch(draft: _Draft, statement: Statement) -> list[Operation]:
         case _:
             word = statement.words[0].text if statement.words else "end"
             raise statement.error(
-                f"{word!r} stands before the first heading; begin with 'when' or 'then'"
+                f"{word!r} appears before the first heading; begin with 'when' or 'then'"
                 + _suggestion(word, _HEADINGS)
             )
 
@@ -266,11 +265,11 @@ def _condition(statement: Statement) -> Compare:
         statement.end()
         return version == 0 if name == "absent" else version > 0
     if name in _OPERATIONS:
-        raise statement.error(f"{name!r} is no condition; the line 'then' must stand before it")
+        raise statement.error(f"{name!r} is not a condition; add the line 'then' before it")
     if name not in _FIELDS:
         candidates = (*_FIELDS, "exists", "absent", *_HEADINGS)
         raise statement.error(
-            f"{name!r} is no condition; there are {', '.join(_FIELDS)}, exists and absent"
+            f"{name!r} is not a condition; use {', '.join(_FIELDS)}, exists or absent"
             + _suggestion(name, candidates)
         )
     key = statement.take("the key").data
@@ -307,7 +306,7 @@ def _operation(statement: Statement) -> Operation:
         case _:
             candidates = (*_OPERATIONS, *_HEADINGS, "end")
             raise statement.error(
-                f"{name!r} is no operation; there are {', '.join(_OPERATIONS)}"
+                f"{name!r} is not an operation; use one of {', '.join(_OPERATIONS)}"
                 + _suggestion(name, candidates)
             )
     statement.end()
@@ -325,7 +324,7 @@ def _put(statement: Statement) -> Operation:
 
 
 def _range(statement: Statement) -> tuple[bytes | None, bytes | None, bytes | None] | None:
-    """(start, end, prefix), or None when the next word begins no range."""
+    """Parse a range as (start, end, prefix), or return None if no range follows."""
     if statement.take_keyword("prefix"):
         return None, None, statement.take("the prefix").data
     if statement.take_keyword("from"):

@@ -1,12 +1,11 @@
-"""The verbs up and down: a cluster on this machine, as long as you watch it, or until told to stop.
+"""``kvorum up`` and ``kvorum down``: start and stop a local cluster.
 
-``up`` stays in front: it shows the table of nodes, twice a second on a terminal, and once plus
-every transition elsewhere; Ctrl-C, SIGTERM or a closed terminal ends the nodes in order. ``up
---detach`` returns as soon as the cluster serves. Either way the directory remembers everything, and
-the next ``up`` goes on with the data.
+``up`` runs in the foreground and shows the node table. Ctrl-C, SIGTERM or SIGHUP stops the nodes
+gracefully. ``up --detach`` returns once the cluster is serving. In both cases the next ``up``
+resumes from the data directory.
 
-A node that dies is shown with the last line of its log, and the others go on; ``up --detach`` from
-a second shell starts it again. When the last one has died, ``up`` ends.
+A crashed node is shown with its last log line, and ``up --detach`` in a second shell restarts it.
+``up`` exits when no node is left.
 """
 
 from __future__ import annotations
@@ -36,21 +35,21 @@ NODES_MAX = 15
     kvorum up --detach && kvorum put greeting hello; kvorum down
     """,
 )
-@click.option("--nodes", type=Number(1, NODES_MAX), metavar="N", help="How many nodes. [3]")
+@click.option("--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of nodes. [3]")
 @click.option(
     "--data",
     type=UserPath(file_okay=False, path_type=Path),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
-    help=f"Where everything is kept. [{DATA_DEFAULT}]",
+    help=f"Directory for data and logs. [{DATA_DEFAULT}]",
 )
 @click.option(
     "--base-port",
     type=Number(1, 65_535),
     metavar="PORT",
-    help="The first node listens here, the others on the next ports. [7400]",
+    help="Port of the first node; the others use the following ports. [7400]",
 )
-@click.option("--detach", is_flag=True, help="Return when the cluster serves; leave it running.")
+@click.option("--detach", is_flag=True, help="Run in the background; return once it is serving.")
 @click.option("--partitions", type=Number(1), metavar="N", help="Partitions of a new cluster. [1]")
 @click.option(
     "--replicas",
@@ -61,21 +60,21 @@ NODES_MAX = 15
 @click.option(
     "--consensus",
     type=click.Choice(PROTOCOLS),
-    help="How a new cluster agrees; paxos is Multi-Paxos. [raft]",
+    help="Consensus protocol of a new cluster; paxos is Multi-Paxos. [raft]",
 )
 @click.option(
     "--write-quorum",
     type=Number(0),
     metavar="N",
-    help="With paxos: so many replicas have a write when it is acknowledged. [more than half]",
+    help="With paxos: replicas that must store a write before it is acknowledged. [a majority]",
 )
 @click.option(
-    "--dns", is_flag=True, help="Nodes answer DNS, from now on; see 'docs/operate/discovery.md'."
+    "--dns", is_flag=True, help="Serve DNS on each node's port plus 53, also on later starts."
 )
 @click.option(
     "--tls/--no-tls",
     default=None,
-    help="Nodes and clients speak TLS, from now on or no more; certificates are made for them.",
+    help="Enable or disable TLS, also for later starts. Certificates are created automatically.",
 )
 def up(
     nodes: int | None,
@@ -91,8 +90,8 @@ def up(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C.
 
-    What --data holds already goes on as it was made. Options of the nodes are taken from the
-    environment: KVORUM_LOG_LEVEL=debug kvorum up.
+    If --data already contains a cluster, it restarts with its original settings. Node options are
+    read from the environment: KVORUM_LOG_LEVEL=debug kvorum up.
     """
     import asyncio
 
@@ -100,7 +99,7 @@ def up(
     from kvorum_cli.local.supervisor import run_detached, run_in_front
 
     if settings().endpoints is not None:
-        raise click.UsageError("up starts a cluster of its own: leave out --endpoints")
+        raise click.UsageError("up starts its own cluster: omit --endpoints")
     wanted = Wanted(
         nodes=nodes,
         base_port=base_port,
@@ -111,17 +110,17 @@ def up(
         dns=dns,
         tls=tls,
     )
-    with lock_directory(data) as turn:
+    with lock_directory(data) as directory_lock:
         cluster = LocalCluster.prepare(data, wanted)
         missing = _missing(cluster, detach=detach)
         if detach:
-            asyncio.run(run_detached(cluster, missing, settings(), turn))
+            asyncio.run(run_detached(cluster, missing, settings(), directory_lock))
         else:
-            asyncio.run(run_in_front(cluster, settings(), turn))
+            asyncio.run(run_in_front(cluster, settings(), directory_lock))
 
 
 def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
-    """The nodes to start. Raises Stop when the cluster runs already."""
+    """Return the nodes to start. Raise Stop if the cluster is already running."""
     left_out = cluster.leave_out_lost()
     if left_out:
         write_note(
@@ -136,8 +135,8 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
         rest = f"; 'kvorum up --detach{option}' starts the others" if missing else ""
         raise Stop(
             Exit.REFUSED,
-            f"the cluster in {cluster.directory} runs already: {names}; "
-            f"'kvorum down{option}' stops it{rest}",
+            f"the cluster in {cluster.directory} is already running: {names}; 'kvorum "
+            f"down{option}' stops it{rest}",
         )
     return missing
 
@@ -154,13 +153,13 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
     type=UserPath(file_okay=False, path_type=Path),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
-    help=f"The directory that was given to 'kvorum up'. [{DATA_DEFAULT}]",
+    help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",
 )
 def down(data: Path) -> None:
     """Stop the cluster of 'kvorum up'.
 
-    Its data stays. Works from any shell, also after 'up' itself was killed. Exits with 1 when
-    nothing runs.
+    The data is kept. Works from any shell, even if 'up' was killed. A node that does not stop
+    within six seconds is killed. Exits with 1 if no node is running.
     """
     import asyncio
 
@@ -177,4 +176,4 @@ def down(data: Path) -> None:
     if killed:
         write_note(f"{', '.join(killed)} did not stop in time and had to be killed")
     if not running:
-        raise Stop(Exit.NOT_FOUND, f"no node of the cluster in {data} runs")
+        raise Stop(Exit.NOT_FOUND, f"no node of the cluster in {data} is running")

@@ -1,7 +1,7 @@
-"""``kvorum user``, ``kvorum role``, ``kvorum auth``: who may do what in the cluster.
+"""``kvorum user``, ``kvorum role``, ``kvorum auth`` and ``kvorum whoami``.
 
-Each verb is one call of the SDK. Refusals are the cluster's own sentences. Passwords are typed or
-read from a file, and leave this process as a hash.
+Most validation errors come from the cluster. New passwords are prompted for or read from a file,
+and only their hashes are sent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import escape, json_field, tell, write_json, write_line, write_note
+from kvorum_cli.views.output import escape, json_field, write_stderr, write_json, write_line, write_note
 from kvorum_proto.shorten import shorten
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"
-"""The role of who may do everything."""
+"""The role with all permissions."""
 NEW_PASSWORD_FILE = "--new-password-file"
 FIRST_KEY = b"\x01"
 TO_THE_END = b"\x00"
@@ -51,7 +51,7 @@ def user(context: click.Context) -> None:
 @click.group(cls=Verbs)
 @click.pass_context
 def role(context: click.Context) -> None:
-    """Show and change roles: what the users who have them may do."""
+    """Show and change roles and their permissions."""
     show_help_without_verb(context)
 
 
@@ -78,18 +78,20 @@ def _new_password_option(help: str) -> Callable[[Callable[..., None]], Callable[
     """,
 )
 @click.argument("name")
-@click.option("--role", "roles", metavar="ROLE", multiple=True, help="A role; may be repeated.")
 @click.option(
-    "--certificate", is_flag=True, help="No password: 'kvorum cert client NAME' is proof."
+    "--role", "roles", metavar="ROLE", multiple=True, help="Assign a role; may be repeated."
 )
-@_new_password_option("Read the password from a file, '-' for standard input, and do not ask.")
+@click.option(
+    "--certificate", is_flag=True, help="Set no password; use 'kvorum cert client NAME' instead."
+)
+@_new_password_option("Read the password from a file, '-' for standard input.")
 def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) -> None:
-    """Add a user, and ask for its password."""
+    """Add a user and prompt for the password."""
     if certificate and file is not None:
         raise click.UsageError(f"give either --certificate or {NEW_PASSWORD_FILE}, not both")
     password = None if certificate else _new_password(name, file)
     call(lambda client: client.add_user(name, password=password, roles=roles), name)
-    _tell(f"user {name} added", {"added": name})
+    _print_result(f"user {name} added", {"added": name})
 
 
 @user.command(
@@ -101,12 +103,12 @@ def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) 
     """,
 )
 @click.argument("name", required=False)
-@click.option("--none", is_flag=True, help="No password any more: only a certificate is proof.")
-@_new_password_option("Read the password from a file, '-' for standard input, and do not ask.")
+@click.option("--none", is_flag=True, help="Remove the password; only a certificate will work.")
+@_new_password_option("Read the password from a file, '-' for standard input.")
 def passwd(name: str | None, none: bool, file: str | None) -> None:
     """Change a user's password, by default your own.
 
-    Tokens and connections that were opened with the old password end.
+    Tokens and connections that used the old password become invalid within two seconds.
     """
     if none and file is not None:
         raise click.UsageError(f"give either --none or {NEW_PASSWORD_FILE}, not both")
@@ -116,20 +118,23 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
             raise click.UsageError("your credentials name no user; give NAME or --user")
     password = None if none else _new_password(name, file)
     call(lambda client: client.set_password(name, password), name)
-    _tell(f"{name} has {'no' if none else 'another'} password", {"changed": name})
+    _print_result(f"password of {name} {'removed' if none else 'changed'}", {"changed": name})
 
 
 @user.command(cls=Verb, examples="kvorum user remove ann")
 @click.argument("name")
 def remove(name: str) -> None:
-    """Remove a user: it may do nothing any more."""
+    """Remove a user.
+
+    Rejected if no user with the capability 'users' would remain.
+    """
     call(lambda client: client.remove_user(name), name)
-    _tell(f"user {name} removed", {"removed": name})
+    _print_result(f"user {name} removed", {"removed": name})
 
 
 @user.command("list", cls=Verb, examples="kvorum user list --output json")
 def list_users() -> None:
-    """List the users, their roles, and their proofs."""
+    """List users, their roles and their login methods."""
     from kvorum_cli.views.table import console, print_renderables, table_of
 
     found = call(lambda client: client.accounts())
@@ -145,7 +150,7 @@ def list_users() -> None:
         proof = "password or certificate" if one.has_password else "certificate"
         table.add_row(escape(one.name.encode()), " ".join(one.roles) or "-", proof)
     print_renderables(console(settings().color), table)
-    _tell_if_disabled(enabled=found.enabled)
+    _warn_if_disabled(enabled=found.enabled)
 
 
 # --- Roles ---
@@ -154,38 +159,40 @@ def list_users() -> None:
 @role.command("add", cls=Verb, examples="kvorum role add billing")
 @click.argument("name")
 def add_role(name: str) -> None:
-    """Add a role. It may do nothing before 'kvorum role grant'."""
+    """Add a role without any permissions."""
     call(lambda client: client.add_role(name), name)
-    _tell(f"role {name} added", {"added": name})
+    _print_result(f"role {name} added", {"added": name})
 
 
 @role.command("remove", cls=Verb, examples="kvorum role remove billing")
 @click.argument("name")
 def remove_role(name: str) -> None:
-    """Remove a role, also from the users who have it."""
+    """Remove a role and unassign it from all users."""
     call(lambda client: client.remove_role(name), name)
-    _tell(f"role {name} removed", {"removed": name})
+    _print_result(f"role {name} removed", {"removed": name})
 
 
-def _rights(of_users: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """The options that name rights; ``of_users`` is the one for those who have the role."""
+def _permission_options(of_users: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Return a decorator that adds the permission options; `of_users` is --to or --from."""
     options = (
         click.argument("name", metavar="ROLE"),
         click.argument("key", required=False),
-        click.option("--prefix", help="All keys and names that begin so."),
-        click.option("--start", metavar="KEY", help="All keys from this one on."),
-        click.option("--end", metavar="KEY", help="All keys before this one."),
+        click.option("--prefix", help="All keys and names with this prefix."),
+        click.option("--start", metavar="KEY", help="All keys from this key on."),
+        click.option("--end", metavar="KEY", help="All keys before this key."),
         click.option("--everything", is_flag=True, help="All keys."),
-        click.option("--read", is_flag=True, help="Only to read them. [--read --write]"),
-        click.option("--write", is_flag=True, help="Only to write them."),
+        click.option("--read", is_flag=True, help="Read access only. [--read --write]"),
+        click.option("--write", is_flag=True, help="Write access only."),
         click.option(
             "--capability",
             "capabilities",
             type=click.Choice(CAPABILITIES),
             multiple=True,
-            help="To change members, take backups, change users, see the status; may be repeated.",
+            help="Manage members, take backups, manage users or view the status; may be repeated.",
         ),
-        click.option(of_users, "users", metavar="USER", multiple=True, help="May be repeated."),
+        click.option(
+            of_users, "users", metavar="USER", multiple=True, help="A user; may be repeated."
+        ),
     )
 
     def decorate(verb: Callable[..., None]) -> Callable[..., None]:
@@ -204,20 +211,24 @@ def _rights(of_users: str) -> Callable[[Callable[..., None]], Callable[..., None
     kvorum role grant admin --everything --capability members --capability users
     """,
 )
-@_rights("--to")
+@_permission_options("--to")
 def grant(name: str, **options: Any) -> None:
-    """Give a role rights to keys, capabilities, or users.
+    """Grant permissions to a role, or assign it to users.
 
-    Locks, queues and other recipes count by their names: the lock 'billing/nightly' is below
-    'billing/'.
+    Locks, queues and other recipes are authorized by name: the prefix 'billing/' covers the lock
+    'billing/nightly'.
     """
-    rights = _rights_in(**options)
-    call(lambda client: client.grant(name, **rights), name)
-    _tell(f"granted to {name}", {"granted": name})
+    permissions = _permission_arguments(**options)
+    call(lambda client: client.grant(name, **permissions), name)
+    _print_result(f"granted to {name}", {"granted": name})
     for option in ("prefix", "start"):
         if options[option] == "":  # probably an unset shell variable
-            access = " and ".join(one for one in ("read", "write") if rights[one])
-            keys = f"all keys before {escape(rights['end'])}" if "end" in rights else "all keys"
+            access = " and ".join(one for one in ("read", "write") if permissions[one])
+            keys = (
+                f"all keys before {escape(permissions['end'])}"
+                if "end" in permissions
+                else "all keys"
+            )
             write_note(
                 f"warning: --{option} is empty, so {name} may now {access} {keys}; to undo it, run "
                 "'kvorum role revoke' with the same range"
@@ -231,18 +242,18 @@ def grant(name: str, **options: Any) -> None:
     kvorum role revoke reader --everything --read
     """,
 )
-@_rights("--from")
+@_permission_options("--from")
 def revoke(name: str, **options: Any) -> None:
-    """Take away what 'kvorum role grant' gave.
+    """Revoke what 'kvorum role grant' granted.
 
-    Every node goes by it within two seconds.
+    The change takes effect on every node within two seconds.
     """
-    rights = _rights_in(**options)
-    call(lambda client: client.revoke(name, **rights), name)
-    _tell(f"revoked from {name}", {"revoked": name})
+    permissions = _permission_arguments(**options)
+    call(lambda client: client.revoke(name, **permissions), name)
+    _print_result(f"revoked from {name}", {"revoked": name})
 
 
-def _rights_in(
+def _permission_arguments(
     *,
     key: str | None,
     everything: bool,
@@ -254,23 +265,25 @@ def _rights_in(
     capabilities: tuple[str, ...],
     users: tuple[str, ...],
 ) -> dict[str, Any]:
-    """The arguments of the SDK."""
+    """Convert the permission options to SDK keyword arguments."""
     places = {"key": key, "prefix": prefix, "start": start, "end": end}
     given = {name: os.fsencode(word) for name, word in places.items() if word is not None}
     if everything:
         if given:
-            raise click.UsageError("--everything leaves nothing to name")
+            raise click.UsageError(
+                "--everything cannot be used with KEY, --prefix, --start or --end"
+            )
         given = {"prefix": b""}
     if given and not read and not write:
         read = write = True
     if not (given or read or write or capabilities or users):
-        raise click.UsageError("name keys, a capability or a user")
+        raise click.UsageError("nothing specified: give keys, a capability or a user")
     return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
 
 
 @role.command("list", cls=Verb, examples="kvorum role list --output json")
 def list_roles() -> None:
-    """List the roles and what they may do."""
+    """List the roles and their permissions."""
     from kvorum_cli.views.table import console, print_renderables, table_of
 
     found = call(lambda client: client.accounts())
@@ -292,12 +305,12 @@ def list_roles() -> None:
     table = table_of("ROLE", "MAY", "KEYS", "USERS")
     for one in found.roles:
         users = " ".join(who.name for who in found.users if one.name in who.roles) or "-"
-        rows = [(_verbs_of(right), keys_of(right)) for right in one.grants]
+        rows = [(_access_of(right), keys_of(right)) for right in one.grants]
         rows += [(capability, "-") for capability in one.capabilities]
         for number, (may, keys) in enumerate(rows or [("nothing", "-")]):
             table.add_row(*((one.name, may, keys, users) if number == 0 else ("", may, keys, "")))
     print_renderables(console(settings().color), table)
-    _tell_if_disabled(enabled=found.enabled)
+    _warn_if_disabled(enabled=found.enabled)
 
 
 def _json_grant(right: Grant) -> dict[str, object]:
@@ -309,12 +322,12 @@ def _json_grant(right: Grant) -> dict[str, object]:
     }
 
 
-def _verbs_of(right: Grant) -> str:
+def _access_of(right: Grant) -> str:
     return " ".join(["read"] * right.read + ["write"] * right.write)
 
 
 def keys_of(right: Grant) -> str:
-    """The keys of a grant, as one would say it.
+    """Describe the key range of a grant.
 
     >>> from kvorum import Grant
     >>> keys_of(Grant(b"a/", b"a0")), keys_of(Grant(b"a")), keys_of(Grant(b"a", b"c"))
@@ -332,7 +345,7 @@ def keys_of(right: Grant) -> str:
     return f"{key} to {escape(end)}"
 
 
-# --- Whether all this counts ---
+# --- Enabling and disabling auth ---
 
 
 @auth.command(
@@ -345,10 +358,10 @@ def keys_of(right: Grant) -> str:
 @click.option(
     "--admin",
     metavar="USER",
-    help="Give this user every right first, and add it if need be: its certificate is proof.",
+    help="First give this user the role admin, creating both if needed.",
 )
 def enable(admin: str | None) -> None:
-    """Let rights count: who has none may do nothing.
+    """Enable authentication and permission checks.
 
     Rejected unless your own credentials will have the capability 'users', all nodes require TLS,
     and all members can be reached.
@@ -357,7 +370,7 @@ def enable(admin: str | None) -> None:
     if admin is not None:
         call(lambda client: _make_admin(client, admin), admin)
     call(lambda client: client.enable_auth())
-    _tell("rights count from now on", {"enabled": True})
+    _print_result("auth is enabled", {"enabled": True})
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
@@ -433,7 +446,7 @@ def _configured_name(accounts: Accounts) -> str:
 
 
 async def _make_admin(client: AsyncClient, name: str) -> None:
-    """Gives a user the role ``admin``, which may do everything. May be repeated."""
+    """Give the user the ``admin`` role with all permissions. Idempotent."""
     await client.add_role(ADMIN)
     await client.grant(ADMIN, prefix=b"", read=True, write=True, capabilities=CAPABILITIES)
     if name in (user.name for user in (await client.accounts()).users):
@@ -444,9 +457,9 @@ async def _make_admin(client: AsyncClient, name: str) -> None:
 
 @auth.command(cls=Verb, examples="kvorum auth disable")
 def disable() -> None:
-    """Let whoever reaches the cluster do everything. Users and roles stay."""
+    """Disable authentication, but keep users and roles."""
     call(lambda client: client.disable_auth())
-    _tell("rights count no more: whoever reaches the cluster may do everything", {"enabled": False})
+    _print_result("auth is disabled: every client may do everything", {"enabled": False})
 
 
 @auth.command(cls=Verb, examples="kvorum auth status --output json")
@@ -481,7 +494,7 @@ def rotate_key() -> None:
     after removing a node, because its disk holds the old key.
     """
     call(lambda client: client.rotate_token_key())
-    _tell("the signing key was replaced; all earlier tokens are invalid", {"rotated": True})
+    _print_result("the signing key was replaced; all earlier tokens are invalid", {"rotated": True})
 
 
 @click.command(
@@ -517,7 +530,7 @@ def _identity_lines(identity: Identity) -> list[str]:
         f"user: {name}",
         f"roles: {_listed(identity.roles)}",
         f"capabilities: {_listed(identity.capabilities)}",
-        *(f"keys: {_verbs_of(right)} {keys_of(right)}" for right in identity.grants),
+        *(f"keys: {_access_of(right)} {keys_of(right)}" for right in identity.grants),
         *(() if identity.auth_enabled else ("auth is disabled: every client may do everything",)),
     ]
 
@@ -537,13 +550,13 @@ def _new_password(name: str, file: str | None) -> str:
     return read_password(file, NEW_PASSWORD_FILE, f"New password of {name}", is_new=True)
 
 
-def _tell(line: str, answer: dict[str, object]) -> None:
+def _print_result(line: str, answer: dict[str, object]) -> None:
     if settings().json:
         write_json(answer)
     else:
-        tell(f"{line}\n")
+        write_stderr(f"{line}\n")
 
 
-def _tell_if_disabled(*, enabled: bool) -> None:
+def _warn_if_disabled(*, enabled: bool) -> None:
     if not enabled:
-        tell("rights do not count yet: 'kvorum auth enable'\n")
+        write_stderr("auth is disabled; enable it with 'kvorum auth enable'\n")

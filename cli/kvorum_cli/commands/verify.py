@@ -1,8 +1,7 @@
-"""``kvorum verify``: do the replicas of each group hold the same state?
+"""``kvorum verify``: check that the replicas of each group have the same state.
 
-The cluster finds out by itself from time to time; this verb has it do so now and shows what was
-found. A replica that differs from a quorum of its group is given a new state without further words,
-so a second ``verify`` after that should find nothing.
+The cluster runs this check periodically; the command runs it now. A replica that differs from a
+quorum is repaired automatically, so a later ``verify`` should pass.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from kvorum import AsyncClient, ClusterStatus, StateComparison
 
 VERIFY_SECONDS = 60.0
-"""Hashing all rows takes a while; ``--timeout`` may give it longer."""
+"""The minimum timeout, because hashing all rows is slow. ``--timeout`` can only raise it."""
 
 
 @click.command(
@@ -32,10 +31,10 @@ VERIFY_SECONDS = 60.0
     """,
 )
 def verify() -> None:
-    """Have the replicas of every group compare their states.
+    """Check that the replicas of every group are identical.
 
-    Exits with 3 when replicas differ, with 8 when too few have answered to tell, and with 9 when no
-    node that answers holds some partition.
+    Exits with 3 if replicas differ, with 8 if too few replicas responded, and with 9 if no
+    responding node has a replica of some partition.
     """
     timeout = max(VERIFY_SECONDS, settings().timeout_seconds)
 
@@ -43,12 +42,12 @@ def verify() -> None:
         return await client.compare_states(timeout=timeout), await client.cluster_status()
 
     found, status = call(run)
-    tell(found, as_json=settings().json)
+    print_comparisons(found, as_json=settings().json)
     check_whole(status.nodes)
 
 
-def tell(found: Sequence[StateComparison], *, as_json: bool) -> None:
-    """Shows what was found; raises Stop unless all states are known to be equal."""
+def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> None:
+    """Print the comparisons. Raise Stop unless all states are known to be equal."""
     if as_json:
         from dataclasses import asdict
 
@@ -59,10 +58,10 @@ def tell(found: Sequence[StateComparison], *, as_json: bool) -> None:
     differing = [str(comparison.group) for comparison in found if comparison.differs]
     if differing:
         raise Stop(Exit.CONFLICT, f"replicas differ in group {', '.join(differing)}")
-    untold = [str(comparison.group) for comparison in found if not comparison.has_quorum]
-    if untold:
+    undecided = [str(comparison.group) for comparison in found if not comparison.has_quorum]
+    if undecided:
         raise Stop(
             Exit.UNDECIDED,
-            f"too few replicas answered in group {', '.join(untold)}; 'kvorum status' shows who is "
-            "away",
+            f"too few replicas answered in group {', '.join(undecided)}; 'kvorum status' shows which "
+            "nodes are down",
         )

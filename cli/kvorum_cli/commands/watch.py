@@ -1,10 +1,10 @@
-"""The verb watch: a line for each change, as it happens.
+"""``kvorum watch``: print each change, or run a command for it.
 
-Lines are flushed one by one, for whoever reads them in a pipe, and the verb ends when that reader
-goes away, not only with the next line. A command can be run for each change instead: one after the
-other, so none overtakes another, and changes that come meanwhile wait for their turn.
+Each line is flushed immediately. If the reader of the pipe exits, the watch ends without waiting
+for the next change. With ``--exec``, commands run sequentially and later changes are queued.
 
-What a watch promises (each change once, in order, whatever node dies) is the work of the SDK.
+The SDK provides the delivery guarantee: each change arrives once and in order, even across node
+failures.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ STANDARD_OUTPUT = 1
 
 
 class Place(Number):
-    """A revision, or the places of a watch as JSON."""
+    """A click type: a revision, or a JSON object with one revision per partition."""
 
     def __init__(self) -> None:
         super().__init__(1)
@@ -40,9 +40,7 @@ class Place(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """The number, or the dictionary. Whether it is for the partitions that there are, the SDK
-        finds out.
-        """
+        """Return the integer or dictionary. The SDK checks that the partitions exist."""
         if not value.startswith("{"):
             return super().convert(value, parameter, context)
         try:
@@ -50,8 +48,8 @@ class Place(Number):
         except (ValueError, RecursionError) as error:
             self.fail(f"{value!r} is not JSON: {error}", parameter, context)
         if not places or not all(map(_is_place, places, places.values())):
-            complaint = f"{value!r} must have a revision for the number of each partition"
-            self.fail(complaint, parameter, context)
+            message = f"{value!r} must map each partition number to a revision"
+            self.fail(message, parameter, context)
         return places
 
 
@@ -69,17 +67,17 @@ def _is_place(group: str, revision: object) -> bool:
     """,
 )
 @click.argument("key", required=False)
-@click.option("--prefix", metavar="PREFIX", help="All keys that begin with this.")
+@click.option("--prefix", metavar="PREFIX", help="Watch all keys with this prefix.")
 @click.option(
     "--from",
     "first",
     type=Place(),
     metavar="REVISION",
-    help="Begin with this revision; with several partitions also JSON, one for each. [now]",
+    help="Start at this revision, or at a JSON object with one revision per partition. [now]",
 )
-@click.option("--previous", is_flag=True, help="Show the value before the change as well.")
-@click.option("--limit", type=Number(1), metavar="N", help="End after so many changes.")
-@click.option("--exec", "command", metavar="COMMAND", help="Run this for each change.")
+@click.option("--previous", is_flag=True, help="Also print the previous value.")
+@click.option("--limit", type=Number(1), metavar="N", help="Exit after N changes.")
+@click.option("--exec", "command", metavar="COMMAND", help="Run COMMAND for each change.")
 def watch(
     key: str | None,
     prefix: str | None,
@@ -88,15 +86,15 @@ def watch(
     limit: int | None,
     command: str | None,
 ) -> None:
-    """Print every change of KEY, of a range, or of all keys.
+    """Print every change of KEY, a prefix, or all keys.
 
-    One line each: revision, put or delete, key, value, with tabs between them and escapes as in
-    'kvorum scan'. Goes on until Ctrl-C, whatever node dies.
+    Prints one tab-separated line per change: revision, put or delete, key and value, escaped as in
+    'kvorum scan'. Runs until Ctrl-C and survives node failures.
 
-    A COMMAND is run by the shell. It finds the value on its standard input, or with --output json
-    the whole event, and in its environment KVORUM_EVENT_KIND, KVORUM_EVENT_KEY and
-    KVORUM_EVENT_REVISION, and the cluster in KVORUM_ENDPOINTS. The first one that fails ends the
-    watch, with its exit code.
+    With --exec, the shell runs COMMAND for each change, one at a time. COMMAND reads the value (or,
+    with --output json, the whole event) from standard input. Its environment has KVORUM_EVENT_KIND,
+    KVORUM_EVENT_KEY, KVORUM_EVENT_REVISION and KVORUM_ENDPOINTS. If COMMAND fails, the watch exits
+    with the same code.
     """
     if key is not None and prefix is not None:
         raise click.UsageError("give either KEY or --prefix")
@@ -114,7 +112,7 @@ def watch(
             watch = client.watch(name, prefix=stem, from_revision=first or 0, previous=previous)
             async for event in watch:
                 if running is not None:
-                    await where.look(client)
+                    await where.refresh(client)
                     await run_for(event, running, watch.places, where.variables, previous=previous)
                 else:
                     write_line(event_line(event, previous=previous))
@@ -127,14 +125,14 @@ def watch(
 
 
 def event_line(event: Event, *, previous: bool) -> str:
-    """An event on one line, for people or for programs."""
+    """Format an event as one line of text or JSON."""
     if settings().json:
         return json.dumps(json_event(event, previous=previous), ensure_ascii=False)
     return text_event(event, previous=previous)
 
 
 def text_event(event: Event, *, previous: bool) -> str:
-    """An event as cells with tabs between them; empty ones at the end are left out."""
+    """Format an event as tab-separated fields, omitting trailing empty ones."""
     cells = [str(event.revision), event.kind, escape(event.key), escape(event.value)]
     if previous and event.previous is not None:
         cells.append(escape(event.previous.value))
@@ -142,7 +140,7 @@ def text_event(event: Event, *, previous: bool) -> str:
 
 
 def json_event(event: Event, *, previous: bool) -> dict[str, object]:
-    """An event as a JSON object: the item as it is now, or only the key that was deleted."""
+    """Return the JSON form of an event: the new item, or only the key after a delete."""
     fields: dict[str, object] = {"kind": event.kind, "revision": event.revision}
     fields |= json_field("key", event.key) if event.item is None else json_item(event.item)
     if previous:
@@ -158,8 +156,9 @@ async def run_for(
     *,
     previous: bool,
 ) -> None:
-    """Runs a command for an event, to its end. Raises Stop when it fails, which says where the
-    watch was. ``cluster`` are the variables by which the command finds that.
+    """Run `command` for one event. If it fails, raise Stop with the position to resume from.
+
+    `cluster` contains the environment variables that locate the cluster.
     """
     variables = {
         "KVORUM_EVENT_KIND": event.kind,
@@ -167,26 +166,26 @@ async def run_for(
         "KVORUM_EVENT_REVISION": str(event.revision),
         **cluster,
     }
-    heard = event_line(event, previous=previous).encode() if settings().json else event.value
-    code = await command.run(heard, variables)
+    stdin_data = event_line(event, previous=previous).encode() if settings().json else event.value
+    code = await command.run(stdin_data, variables)
     if code:
         code = code if code > 0 else DIED_BY_SIGNAL - code
         place = str(event.revision) if len(places) == 1 else f"'{json.dumps(places)}'"
         raise Stop(
             code,
-            f"the command failed with exit code {code} at revision {event.revision}; "
-            f"--from {place} goes on there",
+            f"the command failed with exit code {code} at revision {event.revision}; resume with "
+            f"--from {place}",
         )
 
 
 def variable(key: bytes) -> str:
-    """A key as it is; one with a zero byte, which no variable can hold, in its escaped form."""
+    """Return a key as an environment value, escaped only if it contains a NUL byte."""
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 
 @contextmanager
 def ending_with_reader() -> Iterator[None]:
-    """Ends its body with OutputClosed when whoever reads our output through a pipe goes away."""
+    """Abort the block with OutputClosed when the reader of the output pipe exits."""
     import asyncio
 
     loop, body = asyncio.get_running_loop(), asyncio.current_task()
@@ -200,7 +199,7 @@ def ending_with_reader() -> Iterator[None]:
         body.cancel()
 
     if stat.S_ISFIFO(os.fstat(STANDARD_OUTPUT).st_mode):
-        loop.add_reader(STANDARD_OUTPUT, leave)  # nobody writes to us there: it can only break
+        loop.add_reader(STANDARD_OUTPUT, leave)  # a write end is readable only when broken
     try:
         yield
     except asyncio.CancelledError:

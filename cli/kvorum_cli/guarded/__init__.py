@@ -1,1 +1,1 @@
-"""Running a command while something is held, and ending it before that can be somebody else's."""
+"""Child process supervision for ``lock``, ``elect``, ``queue pop`` and ``watch --exec``."""

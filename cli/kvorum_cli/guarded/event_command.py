@@ -1,8 +1,9 @@
-"""The command of a watch: the shell runs it for each change, one after the other.
+"""Run the command of ``watch --exec`` through the shell, once per change.
 
-Whoever is told to end while it runs passes that on, and ends the same way when the command has
-ended with all that it started. What does not want to end is killed after a while, also when the
-shell above it has gone: the command carries a mark, as in ``watchdog``.
+A termination signal is forwarded to the running command. When the command and its descendants have
+exited, this process terminates with the same signal. Processes that ignore the signal are killed
+after a grace period. An environment marker (see ``watchdog``) identifies them even after their
+shell has exited.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from kvorum_cli.guarded.watchdog import GRACE_SECONDS, MARK_VARIABLE, family_of,
 from kvorum_cli.signals import handling_signals
 
 END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
 class EventCommand:
-    """A command that is run again and again; signals are handled within its ``with``.
+    """A command that runs repeatedly. Signals are handled inside its ``with`` block.
 
-    They are handled between two runs as well: one that comes just as a command has ended is seen a
-    moment later, and would be lost if each run had its own handlers.
+    The handlers stay installed between runs. Otherwise a signal that arrives just as a command
+    exits would be lost.
     """
 
     def __init__(self, command: str) -> None:
@@ -51,30 +52,30 @@ class EventCommand:
     ) -> None:
         self._stack.close()
 
-    async def run(self, heard: bytes, variables: Mapping[str, str]) -> int:
-        """Runs it to its end, with something on its standard input; its exit code, or -N.
+    async def run(self, stdin_data: bytes, variables: Mapping[str, str]) -> int:
+        """Run the command with `stdin_data` as input. Return its exit code, or -N after signal N.
 
-        Who is cancelled meanwhile, because nobody reads our output any more, waits for that, too.
+        If the task is cancelled, still wait for the command to exit.
         """
-        await asyncio.sleep(0)  # who was told to end by now begins nothing
+        await asyncio.sleep(0)  # handle a pending signal before starting a command
         self._mark = new_mark()
         environment = {**os.environ, **variables, MARK_VARIABLE: self._mark}
         self._process = process = subprocess.Popen(
             ["sh", "-c", self._command], stdin=subprocess.PIPE, env=environment
         )
-        await self._wait_for(asyncio.to_thread(process.communicate, heard))
+        await self._wait_for(asyncio.to_thread(process.communicate, stdin_data))
         while self._received and self._processes():
-            await self._wait_for(asyncio.sleep(LOOK_SECONDS))
+            await self._wait_for(asyncio.sleep(POLL_SECONDS))
         self._process = None
         if self._received:
             self._end_by(self._received[0])
-            await asyncio.sleep(0)  # Ctrl-C cancels us here
+            await asyncio.sleep(0)  # Ctrl-C cancels the task here
         if self._is_cancelled:
             raise asyncio.CancelledError
         return process.returncode
 
     async def _wait_for(self, waiting: Coroutine[Any, Any, object]) -> None:
-        """Waits to the end, also when we are cancelled: the command runs, and needs its signals."""
+        """Await `waiting` and defer cancellation, so that signals still reach the command."""
         task = asyncio.create_task(waiting)
         while not task.done():
             try:
@@ -90,7 +91,7 @@ class EventCommand:
             self._pass_on(number)
 
     def _end_by(self, number: int) -> None:
-        """Has a signal do to us what it does to a program that does not handle it."""
+        """Restore the previous handlers and raise the signal in this process."""
         self._stack.close()
         signal.raise_signal(number)
 
@@ -99,14 +100,14 @@ class EventCommand:
             asyncio.get_running_loop().call_later(GRACE_SECONDS, self._send, signal.SIGKILL)
         self._received.append(number)
         with Terminal() as terminal:
-            # Ctrl-C reaches all that the terminal runs, and twice can mean more than once.
+            # The terminal already sent SIGINT to its foreground group. Do not send it twice.
             if number != signal.SIGINT or not terminal.has(os.getpgrp()):
                 self._send(number)
 
     def _send(self, number: int) -> None:
-        """Sends a signal to all that the command has started, which shares our process group.
+        """Send a signal to the command and its descendants, which share this process group.
 
-        They are stopped first: else one that is just starting another would leave it behind.
+        They are stopped first, so that a concurrent fork cannot escape the signal.
         """
         family: set[int] = set()
         while found := self._processes() - family:
@@ -116,7 +117,7 @@ class EventCommand:
         _send_to(family, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
-        """The processes that are left of the command."""
+        """Return the PIDs of the command's remaining processes."""
         process = self._process
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []

@@ -1,13 +1,11 @@
-"""Running a command for as long as something is held: a lock, a leadership or a job.
+"""Run a command only while a lock, leadership or job is held.
 
-The command does not run unheld. The holder knows for how long it holds for certain, even if the
-cluster is out of reach. When nearly all of that time is gone the command is told to end, and it is
-killed a moment before the cluster can let somebody else in. It has a process group of its own, and
-all of it ends with the command.
+The holder knows how long its lease is guaranteed to last, even if the cluster is unreachable.
+Shortly before that time, the command gets SIGTERM, and it gets SIGKILL just before another client
+could take over. The command runs in its own process group, which is terminated with it.
 
-Killing is left to a ``watchdog``, which does it also when this process was killed. To whoever
-started it ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, signals and exit
-code.
+A ``watchdog`` process sends these signals, so they are sent even if this process is killed. To its
+caller, ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, signals and exit code.
 """
 
 from __future__ import annotations
@@ -34,51 +32,51 @@ PASSED_ON = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGUSR1,
     signal.SIGUSR2, signal.SIGWINCH,
 )  # fmt: skip
-"""Signals that are for the command, although we get them."""
+"""Signals that are forwarded to the command."""
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
-LOOK_SHARE, LOOK_SECONDS_MAX = 0.1, 1.0
-"""The part of a ttl after which the watchdog is told again until when the command may run."""
+POLL_SHARE, POLL_SECONDS_MAX = 0.1, 1.0
+"""The interval between deadline updates to the watchdog, as a fraction of the TTL."""
 GRACE_SHARE = 0.25
-"""The part of a ttl, at most, that is left when a command is told to end."""
+"""The maximum fraction of the TTL that remains when the command gets SIGTERM."""
 SPARE_SHARE, SPARE_SECONDS_MAX = 0.05, 1.0
-"""The part of a ttl by which it is killed too early: a kill takes a moment."""
+"""The fraction of the TTL by which SIGKILL precedes expiry, because a kill takes time."""
 DRIFT_SHARE = 0.001
-"""The part of a ttl by which both come earlier still: the clock of the cluster may be faster."""
+"""An extra margin for both signals, as a fraction of the TTL, to allow for clock drift."""
 
 
 class Schedule(NamedTuple):
-    """When a command gets SIGTERM and SIGKILL, in seconds that are left of what it needs."""
+    """When the command gets SIGTERM and SIGKILL, in seconds remaining on the lease."""
 
-    tell_at: float
+    terminate_at: float
     kill_at: float
-    look_every: float
+    poll_interval: float
 
     @classmethod
     def of(cls, ttl: float) -> Self:
-        """For what is held for ``ttl`` seconds without being renewed."""
+        """Return the schedule for a lease of `ttl` seconds."""
         drift = DRIFT_SHARE * ttl
         return cls(
-            tell_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
+            terminate_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
             kill_at=min(SPARE_SHARE * ttl, SPARE_SECONDS_MAX) + drift,
-            look_every=min(LOOK_SHARE * ttl, LOOK_SECONDS_MAX),
+            poll_interval=min(POLL_SHARE * ttl, POLL_SECONDS_MAX),
         )
 
     def pause(self, remaining: float) -> float:
-        """Seconds until the next look at what remains; 0: it is time for SIGTERM."""
-        return max(0.0, min(self.look_every, remaining - self.tell_at))
+        """Return the seconds until the next check, or 0 if it is time for SIGTERM."""
+        return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
 
 class Held(Protocol):
-    """A lock or a leadership, as the SDK has it."""
+    """The interface of an SDK lock, leadership or job."""
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when it is gone."""
+        """An event that is set when the resource is lost."""
 
     @property
     def remaining(self) -> float:
-        """For how many seconds it is held for certain."""
+        """The number of seconds for which the resource is guaranteed to be held."""
 
 
 H = TypeVar("H", bound=Held)
@@ -94,29 +92,32 @@ async def run_while_held(
     stdin: BinaryIO | None = None,
     must_succeed: bool = False,
 ) -> int:
-    """Takes what the command needs, runs it, and gives that back; the exit code.
+    """Acquire a resource, run `command`, release the resource and return the exit code.
 
-    ``name`` says what is held, in messages; ``ttl`` is how many seconds it is held without being
-    renewed; ``variables`` are added to the environment; ``stdin`` is a file to read instead of our
-    own standard input. Raises Stop when there is no such program, when the command had to be
-    stopped because what it needs was lost, and with ``must_succeed`` when it failed.
+    `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
+    additional environment variables. `stdin` replaces the inherited standard input.
+
+    Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
+    `must_succeed` is set.
     """
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
     received: list[int] = []
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # who ignores it never learns of a child's end
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, child exits cannot be observed
 
     def give_up(number: int) -> None:
         received.append(number)
         waiting.cancel()
 
-    # Whoever is told to end while it waits leaves the line, for the sake of those behind it.
+    # On termination, leave the wait queue so that later waiters are not blocked.
     with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up):
         try:
             async with HeldCommand(command, name, ttl, stdin) as running, taking as held:
                 code = await running.run(held, variables(held))
                 if code and must_succeed:
-                    raise Stop(code, f"the command failed with exit code {code}: {name} is free")
+                    raise Stop(
+                        code, f"the command failed with exit code {code}: {name} was released"
+                    )
                 return code
         except asyncio.CancelledError:
             if not received:
@@ -125,7 +126,7 @@ async def run_while_held(
 
 
 class HeldCommand:
-    """A command that runs while something is held; nothing of it outlives the ``async with``."""
+    """A command that runs while a resource is held. No process outlives the ``async with``."""
 
     def __init__(
         self, command: Sequence[str], name: str, ttl: float, stdin: BinaryIO | None
@@ -138,7 +139,7 @@ class HeldCommand:
         path = find_program(command[0])
         self._mark = watchdog.new_mark()
         read_end, write_end = os.pipe()
-        self._variables = open(write_end, "wb")  # noqa: SIM115 - closed when all is written
+        self._variables = open(write_end, "wb")  # noqa: SIM115 - closed after the write
         self._process = subprocess.Popen(
             [*BARE_PYTHON, launcher.__file__, str(read_end), path, *command],
             stdin=stdin,
@@ -152,13 +153,13 @@ class HeldCommand:
         self._stack = ExitStack()
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
-        """In a session of its own, where nobody ends it by accident together with us."""
+        """Start the watchdog in its own session, so that signals to this group do not reach it."""
         command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._mark]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
     async def __aenter__(self) -> Self:
         self._stack.enter_context(self._terminal)
-        self._stack.enter_context(handling_signals([signal.SIGCHLD], lambda _: self._look()))
+        self._stack.enter_context(handling_signals([signal.SIGCHLD], lambda _: self._check_child()))
         return self
 
     async def __aexit__(
@@ -171,11 +172,11 @@ class HeldCommand:
             await self._end()
 
     async def run(self, held: Held, variables: Mapping[str, str]) -> int:
-        """Runs the command to its end; its exit code. Raises Stop when it had to be stopped."""
+        """Run the command and return its exit code. Raise Stop if the resource was lost."""
         with handling_signals(PASSED_ON, lambda number: watchdog.send(self._group, number)):
             self._allow(held.remaining)
             self._terminal.lend_all(self._group)
-            with suppress(BrokenPipeError), self._variables:  # somebody may have killed it
+            with suppress(BrokenPipeError), self._variables:  # the launcher may have been killed
                 self._variables.write(json.dumps(dict(variables)).encode())
             losing = asyncio.create_task(self._until_lost(held))
             try:
@@ -189,11 +190,11 @@ class HeldCommand:
             if not is_lost:
                 if not self._was_killed_overdue():
                     return self._ended.result()
-                write_note(f"{self._name} was lost while this process stood still")
+                write_note(f"{self._name} was lost while this process was paused")
             raise Stop(Exit.LOST)
 
     async def _until_lost(self, held: Held) -> str:
-        """Lets the command run for as long as it may; what has happened then."""
+        """Extend the command's deadline while the resource is held, then return why it ended."""
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)
             with suppress(TimeoutError):
@@ -203,23 +204,23 @@ class HeldCommand:
         return "was lost" if held.lost.is_set() else "could not be renewed"
 
     def _allow(self, seconds: float) -> None:
-        """Tells the watchdog for how long the command may run."""
+        """Send the watchdog a new deadline, given the `seconds` remaining on the lease."""
         until = watchdog.now() + seconds - self._schedule.kill_at
         assert self._watchdog.stdin is not None, "it was started with a pipe"
         try:
             os.write(self._watchdog.stdin.fileno(), watchdog.DEADLINE.pack(until))
-        except BrokenPipeError:  # somebody has killed it
+        except BrokenPipeError:  # the watchdog was killed
             self._watchdog.communicate()
             self._watchdog = self._start_watchdog()
             self._allow(seconds)
 
     def _was_killed_overdue(self) -> bool:
-        """Whether the watchdog has ended the command because we gave it no more time."""
+        """Return whether the watchdog killed the command because its deadline passed."""
         killed = self._process.returncode == -signal.SIGKILL
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
-    def _look(self) -> None:
-        """Looks what has become of the command; called after every change of a child."""
+    def _check_child(self) -> None:
+        """Handle SIGCHLD: check whether the command has stopped or exited."""
         while not self._ended.done():
             group, status = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)
             if not group:
@@ -233,22 +234,24 @@ class HeldCommand:
             self._terminal.take_back(group)
 
     async def _end(self) -> None:
-        """Returns when the command, and what is left of its group, has ended; idempotent."""
+        """Terminate the command and its process group, and wait for them. Idempotent."""
         self._variables.close()
         await asyncio.to_thread(self._watchdog.communicate)
-        if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # somebody has killed it
+        if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
             watchdog.end(self._group, self._mark, until=0.0)
         await self._ended
 
 
 def find_program(name: str) -> str:
-    """The path of a program. Raises Stop when there is none, before anybody waits for a lock."""
+    """Return the path of a program. Raise Stop if there is none, before waiting for a lock."""
     path = shutil.which(name)
     if path is not None:
         return path
     if os.path.dirname(name) and os.path.exists(name):
         if os.path.isdir(name):
             raise Stop(Exit.CANNOT_RUN, f"cannot run {name}: it is a directory")
-        raise Stop(Exit.CANNOT_RUN, f"cannot run {name}: it is no program; 'chmod +x' makes it one")
-    hint = f"; for the syntax of a shell: sh -c {as_typed(name)}" if " " in name else ""
+        raise Stop(
+            Exit.CANNOT_RUN, f"cannot run {name}: it is not executable; run 'chmod +x' on it"
+        )
+    hint = f"; to use shell syntax, run sh -c {as_typed(name)}" if " " in name else ""
     raise Stop(Exit.NO_PROGRAM, f"there is no program {name!r}{hint}")

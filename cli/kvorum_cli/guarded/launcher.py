@@ -1,11 +1,10 @@
-"""A process that becomes a command as soon as it may.
+"""A placeholder process that execs the command once the lock is acquired.
 
-``kvorum lock`` starts the process for its command before it has the lock, and only then the
-watchdog that watches over it: so there is no moment at which the command runs and nobody would end
-it. The process waits here for the variables that the command gets. If the pipe closes without them,
-there will be no lock, or nobody who could hold it, and it ends without having done anything.
+``kvorum lock`` starts this process and then its watchdog before it acquires the lock, so the
+command never runs unsupervised. The launcher waits for the command's environment variables on a
+pipe. If the pipe closes without them, it exits without running the command.
 
-Run as a script, by a bare interpreter: ``launcher DESCRIPTOR PATH COMMAND...``.
+Run as a script by an isolated interpreter: ``launcher DESCRIPTOR PATH COMMAND...``.
 """
 
 import errno
@@ -18,22 +17,22 @@ CANNOT_RUN = 126
 
 
 def wait(pipe: int) -> dict[str, str] | None:
-    """The variables for the command; None when it shall not run."""
+    """Read the command's environment variables, or return None if it must not run."""
     with open(pipe, "rb") as file:
         text = file.read()
     return json.loads(text) if text else None
 
 
 def become(path: str, command: list[str]) -> None:
-    """Replaces this process by a program. Raises OSError when it cannot be run."""
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them; programs rely on them
+    """Replace this process with a program. Raise OSError if it cannot be run."""
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # undo Python's SIG_IGN for the program
         signal.signal(number, signal.SIG_DFL)
     try:
         os.execv(path, command)
     except OSError as error:
         if error.errno != errno.ENOEXEC:
             raise
-        os.execv("/bin/sh", ["sh", path, *command[1:]])  # a script that names no interpreter
+        os.execv("/bin/sh", ["sh", path, *command[1:]])  # a script without a shebang line
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""The terminal, lent to a command that runs in a process group of its own.
+"""Job control for a command that runs in its own process group.
 
-Only one process group at a time may read from a terminal and gets its Ctrl-C and Ctrl-Z. ``kvorum
-lock`` puts its command in another group, to be able to end all of it, so it does what a shell does:
-lend the terminal, take it back, and stop when the command does. In a pipeline others may need the
-terminal, so the command gets it when it asks: the kernel stops whoever touches a terminal that it
-has not, with SIGTTIN or SIGTTOU.
+Only the foreground process group can read from a terminal and receives Ctrl-C and Ctrl-Z. ``kvorum
+lock`` runs its command in a separate group, so it acts like a shell: it moves the command to the
+foreground, reclaims the terminal, and suspends itself when the command is suspended. In a pipeline,
+other processes may need the terminal, so the command gets it only on demand, after SIGTTIN or
+SIGTTOU.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ WANTS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
 
 
 class Terminal:
-    """The terminal of this process, and which process group has it."""
+    """The controlling terminal of this process."""
 
     def __init__(self) -> None:
         try:
             self._file: int | None = os.open(os.ctermid(), os.O_RDWR | os.O_NOCTTY)
-        except OSError:  # there is none
+        except OSError:  # no controlling terminal
             self._file = None
 
     def __enter__(self) -> Self:
@@ -45,39 +45,38 @@ class Terminal:
             self._file = None
 
     def has(self, group: int) -> bool:
-        """Whether the terminal is there and this group has it."""
+        """Return whether `group` is the terminal's foreground process group."""
         try:
             return self._file is not None and os.tcgetpgrp(self._file) == group
-        except OSError:  # somebody has closed its window
+        except OSError:  # the terminal was closed
             return False
 
     def lend_all(self, group: int) -> None:
-        """Lends it to a command at once if all its streams are the terminal."""
+        """Move `group` to the foreground if all standard streams are terminals."""
         if all(map(os.isatty, STANDARD_STREAMS)):
             self.lend(group)
 
     def lend(self, group: int) -> bool:
-        """Lends it to a group, if it is ours; whether it was."""
+        """Move `group` to the foreground if this process is there. Return whether it was moved."""
         return self._give(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
-        """Takes it back from a group, if that has it; whether it had."""
+        """Reclaim the terminal if `group` is in the foreground. Return whether it was."""
         return self._give(group, os.getpgrp())
 
     def _give(self, owner: int, group: int) -> bool:
         if self._file is None or not self.has(owner):
             return False
-        with _unstoppable(), suppress(OSError):  # the same, just now
+        with _unstoppable(), suppress(OSError):  # the terminal may have just been closed
             os.tcsetpgrp(self._file, group)
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Does what a stopped command asks for, and returns when it may go on.
+        """Handle a command that was stopped by signal `number`.
 
-        Either it gets the terminal that it wanted, or we are suspended as well, after a note for
-        people, with all that the shell has started together with us: it cannot know that our
-        command stands still. Without a shell that could wake us, a command that somebody has
-        stopped stays so.
+        If the command needs the terminal, move it to the foreground and resume it. Otherwise print
+        `note` and suspend this process group too, so that the shell sees the job as stopped. If
+        there is no shell to resume this process, the command stays stopped.
         """
         if number in WANTS_TERMINAL and (self.lend(group) or self.has(group)):
             os.killpg(group, signal.SIGCONT)
@@ -87,7 +86,7 @@ class Terminal:
             return
         write_note(note)
         before = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-        os.killpg(0, signal.SIGTSTP)  # until the shell has us continue
+        os.killpg(0, signal.SIGTSTP)  # blocks until the shell resumes this job
         signal.signal(signal.SIGTSTP, before)
         if had_terminal or number in WANTS_TERMINAL:
             self.lend(group)
@@ -96,7 +95,7 @@ class Terminal:
 
 @contextmanager
 def _unstoppable() -> Iterator[None]:
-    """Who gives away a terminal that it has not is stopped, unless it says that it knows."""
+    """Block SIGTTOU, which would stop a background process that calls tcsetpgrp."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
         yield

@@ -1,12 +1,12 @@
-"""A small process that ends a command when nobody renews its time any more.
+"""A small process that kills a command when its deadline is no longer extended.
 
-``kvorum lock`` could be killed itself, or stand still, while its command goes on and somebody else
-gets the lock. So it starts a watchdog beside the command and tells it again and again until when
-the command may run. When the pipe closes the command gets SIGTERM, and SIGKILL after GRACE_SECONDS
-or when its time is over; when the time is over, SIGKILL.
+``kvorum lock`` could be killed or paused while its command continues and another client acquires
+the lock. It therefore starts a watchdog and sends it deadlines through a pipe. If the pipe closes,
+the command gets SIGTERM, and SIGKILL after GRACE_SECONDS or at the deadline. If the deadline
+passes, the command gets SIGKILL and the watchdog exits with OVERDUE.
 
-Run as a script, ``watchdog GROUP MARK``, by a bare interpreter, to start quickly and to weigh
-little: hence it imports next to nothing. Its exit code is OVERDUE when the time was over.
+Run as a script by an isolated interpreter: ``watchdog GROUP MARK``. It imports very little, to
+start quickly and use little memory.
 """
 
 import math
@@ -19,29 +19,31 @@ import time
 from collections.abc import Iterable, Iterator
 
 GRACE_SECONDS = 5.0
-"""How long a command may take to end after SIGTERM, if there is so much time."""
-LOOK_SECONDS, WAIT_SECONDS_MAX = 0.01, 0.5
+"""The time between SIGTERM and SIGKILL, if the deadline allows it."""
+POLL_SECONDS, WAIT_SECONDS_MAX = 0.01, 0.5
 OVERDUE = 3
 DEADLINE = struct.Struct("d")
-"""What the pipe brings: until when the command may run, by the clock of :func:`now`."""
+"""The message on the pipe: a deadline on the clock of :func:`now`."""
 DEADLINES_MAX = 512
 MARK_VARIABLE = "_KVORUM_COMMAND"
-"""Set for the command, which hands it on: the kernel forgets whose children a process has left
-behind. Not ``KVORUM_...``: nodes look at all of these."""
+"""An inherited environment variable that identifies the command's descendants, even orphans.
+
+It does not start with ``KVORUM_``, because nodes validate all such variables.
+"""
 
 
 def now() -> float:
-    """Seconds of a clock that goes on while the machine is suspended (``kvorum_proto.clock``)."""
+    """Return seconds on a clock that includes system suspend, like ``kvorum_proto.clock``."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def new_mark() -> str:
-    """A mark for one command; it begins with our session, which the command has, too."""
+    """Return a unique marker for one command, prefixed with the session ID that it inherits."""
     return f"{os.getsid(0)}:{os.urandom(8).hex()}"
 
 
 def guard(group: int, mark: str, pipe: int) -> int:
-    """Lets a process group run for as long as the deadlines from a pipe allow; the exit code."""
+    """Enforce the deadlines from `pipe` on a process group, and return the exit code."""
     until = math.inf
     while read := _next(pipe, until):
         (until,) = DEADLINE.unpack(read[-DEADLINE.size :])
@@ -51,10 +53,10 @@ def guard(group: int, mark: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """The next deadlines; nothing when the time is over or the pipe was closed."""
+    """Read the next deadlines. Return b"" if `until` has passed or the pipe was closed."""
     while True:
         left = max(0.0, until - now())
-        # A wait does not count the time for which the machine is suspended, so it is short.
+        # Keep each wait short, because select does not count time spent in system suspend.
         timeout = None if left == math.inf else min(left, WAIT_SECONDS_MAX)
         if select.select([pipe], [], [], timeout)[0]:
             return os.read(pipe, DEADLINES_MAX * DEADLINE.size)
@@ -63,31 +65,32 @@ def _next(pipe: int, until: float) -> bytes:
 
 
 def end(leader: int, mark: str, until: float) -> None:
-    """Ends a process group and those below it: by request while there is time, then by force."""
+    """Terminate a process group and its descendants: SIGTERM if time remains, then SIGKILL."""
     deadline = min(until, now() + GRACE_SECONDS)
     groups = groups_below(leader, mark)
     if now() < deadline:
         for group in groups:
             send(group, signal.SIGTERM)
-            send(group, signal.SIGCONT)  # who is suspended could not hear it
+            send(group, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
         while any(send(group, 0) for group in groups) and now() < deadline:
-            select.select([], [], [], LOOK_SECONDS)
+            select.select([], [], [], POLL_SECONDS)
     for group in groups | groups_below(leader, mark):
         send(group, signal.SIGKILL)
 
 
 def groups_below(leader: int, mark: str = "") -> set[int]:
-    """The process groups of a process, its descendants, and those with its mark.
+    """Return the process groups of `leader`, its descendants and the processes with `mark`.
 
-    Jobs of an interactive shell have groups of their own, and so has what runs under ``timeout``. A
-    daemon, which has left for a session of its own, is not reached, nor what runs as another user.
+    Jobs of an interactive shell and commands under ``timeout`` have their own groups. Daemons that
+    started a new session and processes of other users cannot be reached.
     """
     return {leader, *family_of([leader], mark).values()}
 
 
 def family_of(ancestors: Iterable[int], mark: str = "") -> dict[int, int]:
-    """Some processes, those with a mark, and their descendants, each with its process group; that
-    of an ancestor is its own.
+    """Map the PIDs of `ancestors`, marked processes and their descendants to process groups.
+
+    Each ancestor is assumed to lead its own group.
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}
@@ -100,34 +103,34 @@ def family_of(ancestors: Iterable[int], mark: str = "") -> dict[int, int]:
 
 
 def _processes() -> Iterator[tuple[int, int, int, int]]:
-    """(process, parent, group, session) of all that run; none where there is no /proc."""
+    """Yield (PID, parent, group, session) for every process; nothing without /proc."""
     for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
         if name.isdigit():
             try:
                 with open(f"/proc/{name}/stat", "rb") as file:
                     _state, *numbers = file.read().rpartition(b")")[2].split()[:4]
-            except OSError:  # it has ended
+            except OSError:  # the process has exited
                 continue
             parent, group, session = map(int, numbers)
             yield int(name), parent, group, session
 
 
 def _has(process: int, mark: str) -> bool:
-    """Whether a process runs with this mark; who has ended and waits for burial has none."""
+    """Return whether the process has `mark` in its environment. Zombies do not."""
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
             return f"{MARK_VARIABLE}={mark}".encode() in file.read().split(b"\0")
-    except OSError:  # it has ended, or runs as another user
+    except OSError:  # the process has exited or belongs to another user
         return False
 
 
 def send(group: int, number: int) -> bool:
-    """Sends a signal to a group; whether anybody is left in it."""
+    """Send a signal to a process group, and return whether the group still exists."""
     try:
         os.killpg(group, number)
     except ProcessLookupError:
         return False
-    except PermissionError:  # it runs as another user, and is there
+    except PermissionError:  # the group exists but belongs to another user
         return True
     return True
 

@@ -1,8 +1,8 @@
-"""Where the cluster is, for a client that comes after ours: that of a command, or our next one.
+"""Track the cluster's endpoints for a later client: a child command's, or the next one here.
 
-The endpoints that were typed come first and stay as they are, for they may be names, or the only
-way to the cluster. After them come the members that hold partitions, for the typed machines may
-have been replaced. Our client knows these without asking anybody.
+The configured endpoints come first, unchanged, because they may be DNS names or the only route to
+the cluster. The members that hold partitions follow, in case the configured machines were replaced.
+The current client already knows them, so no request is needed.
 """
 
 from __future__ import annotations
@@ -25,31 +25,31 @@ T = TypeVar("T")
 
 
 class Whereabouts:
-    """The endpoints of the settings, and the members that were learned last."""
+    """The configured endpoints and the most recently discovered members."""
 
     def __init__(self, chosen: Settings) -> None:
         self._chosen = chosen
         self._typed = [one.strip() for one in chosen.endpoints_or_default.split(",")]
         self._is_direct = any("://" in one for one in self._typed)
-        """Nodes are reached at their own addresses: by DNS, or one of these was typed."""
+        """Whether nodes are reached directly: through DNS, or at a member's own address."""
         self.learned: list[str] = []
-        """The members that were not typed."""
+        """The members that are not among the configured endpoints."""
 
     @property
     def endpoints(self) -> str:
-        """What was typed, then what was learned."""
+        """The configured endpoints, followed by the discovered ones."""
         return ",".join([self._chosen.endpoints_or_default, *self.learned])
 
     @property
     def variables(self) -> dict[str, str]:
-        """How a command reaches the same cluster, and the same keys."""
+        """The environment variables that give a command the same cluster and namespace."""
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Takes these for the members.
+        """Record `addresses` as the current members.
 
-        Behind a proxy or a forwarded port, a loopback address is one of another machine. It is left
-        out: here it may lead to another cluster, which a new client would take for the right one.
+        Behind a proxy or a forwarded port, loopback addresses are omitted: they refer to another
+        machine, and locally they could lead to a different cluster.
         """
         members = dict.fromkeys(addresses)
         self._is_direct |= not set(map(_plain, self._typed)).isdisjoint(map(_plain, members))
@@ -59,36 +59,36 @@ class Whereabouts:
             if one not in self._typed and (self._is_direct or not _is_loopback(one))
         ]
 
-    async def look(self, client: AsyncClient) -> None:
-        """Learns what a client knows; at once, if it has ever reached a node."""
+    async def refresh(self, client: AsyncClient) -> None:
+        """Record the members that `client` knows. Does not block once it has reached a node."""
         self.learn(one for part in await client.partitions() for one in part.replicas)
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Looks when the client reaches its first node, and at the end; never waits for that."""
+        """Refresh the members when the client first connects and on exit, without blocking."""
         has_reached = False
 
-        async def first_look() -> None:
+        async def first_refresh() -> None:
             nonlocal has_reached
-            with suppress(KvorumError):  # the body meets the same, and tells of it
-                await self.look(client)
+            with suppress(KvorumError):  # the block gets the same error and reports it
+                await self.refresh(client)
                 has_reached = True
 
-        looking = asyncio.create_task(first_look())
+        refreshing = asyncio.create_task(first_refresh())
         try:
             yield
         finally:
-            looking.cancel()
+            refreshing.cancel()
             if has_reached:
-                await self.look(client)
+                await self.refresh(client)
 
     @asynccontextmanager
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Takes what a command needs, and looks when the wait for that is over."""
+        """Enter `taking`, and refresh the members once the resource is acquired."""
         async with self.following(client), taking as held:
-            await self.look(client)
+            await self.refresh(client)
             yield held
 
 

@@ -1,1 +1,1 @@
-"""A cluster of processes on this machine: its directory, its nodes, and who watches them."""
+"""A local cluster of node processes: its directory, certificates and supervisor."""

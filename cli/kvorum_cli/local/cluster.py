@@ -1,13 +1,13 @@
-"""A cluster of node processes on this machine: what ``kvorum up`` starts and ``kvorum down`` ends.
+"""The directory and node processes of a local cluster (``kvorum up`` and ``kvorum down``).
 
-    kvorum-data/cluster.json    which nodes there are, and their addresses
-    kvorum-data/n1/             the data directory of a node; only the node touches it
-    kvorum-data/n1.log, n1.pid  what the node prints; its process id, until it is stopped
-    kvorum-data/certificates/   with TLS: its CA, and what that has signed
-    kvorum-data/client.env      with TLS: the variables for a shell
+    kvorum-data/cluster.json    the nodes and their addresses
+    kvorum-data/n1/             a node's data directory, accessed only by that node
+    kvorum-data/n1.log, n1.pid  the node's output, and its PID until it is stopped
+    kvorum-data/certificates/   with TLS: the CA and its certificates
+    kvorum-data/client.env      with TLS: environment variables for a shell
 
-Running nodes are found by their command lines, which name the data directory. The process ids in
-files are for people: they may be missing, or belong to somebody else by then.
+Running nodes are found by their command lines, which contain the data directory. The PID files are
+informational: they may be missing or stale.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ REPLICAS_DEFAULT = 3
 STOP_SECONDS = 6.0
 STOP_POLL_SECONDS = 0.05
 DNS_PORT_DISTANCE = 53
-"""The port on which a node answers DNS lies so far above its own: 7453 for 7400."""
+"""The offset of a node's DNS port from its main port: 7453 for 7400."""
 LOG_BYTES_MAX = 16 << 20
 LOG_TAIL_BYTES = 4096
 LOG_LINE_LENGTH_MAX = 300
@@ -58,7 +58,7 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """A node of the cluster. One that ``joined`` came when the cluster was there already."""
+    """A local node. `joined` is true if it was added after bootstrap."""
 
     name: str
     address: str
@@ -66,14 +66,14 @@ class LocalNode:
 
     @property
     def dns_address(self) -> str:
-        """Where it answers DNS, if it does."""
+        """The address on which the node serves DNS, if enabled."""
         host, _, port = self.address.rpartition(":")
         return f"{host}:{int(port) + DNS_PORT_DISTANCE}"
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """What a directory remembers of its cluster."""
+    """The contents of ``cluster.json``."""
 
     nodes: tuple[LocalNode, ...]
     partitions: int = 1
@@ -81,34 +81,32 @@ class Manifest:
     consensus: str = PROTOCOL_DEFAULT
     write_quorum: int = 0
     dns: bool = False
-    """Whether the nodes answer DNS. Once they do, they go on doing so."""
+    """Whether the nodes serve DNS. Once enabled, it stays enabled."""
     tls: bool = False
-    """Whether the nodes speak TLS, until the next ``up`` says otherwise."""
+    """Whether the nodes use TLS. A later ``up`` can change it."""
     lost: tuple[LocalNode, ...] = ()
-    """Nodes that the cluster was recovered without, and founders that were removed from it: their
-    data must never be started again.
-    """
+    """Nodes excluded by a recovery, and removed initial members. They must never be restarted."""
 
     @property
     def initial_cluster(self) -> str:
-        """The text that founds the cluster; at every start it names the same nodes."""
-        founders = (node for node in (*self.nodes, *self.lost) if not node.joined)
-        return ",".join(f"{node.name}={node.address}" for node in founders)
+        """The ``--initial-cluster`` value, which names the same nodes on every start."""
+        initial_members = (node for node in (*self.nodes, *self.lost) if not node.joined)
+        return ",".join(f"{node.name}={node.address}" for node in initial_members)
 
     @property
     def endpoints(self) -> str:
-        """Where clients find it."""
+        """The comma-separated node addresses."""
         return ",".join(node.address for node in self.nodes)
 
     def with_dns(self) -> Manifest:
-        """With nodes that answer DNS. Raises Stop."""
+        """Return a copy with DNS enabled. Raise Stop if a port is out of range."""
         last_port = max(int(node.dns_address.rpartition(":")[2]) for node in self.nodes)
         if last_port > PORT_MAX:
             raise Stop(Exit.USAGE, f"the ports for --dns go beyond port {PORT_MAX}")
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
-        """With so many nodes; new ones listen on the next ports. Raises Stop."""
+        """Return a copy with `nodes` nodes on the next ports. Raise Stop if out of range."""
         known = (*self.nodes, *self.lost)
         last = max(int(node.name.removeprefix("n")) for node in known)
         last_port = max(int(node.address.rpartition(":")[2]) for node in known)
@@ -124,7 +122,7 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """What the command line asks for; None = what is there, or the default."""
+    """The options of ``kvorum up``. None selects the existing or default value."""
 
     nodes: int | None = None
     base_port: int | None = None
@@ -136,21 +134,21 @@ class Wanted:
     tls: bool | None = None
 
     def manifest(self) -> Manifest:
-        """A new cluster as wanted. Raises Stop for what cannot be."""
+        """Return the manifest for a new cluster. Raise Stop if the options are invalid."""
         nodes = self.nodes or NODES_DEFAULT
         base_port = self.base_port or BASE_PORT_DEFAULT
         if base_port + nodes - 1 > PORT_MAX:
             raise Stop(Exit.USAGE, f"{nodes} nodes from port {base_port} go beyond port {PORT_MAX}")
         if self.replicas is not None and self.replicas > nodes:
             raise Stop(
-                Exit.USAGE, f"{nodes} nodes cannot hold {self.replicas} replicas of anything"
+                Exit.USAGE, f"{nodes} nodes cannot hold {self.replicas} replicas: lower --replicas"
             )
         replicas = self.replicas or min(REPLICAS_DEFAULT, nodes)
         protocol = self.consensus or PROTOCOL_DEFAULT
         write_quorum = self.write_quorum or 0
-        flaw = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
-        if flaw:
-            raise Stop(Exit.USAGE, flaw)
+        problem = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
+        if problem:
+            raise Stop(Exit.USAGE, problem)
         return Manifest(
             tuple(
                 LocalNode(f"n{number + 1}", f"{HOST}:{base_port + number}")
@@ -163,7 +161,7 @@ class Wanted:
         )
 
     def check(self, present: Manifest, directory: Path) -> None:
-        """Raises Stop when a cluster that exists is not what is wanted: it can only grow."""
+        """Raise Stop if the options conflict with the existing cluster."""
         if self.nodes is not None and self.nodes > len(present.nodes):
             raise Stop(
                 Exit.USAGE,
@@ -183,13 +181,13 @@ class Wanted:
             if wanted is not None and wanted != found:
                 raise Stop(
                     Exit.USAGE,
-                    f"the cluster in {directory} was made with {option} {found}, not {wanted}: "
-                    f"leave out {option}, or choose another --data",
+                    f"the cluster in {directory} was created with {option} {found}, not {wanted}: "
+                    f"omit {option}, or choose another --data",
                 )
 
 
 class LocalCluster:
-    """The cluster of one directory."""
+    """The local cluster in one directory."""
 
     def __init__(self, directory: Path, manifest: Manifest) -> None:
         assert manifest.nodes, "a cluster has nodes"
@@ -199,12 +197,12 @@ class LocalCluster:
 
     @property
     def data_option(self) -> str:
-        """What to add to ``kvorum up`` or ``kvorum down`` to mean this cluster."""
+        """The ``--data`` option that selects this cluster, or "" for the default directory."""
         return "" if self.directory == Path(DATA_DEFAULT) else f" --data {as_typed(self.directory)}"
 
     @classmethod
     def prepare(cls, directory: Path, wanted: Wanted) -> LocalCluster:
-        """The cluster of a directory, new or not, started by nobody yet. Raises Stop."""
+        """Return the new or existing cluster in `directory` without starting it, or raise Stop."""
         manifest = load_manifest(directory)
         if manifest is None or not cls(directory, manifest)._has_data():
             manifest = wanted.manifest()
@@ -224,7 +222,7 @@ class LocalCluster:
 
     @classmethod
     def find(cls, directory: Path) -> LocalCluster:
-        """The cluster that a directory remembers. Raises Stop when there is none."""
+        """Return the existing cluster in `directory`. Raise Stop if there is none."""
         manifest = load_manifest(directory)
         if manifest is None:
             raise Stop(Exit.NOT_FOUND, f"{directory} holds no cluster of 'kvorum up'")
@@ -234,13 +232,13 @@ class LocalCluster:
         if self.running():
             raise Stop(
                 Exit.REFUSED,
-                f"the cluster in {self.directory} runs, and all its nodes change together: "
-                f"'kvorum down{self.data_option}' stops it, then start it {how} TLS",
+                f"the cluster in {self.directory} is running, and TLS must change on all nodes "
+                f"together: stop it with 'kvorum down{self.data_option}', then start it {how} TLS",
             )
 
     @property
     def tls(self) -> TLS | Literal[False]:
-        """How its clients speak TLS, if they have to."""
+        """The TLS settings for clients, or False for plaintext."""
         if not self.manifest.tls:
             return False
         from kvorum import TLS
@@ -251,22 +249,23 @@ class LocalCluster:
 
     @property
     def client_file(self) -> Path:
-        """What a shell reads to become a client of a cluster that speaks TLS."""
+        """The file that a shell sources to connect to this cluster over TLS."""
         return self.directory.absolute() / "client.env"
 
     def record(self) -> None:
-        """Writes down which cluster the directory holds, for the first ``up``. Raises OSError."""
+        """Write the manifest for the first ``up``. Raise OSError on failure."""
         self._save()
 
     def running(self) -> list[LocalNode]:
-        """The nodes that live, whoever started them; reaps our own that do not."""
+        """Return the running nodes, including those started by other processes."""
         processes = self.processes()
         return [node for node in self.manifest.nodes if node.name in processes]
 
     def processes(self) -> dict[str, set[int]]:
-        """The process of each node that lives; two while one finds out that it comes too late.
+        """Return the PIDs of each running node, and reap exited children.
 
-        Our own children are known: a process that has just begun has no command line yet.
+        A node briefly has two PIDs after a duplicate start. Child processes are tracked directly,
+        because a new process may not have its command line yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
@@ -278,14 +277,15 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """There are so many nodes now; starts the newcomers that do not run. Raises Stop."""
+        """Grow to `nodes` nodes and start the `newcomers` that are not running, or raise Stop."""
         self.manifest = self.manifest.grown(nodes)
         running = {node.name for node in self.running()}
         self.start(node for node in newcomers if node.name not in running)
 
     def forget(self, node: LocalNode) -> None:
-        """A node was removed from the cluster. Its name is free if it had joined; the founders stay
-        in the text that founded the cluster.
+        """Drop a node that was removed from the cluster.
+
+        The name of a joined node can be reused. Initial members stay in ``--initial-cluster``.
         """
         self._set_aside(node, "removed")
         if not node.joined:
@@ -293,9 +293,9 @@ class LocalCluster:
         self._save()
 
     def leave_out_lost(self) -> list[str]:
-        """After a recovery: the nodes without which it was made do not start again; their names.
+        """Drop the nodes that a recovery excluded, and return their names.
 
-        Raises Stop while one of them runs.
+        Raise Stop if one of them is still running.
         """
         left_out = []
         running = self.running()
@@ -306,8 +306,8 @@ class LocalCluster:
                 if node in running:
                     raise Stop(
                         Exit.REFUSED,
-                        f"{node.name} runs on the data of a cluster that {survivor.name} was "
-                        f"recovered from: 'kvorum down{self.data_option}' stops it",
+                        f"{node.name} is running with data from before the recovery of "
+                        f"{survivor.name}: 'kvorum down{self.data_option}' stops it",
                     )
                 self._set_aside(node, "lost")
                 self.manifest = dataclasses.replace(self.manifest, lost=(*self.manifest.lost, node))
@@ -318,7 +318,7 @@ class LocalCluster:
         return left_out
 
     def _set_aside(self, node: LocalNode, why: str) -> None:
-        """A node is there no more, and its data of no use."""
+        """Rename the node's data directory and remove the node from the manifest."""
         data = self.directory / node.name
         number = 1
         while (aside := self.directory / f"{node.name}.{why}-{number}").exists():
@@ -330,16 +330,16 @@ class LocalCluster:
         self.manifest = dataclasses.replace(self.manifest, nodes=nodes)
 
     def has_left(self, name: str) -> bool:
-        """Whether a node that we have started ended by itself and in order: it was removed."""
+        """Return whether a child node exited with code 0, which means that it was removed."""
         pid = self.pid_of(name)
         return any(child.pid == pid and child.poll() == 0 for child in self._children)
 
     def refresh(self) -> None:
-        """Takes over what others have written: ``grow`` may have added nodes."""
+        """Reload the manifest, because ``grow`` may have added nodes."""
         self.manifest = load_manifest(self.directory) or self.manifest
 
     def start(self, nodes: Iterable[LocalNode]) -> None:
-        """Starts nodes and remembers their pids. Raises Stop when that cannot be."""
+        """Start `nodes` and write their PID files. Raise Stop on failure."""
         chosen = list(nodes)
         require_server()
         for node in chosen:
@@ -356,7 +356,7 @@ class LocalCluster:
             raise _cannot_write(self.directory, error) from None
 
     def _certify(self) -> None:
-        """Makes the certificates that are missing, and tells shells where they are."""
+        """Issue missing certificates and write ``client.env``."""
         tls = self.tls
         if not tls:
             self.client_file.unlink(missing_ok=True)
@@ -374,7 +374,7 @@ class LocalCluster:
         _replace(self.client_file, "\n".join(lines))
 
     async def stop(self, nodes: Sequence[LocalNode] | None = None) -> list[str]:
-        """Ends these nodes, or all, if they run; the names of those that had to be killed."""
+        """Stop `nodes` (default: all), and return the names of those that had to be killed."""
         self.refresh()
         names = {node.name for node in (self.manifest.nodes if nodes is None else nodes)}
 
@@ -393,18 +393,18 @@ class LocalCluster:
         return [node.name for node in self.manifest.nodes if node.name in left]
 
     def log_of(self, name: str) -> Path:
-        """The file with everything that a node has printed."""
+        """Return the path of a node's log file."""
         return self.directory / f"{name}.log"
 
     def pid_of(self, name: str) -> int | None:
-        """The process that was started last for a node; None when it was stopped since."""
+        """Return the PID in the node's PID file, or None if there is none."""
         try:
             return int(self._pid_file(name).read_text(encoding="ascii"))
         except (OSError, ValueError):
             return None
 
-    def last_words(self, name: str) -> str:
-        """The last line that a node has printed, as far as a terminal should see it."""
+    def last_log_line(self, name: str) -> str:
+        """Return the node's last log line, truncated and without ANSI escapes."""
         try:
             with self.log_of(name).open("rb") as log:
                 log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
@@ -425,7 +425,7 @@ class LocalCluster:
             if log.stat().st_size > LOG_BYTES_MAX:
                 log.replace(log.with_suffix(".log.old"))
         environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
-        for name in ("KVORUM_ADVERTISE", *TLS_VARIABLES.values()):  # ours, and not the nodes'
+        for name in ("KVORUM_ADVERTISE", *TLS_VARIABLES.values()):  # not meant for the nodes
             environment.pop(name, None)
         with open(log, "ab", opener=private_opener) as output:
             child = subprocess.Popen(
@@ -440,7 +440,7 @@ class LocalCluster:
         _replace(self._pid_file(node.name), str(child.pid))
 
     def command_of(self, node: LocalNode) -> list[str]:
-        """How a node is started; ``-P``: modules in the working directory do not concern it."""
+        """Return a node's command line. ``-P`` keeps the working directory off ``sys.path``."""
         start = [sys.executable, "-P", "-m", "kvorum_server", "--name", node.name]
         start += self._mark_of(node)
         if self.manifest.dns:
@@ -464,12 +464,12 @@ class LocalCluster:
         ]
 
     def _mark_of(self, node: LocalNode) -> tuple[str, ...]:
-        """The part of a command line that no other process has."""
+        """Return the arguments that uniquely identify the node's process."""
         data = str((self.directory / node.name).absolute())
         return "--data", data, "--listen", node.address
 
     def _is_process_of(self, node: LocalNode, pid: int, line: str) -> bool:
-        """Whether a command line is that of a node here, by whatever name of the directory."""
+        """Return whether `line` is this node's command line, under any path to the directory."""
         start = f"{re.escape(sys.executable)}|\\S+"
         found = re.match(
             f"({start}) -P -m kvorum_server --name {re.escape(node.name)} "
@@ -479,7 +479,7 @@ class LocalCluster:
         )
         if found is None:
             return False
-        # A container may have a directory of that name, too, and means another one.
+        # Resolve the path in the process's root: in a container it may be another directory.
         root = f"/proc/{pid}/root"
         place = f"{root}{found[2]}" if os.access(f"{root}/", os.X_OK) else found[2]
         try:
@@ -488,7 +488,7 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Whether a node keeps data or is about to: before, a first attempt may be corrected."""
+        """Return whether any node has data or is running. Until then, options may change."""
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 
@@ -498,15 +498,15 @@ class LocalCluster:
 
 
 def load_manifest(directory: Path) -> Manifest | None:
-    """What a directory remembers, None when it holds no cluster. Raises Stop."""
+    """Load the manifest, or return None if there is none. Raise Stop if it is invalid."""
     path = directory / MANIFEST
     try:
         content = json.loads(path.read_bytes())
         if content["format"] != FORMAT:
             raise Stop(
                 Exit.REFUSED,
-                f"{path} has format {content['format']}, this kvorum knows {FORMAT}: "
-                "use the version that wrote it",
+                f"{path} has format {content['format']}, but this kvorum supports {FORMAT}: use "
+                "the version that wrote it",
             )
         nodes, lost = (
             tuple(
@@ -541,7 +541,7 @@ def load_manifest(directory: Path) -> Manifest | None:
 
 
 def _replace(path: Path, content: str) -> None:
-    """Writes a file such that it is never seen half written."""
+    """Replace a file atomically."""
     fresh = path.with_name(f"{path.name}.new")
     with open(fresh, "w", encoding="utf-8", opener=private_opener) as file:
         file.write(content + "\n")
@@ -551,22 +551,23 @@ def _replace(path: Path, content: str) -> None:
 
 
 def lock_directory(directory: Path) -> ExitStack:
-    """Waits until no other ``up`` or ``down`` looks at a directory, which is made if there is none;
-    closing the answer lets the next one in. Raises Stop.
+    """Create and lock `directory`, waiting for other ``up`` or ``down`` commands.
+
+    Closing the returned stack releases the lock. Raise Stop on failure.
     """
-    with ExitStack() as turn:
+    with ExitStack() as stack:
         try:
             is_new = not directory.exists()
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor = os.open(directory, os.O_RDONLY)
-            turn.callback(os.close, descriptor)
+            stack.callback(os.close, descriptor)
             if is_new:
-                turn.callback(_remove_empty, directory)
+                stack.callback(_remove_empty, directory)
         except OSError as error:
             raise _cannot_write(directory, error) from None
-        with suppress(OSError):  # some file systems know no locks
+        with suppress(OSError):  # some file systems do not support locks
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-        return turn.pop_all()
+        return stack.pop_all()
 
 
 def _remove_empty(directory: Path) -> None:
@@ -585,11 +586,11 @@ def _signal(processes: dict[str, set[int]], number: signal.Signals) -> None:
 
 
 def command_lines() -> dict[int, str]:
-    """The command lines of all processes, their words joined by spaces."""
+    """Return the space-joined command line of every process, by PID."""
     if Path("/proc/self/cmdline").exists():
         lines = {}
         for name in filter(str.isdigit, os.listdir("/proc")):
-            with suppress(OSError):  # it has ended
+            with suppress(OSError):  # the process has exited
                 words = Path(f"/proc/{name}/cmdline").read_bytes()
                 lines[int(name)] = os.fsdecode(words).replace("\0", " ")
         return lines
@@ -601,13 +602,13 @@ def command_lines() -> dict[int, str]:
 
 
 def require_server() -> None:
-    """Raises Stop when the node is not installed: plain kvorum is client and CLI."""
-    if flaw := flaw_in_installation():
-        raise Stop(Exit.REFUSED, flaw)
+    """Raise Stop if the server extra is not installed."""
+    if problem := flaw_in_installation():
+        raise Stop(Exit.REFUSED, problem)
 
 
 def require_port(address: str) -> None:
-    """Raises Stop when somebody listens on an address, or nobody may."""
+    """Raise Stop if `address` cannot be bound."""
     host, _, port = address.rpartition(":")
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

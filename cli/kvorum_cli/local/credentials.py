@@ -1,8 +1,7 @@
-"""Certificates of a local cluster that speaks TLS: its CA, one for each node, and one for whoever
-started it.
+"""TLS certificates of a local cluster: the CA, one per node and one for the current user.
 
-They lie in its directory. What is missing or about to expire is made before nodes start, so that
-nobody has to think of them.
+They are stored in the cluster's directory. Missing or expiring certificates are issued
+automatically before the nodes start.
 """
 
 from __future__ import annotations
@@ -25,31 +24,31 @@ from kvorum_cli.exits import Stop
 
 DIRECTORY = "certificates"
 ADMIN = "admin"
-"""Who has no name of his own, or that of a file that is there already."""
+"""The user name to use if the login name is missing, invalid or reserved."""
 RENEWED_BEFORE = timedelta(days=30)
 
 
 def files_of_node(cluster: Path, name: str) -> Files:
-    """The certificate of a node, in the directory of its cluster."""
+    """Return the paths of a node's certificate."""
     return Files(cluster.absolute() / DIRECTORY, name)
 
 
 def files_of_user(cluster: Path) -> Files:
-    """The certificate of whoever asks."""
+    """Return the paths of the current user's certificate."""
     return Files(cluster.absolute() / DIRECTORY, user_name())
 
 
 def user_name() -> str:
-    """As whom we are known to the cluster: by the login name, if there is one."""
+    """Return the login name if it is usable as a user name, otherwise ADMIN."""
     try:
         name = getpass.getuser()
-    except (KeyError, OSError):  # in a container, a user may have nothing but a number
+    except (KeyError, OSError):  # in a container, the UID may have no user name
         return ADMIN
     return name if re.fullmatch(r"(?!(n\d+|ca)$)[A-Za-z_][\w.@-]{0,63}", name, re.ASCII) else ADMIN
 
 
 def certify(cluster: Path, nodes: Iterable[str]) -> None:
-    """Makes the certificates that nodes and user need and do not have. Raises Stop."""
+    """Issue the missing or expiring node and user certificates. Raise Stop on failure."""
     user = files_of_user(cluster)
     directory = user.directory
     ca = _read(Files(directory, "ca"))
@@ -68,7 +67,7 @@ def _is_good(files: Files, ca: Certificate) -> bool:
 
 
 def _read(files: Files) -> Certificate | None:
-    """A certificate that counts for a while; None: it needs to be made."""
+    """Return the certificate, or None if it is missing, unreadable or about to expire."""
     if not files.key.exists() or not files.certificate.exists():
         return None
     try:

@@ -1,4 +1,4 @@
-"""Whether this machine would make a good home for a node: its disk, its limits, its clock."""
+"""Check whether this machine's disk, file limits and clock are suitable for a node."""
 
 from __future__ import annotations
 
@@ -15,34 +15,34 @@ SYNCS = 50
 SYNC_BYTES = 4096
 SYNCING_SECONDS_MAX = 3.0
 SLOW_SYNC_MS, BAD_SYNC_MS = 10.0, 50.0
-"""Every write waits for a sync. A tenth of the shortest election timeout is bad."""
+"""Every write waits for a sync. BAD_SYNC_MS is a tenth of the minimum election timeout."""
 FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05
 
 Finding = tuple[str, str, str]
-"""Severity, text, remedy, as the library's ``Problem`` has them."""
+"""Severity, text and remedy, as in the SDK's ``Problem``."""
 
 
 def findings(directory: Path) -> Iterator[Finding]:
-    """Measures the disk of a directory for up to three seconds, and the clock meanwhile."""
+    """Yield problems with the disk, file limit and clock. Measures for up to three seconds."""
     offset = time.time() - boot_time()
     try:
-        yield from _of_disk(directory)
+        yield from _disk_findings(directory)
     except OSError as error:
         yield "critical", f"cannot write to {directory}: {error.strerror}", "choose another --data"
-    yield from _of_files()
+    yield from _file_limit_findings()
     step = time.time() - boot_time() - offset
     if abs(step) > STEP_SECONDS_MAX:
         yield (
             "warning",
-            f"the clock of this machine was set by {step:.2f} s just now",
-            "have chrony or ntpd steer it",
+            f"the clock of this machine just jumped by {step:.2f} s",
+            "let chrony or ntpd adjust it gradually",
         )
 
 
 def sync_times_ms(directory: Path) -> list[float]:
-    """How long it takes to make a small write durable there, several times, shortest first."""
+    """Return the fsync times of several small writes in `directory`, sorted."""
     times: list[float] = []
     with tempfile.NamedTemporaryFile(dir=directory, prefix=".kvorum-doctor-") as file:
         ends_at = time.perf_counter() + SYNCING_SECONDS_MAX
@@ -55,26 +55,26 @@ def sync_times_ms(directory: Path) -> list[float]:
     return sorted(times)
 
 
-def _of_disk(directory: Path) -> Iterator[Finding]:
+def _disk_findings(directory: Path) -> Iterator[Finding]:
     times = sync_times_ms(directory)
     median, worst = times[len(times) // 2], times[-1]
-    measured = f"half within {median:.1f} ms, the slowest in {worst:.0f} ms"
+    measured = f"median {median:.1f} ms, maximum {worst:.0f} ms"
     if median > SLOW_SYNC_MS or worst > BAD_SYNC_MS:
         yield (
             "warning",
             f"the disk of {directory} is slow to make writes durable: {measured}",
-            "every write waits for that: use a local SSD that nobody else keeps busy",
+            "every write waits for a sync: use a dedicated local SSD",
         )
     free = shutil.disk_usage(directory).free
     if free < FREE_BYTES_MIN:
         yield (
             "warning",
             f"{free / (1 << 20):,.0f} MiB are free in {directory}",
-            "a node wants some GiB: for its log, its state, and twice that for a moment",
+            "a node needs several GiB for its log and state, and temporarily twice as much",
         )
 
 
-def _of_files() -> Iterator[Finding]:
+def _file_limit_findings() -> Iterator[Finding]:
     import resource
 
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]

@@ -1,12 +1,11 @@
-"""Watching a local cluster: what ``kvorum up`` does once it has decided to start one.
+"""Start and monitor a local cluster for ``kvorum up``.
 
-Every half second each node is asked for its status, and its process is looked at; together they
-make the rows of the table. On a terminal the table is redrawn in place. Elsewhere (a log file, a
-service) it is printed once, when the cluster serves, and then a line for each change of a node's
-role or state.
+Each node's status and process are polled every half second. On a terminal, the table is redrawn in
+place. Otherwise it is printed once, when the cluster is serving, followed by one line for each
+change of a node's role or state.
 
-However the watching ends, in order or by an exception, the nodes are stopped before this returns;
-only :func:`run_detached` leaves them, and only after they serve. Nodes that ran before go on.
+The nodes started here are stopped on return, even after an exception. Only :func:`run_detached`
+leaves them running, once they are serving. Nodes that were already running are not affected.
 """
 
 from __future__ import annotations
@@ -40,9 +39,9 @@ from kvorum_cli.views.table import (
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-STRANGER = (
-    "rights count here, and you have none: say who you are with KVORUM_USER and "
-    "KVORUM_PASSWORD_FILE, or see 'Locked out' in docs/operate/security.md"
+NO_PERMISSIONS_HINT = (
+    "auth is enabled and you have no permissions: set KVORUM_USER and KVORUM_PASSWORD_FILE, or "
+    "see 'Locked out' in docs/operate/security.md"
 )
 REFRESH_SECONDS = 0.5
 STATUS_SECONDS = 1.0
@@ -50,27 +49,27 @@ START_SECONDS_MAX = 60.0
 DOWN = "down"
 STARTING = "starting"
 RUNNING = "running"
-"""It answers, and not to us: rights count, and we have none."""
+"""The node responds but denies the status request, because auth is enabled."""
 SERVING = (HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class StatusPoller:
-    """Asks the nodes of a local cluster how they are."""
+    """Polls the status of the nodes of a local cluster."""
 
     def __init__(self, cluster: LocalCluster, client: AsyncClient) -> None:
         self._cluster = cluster
         self._client = client
         self._seen: set[str] = set()
 
-    async def look(self) -> list[NodeView]:
-        """A view of every node, in their order."""
+    async def poll(self) -> list[NodeView]:
+        """Return a view of every node, in manifest order."""
         self._cluster.refresh()
         running = {node.name for node in self._cluster.running()}
         views = await asyncio.gather(
-            *(self._look_at(node, node.name in running) for node in self._cluster.manifest.nodes)
+            *(self._poll_node(node, node.name in running) for node in self._cluster.manifest.nodes)
         )
-        # Who was removed from the cluster ends by itself, and is none of its nodes any more.
+        # Hide nodes that exited because they were removed from the cluster.
         members = {one.name for view in views if view.status for one in view.status.members}
         if members:
             views = [view for view in views if view.state != DOWN or view.name in members]
@@ -78,7 +77,7 @@ class StatusPoller:
         self._seen |= {view.name for view in views if view.status is not None}
         return views
 
-    async def _look_at(self, node: LocalNode, is_running: bool) -> NodeView:
+    async def _poll_node(self, node: LocalNode, is_running: bool) -> NodeView:
         if not is_running:
             return NodeView(node.name, node.address, None, DOWN)
         try:
@@ -92,18 +91,21 @@ class StatusPoller:
 
 
 def serves(views: Sequence[NodeView]) -> bool:
-    """Whether every node is there and every group has a leader."""
+    """Return whether every node is up and every group has a leader."""
     return all(view.state in SERVING for view in views)
 
 
 async def run_detached(
-    cluster: LocalCluster, missing: Sequence[LocalNode], settings: Settings, turn: ExitStack
+    cluster: LocalCluster,
+    missing: Sequence[LocalNode],
+    settings: Settings,
+    directory_lock: ExitStack,
 ) -> None:
-    """Starts nodes and returns when the whole cluster serves.
+    """Start the `missing` nodes and return when the whole cluster is serving.
 
-    When nothing serves, or we are told to end before, these nodes are stopped, and only these. When
-    only some nodes do not start, the others go on without them. Either way it raises Stop then.
-    Others may look at the directory as soon as the processes are there.
+    If no node serves, or a termination signal arrives first, stop these nodes and raise Stop. If
+    only some nodes fail, leave the others running and raise Stop. `directory_lock` is released once
+    the processes have started.
     """
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
@@ -118,14 +120,14 @@ async def run_detached(
     with handling_signals((signal.SIGTERM, signal.SIGHUP), give_up):
         try:
             cluster.start(missing)
-            turn.close()
+            directory_lock.close()
             views = await _until_settled(cluster)
             if any(map(_has_leaders, views)):
                 to_stop = [node for node in missing if node not in cluster.running()]
         except asyncio.CancelledError:
             if not received:
                 raise
-            line = "told to end before the cluster served: what was started is stopped"
+            line = "terminated before the cluster was ready; the started nodes were stopped"
             raise Stop(DIED_BY_SIGNAL + received[0], line) from None
         finally:
             await cluster.stop(to_stop)
@@ -138,14 +140,12 @@ async def run_detached(
 
 
 async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
-    """Waits until the whole cluster serves, or what is left of it, or it is clear that nothing
-    will; how its nodes are then.
-    """
+    """Wait until all surviving nodes are serving or startup has failed, and return the views."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
     async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
         watcher = StatusPoller(cluster, client)
-        while not serves(views := await watcher.look()) and loop.time() < deadline:
+        while not serves(views := await watcher.poll()) and loop.time() < deadline:
             dead = _dead(cluster, views)
             left = [view for view in views if view not in dead]
             if dead and (2 * len(left) <= len(views) or all(map(_has_leaders, left))):
@@ -155,7 +155,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
 
 
 def _has_leaders(view: NodeView) -> bool:
-    """Whether a node serves, whatever else is to be said about it."""
+    """Return whether the node is serving, regardless of alarms."""
     groups = view.status.groups if view.status is not None else ()
     return view.state == RUNNING or (bool(groups) and all(group.leader for group in groups))
 
@@ -165,7 +165,7 @@ def _dead(cluster: LocalCluster, views: Sequence[NodeView]) -> list[NodeView]:
 
 
 def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
-    """What has become of a cluster that does not serve as a whole."""
+    """Return the error for a cluster that started only partly or not at all."""
     running = ", ".join(node.name for node in cluster.running())
     dead = _dead(cluster, views)
     if dead:
@@ -180,30 +180,32 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
     return Stop(Exit.UNAVAILABLE, f"{what}: {why}")
 
 
-async def run_in_front(cluster: LocalCluster, settings: Settings, turn: ExitStack) -> None:
-    """Starts all nodes, shows them until told to stop, and stops them."""
-    with _stop_signal() as told_to_stop:
+async def run_in_front(
+    cluster: LocalCluster, settings: Settings, directory_lock: ExitStack
+) -> None:
+    """Start all nodes, display them until a termination signal arrives, then stop them."""
+    with _stop_signal() as stop_requested:
         try:
             cluster.start(cluster.manifest.nodes)
-            turn.close()
+            directory_lock.close()
             async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
                 watcher = StatusPoller(cluster, client)
                 if sys.stdout.isatty() and not settings.json:
-                    await _show_live(cluster, watcher, settings, told_to_stop)
+                    await _show_live(cluster, watcher, settings, stop_requested)
                 else:
-                    await _print_transitions(cluster, watcher, settings, told_to_stop)
+                    await _print_transitions(cluster, watcher, settings, stop_requested)
         finally:
             killed = await cluster.stop()
     if killed:
         write_note(f"{', '.join(killed)} did not stop in time and had to be killed")
     if not settings.json:
-        again = f"'kvorum up{cluster.data_option}' goes on with it"
+        again = f"'kvorum up{cluster.data_option}' restarts it"
         write_line(f"stopped; the data stays in {cluster.directory}, {again}")
 
 
 @contextmanager
 def _stop_signal() -> Iterator[asyncio.Event]:
-    """An event that is set by the signals that end us."""
+    """Provide an event that is set by a termination signal."""
     event = asyncio.Event()
     with handling_signals(STOP_SIGNALS, lambda _: event.set()):
         yield event
@@ -218,29 +220,29 @@ async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
 
 
 async def _show_live(
-    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, told_to_stop: asyncio.Event
+    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, stop_requested: asyncio.Event
 ) -> None:
     from rich.console import Group
     from rich.live import Live
 
     with Live(console=console(settings.color), auto_refresh=False) as live:
-        while not told_to_stop.is_set():
-            views = await watcher.look()
+        while not stop_requested.is_set():
+            views = await watcher.poll()
             live.update(Group(*cluster_parts(cluster, views)), refresh=True)
             if all(view.state == DOWN for view in views):
                 break
-            await _is_set_within(told_to_stop, REFRESH_SECONDS)
-    if not told_to_stop.is_set():
+            await _is_set_within(stop_requested, REFRESH_SECONDS)
+    if not stop_requested.is_set():
         raise _all_dead(cluster, views)
 
 
 async def _print_transitions(
-    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, told_to_stop: asyncio.Event
+    cluster: LocalCluster, watcher: StatusPoller, settings: Settings, stop_requested: asyncio.Event
 ) -> None:
     shown = False
     before: dict[str, tuple[str, int, str]] = {}
-    while not told_to_stop.is_set():
-        views = await watcher.look()
+    while not stop_requested.is_set():
+        views = await watcher.poll()
         now = {view.name: (view.role, view.term, view.state) for view in views}
         for view in views:
             changed = now[view.name] != before.get(view.name)
@@ -256,11 +258,11 @@ async def _print_transitions(
             else:
                 print_renderables(console(settings.color), *cluster_parts(cluster, views))
         sys.stdout.flush()
-        await _is_set_within(told_to_stop, REFRESH_SECONDS)
+        await _is_set_within(stop_requested, REFRESH_SECONDS)
 
 
 def _print_transition(cluster: LocalCluster, view: NodeView, settings: Settings) -> None:
-    words = cluster.last_words(view.name) if view.state == DOWN else ""
+    words = cluster.last_log_line(view.name) if view.state == DOWN else ""
     if settings.json:
         write_json(
             {
@@ -282,15 +284,15 @@ def _all_dead(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
 
 
 def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
-    words = cluster.last_words(view.name)
+    words = cluster.last_log_line(view.name)
     return f"{view.name} ended; the last line of {cluster.log_of(view.name)}: {words or 'none'}"
 
 
-# --- What is shown ---
+# --- Output ---
 
 
 def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[RenderableType]:
-    """Headline, table, what to know about dead nodes, and how to go on."""
+    """Return the headline, the node table, the last log lines of dead nodes, and hints."""
     from rich.text import Text
 
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
@@ -306,11 +308,11 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     parts += [Text(_last_log_line(cluster, view)) for view in dead]
     if dead:
         again = f"{program()} up --detach{cluster.data_option}"
-        parts.append(Text(f"from a second shell, '{again}' starts what is down again"))
+        parts.append(Text(f"to restart the stopped nodes, run '{again}' in a second shell"))
     if any(view.state == RUNNING for view in views):
-        parts.append(Text(STRANGER))
+        parts.append(Text(NO_PERMISSIONS_HINT))
     if serves(views):
-        if cluster.manifest.tls:  # by itself, for a line that is wrapped cannot be pasted
+        if cluster.manifest.tls:  # a separate line, because a wrapped one cannot be pasted
             parts.append(Text(f"in a second shell, first: . {as_typed(cluster.client_file)}"))
             parts.append(Text(f"then try it: {try_line(DEFAULT_ENDPOINTS)}"))
         else:
@@ -324,7 +326,7 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
 
 
 def program() -> str:
-    """How to call this program again: by name when the shell would find it, else by its path."""
+    """Return the name of this program if it is on PATH, otherwise its path."""
     called = Path(sys.argv[0])
     found = shutil.which("kvorum")
     if called.name != "kvorum" or (found and Path(found).resolve() == called.resolve()):
@@ -333,13 +335,13 @@ def program() -> str:
 
 
 def try_line(endpoints: str) -> str:
-    """How a newcomer makes the first request."""
+    """Return a shell command that makes a first request."""
     variable = "" if endpoints == DEFAULT_ENDPOINTS else f"export KVORUM_ENDPOINTS={endpoints}; "
     return f"{variable}{program()} put greeting hello && {program()} get greeting"
 
 
 def json_cluster(cluster: LocalCluster) -> dict[str, object]:
-    """The cluster for programs: where it is and which processes it is made of."""
+    """Return the JSON form of the cluster's endpoints and processes."""
     return {
         "data": str(cluster.directory),
         "endpoints": cluster.manifest.endpoints,

@@ -1,1 +1,1 @@
-"""What is printed: lines, tables, pictures."""
+"""Output formatting: lines, tables and diagrams."""

@@ -1,11 +1,10 @@
-"""What nodes say of their groups, put together.
+"""Tables of consensus groups, merged from the status of each node.
 
-Each node knows its own replicas; the leader of a group also knows how far the others are. So a
-group is shown as its leader sees it, else as the replica that has come furthest.
+Only the leader knows the progress of all replicas, so each group is shown from the leader's view,
+or else from the most advanced replica's.
 
-With one partition there is room for everything about its log. With several the table says who leads
-and who holds each, and how far the last of them is behind. Who comes and who goes stands below it,
-with a bar for those who are still catching up, until the change is done.
+With one partition, the table shows log details. With several, it shows each group's leader,
+replicas and maximum lag. A second table shows the membership changes in progress.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ BAR_LENGTH = 20
 
 
 def known_groups(statuses: Sequence[NodeStatus]) -> list[GroupStatus]:
-    """Each group once: as its leader sees it, else the replica with the highest (term, commit)."""
+    """Return one status per group: the leader's, or else the highest by (term, commit)."""
     best: dict[int, GroupStatus] = {}
     for status in statuses:
         for group in status.groups:
@@ -46,7 +45,7 @@ def _authority(group: GroupStatus) -> tuple[int, bool, int]:
 
 
 def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
-    """The name of every node that anybody knows, by identity."""
+    """Return the names of all known nodes, by identity."""
     return {
         member.identity: member.name
         for status in statuses
@@ -56,7 +55,7 @@ def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
 
 
 def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
-    """All groups, as much of each as there is room for."""
+    """Return the group table, with log details if there is only one partition."""
     groups = known_groups(statuses)
     if sum(group.group != CATALOG_GROUP for group in groups) <= 1:
         return side_by_side(target, LOG_COLUMNS, list(map(log_row, groups)))
@@ -65,7 +64,7 @@ def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
 
 
 def log_row(group: GroupStatus) -> tuple[str, ...]:
-    """Everything about the log of a group."""
+    """Return the table cells that describe a group's log."""
     return (
         _title(group),
         group.leader or "none",
@@ -79,7 +78,7 @@ def log_row(group: GroupStatus) -> tuple[str, ...]:
 
 
 def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
-    """Who leads a group, who holds it, and how many entries the last of them is behind."""
+    """Return the table cells for a group's leader, replicas, maximum lag and revision."""
     holders = sorted(names.get(one.identity, "?") for one in group.replicas)
     lags = [group.log_last - one.matched for one in group.replicas]
     return (
@@ -92,10 +91,9 @@ def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
 
 
 def write_quorum_line(groups: Sequence[GroupStatus]) -> str:
-    """What an operator has chosen who did not want more than half to keep a write; else empty.
+    """Describe the write quorum if it is not a majority; otherwise return "".
 
-    Where partitions differ, because members change, it tells of the one whose writes are kept by
-    the fewest.
+    If partitions differ during a membership change, describe the smallest write quorum.
     """
     voters = {
         group.group: sum(one.role == "voter" for one in group.replicas)
@@ -120,13 +118,15 @@ def _title(group: GroupStatus) -> str:
     return f"{group.group} (catalog)" if group.group == CATALOG_GROUP else str(group.group)
 
 
-# --- Changes under way ---
+# --- Membership changes in progress ---
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A group whose members change. ``caught_up`` is how much of the log the last of the newcomers
-    has, from 0 to 1; None when nobody comes.
+    """A membership change of one group.
+
+    `caught_up` is the fraction of the log that the slowest new replica has, or None if no replica
+    is being added.
     """
 
     group: int
@@ -137,7 +137,7 @@ class Move:
 
 
 def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
-    """The changes of members that leaders of groups have under way."""
+    """Return the membership changes in progress, as reported by the group leaders."""
     names = names_of(statuses)
     lasting = {
         member.identity for status in statuses for member in status.members if member.learner
@@ -165,7 +165,7 @@ def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
 
 
 def move_table(target: Console, found: Sequence[Move]) -> Table:
-    """GROUP COMES GOES CAUGHT UP WAITS FOR."""
+    """Return the table of membership changes."""
     rows = [
         (
             str(move.group),
@@ -180,7 +180,7 @@ def move_table(target: Console, found: Sequence[Move]) -> Table:
 
 
 def bar(part: float) -> str:
-    """How much of something is done.
+    """Return a progress bar for a fraction from 0 to 1.
 
     >>> bar(0.5), bar(0.999)
     ('██████████░░░░░░░░░░  50 %', '███████████████████░  99 %')

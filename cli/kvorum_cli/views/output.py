@@ -1,11 +1,8 @@
-r"""Keys and values, which are bytes, for people and for programs.
+r"""Format keys and values, which are bytes, as text or JSON.
 
-Text goes out as it is. What is not text (invalid UTF-8, control characters) never reaches a
-terminal unescaped: :func:`escape` is reversible, and ``"..."`` in a txn file reads what it writes.
-For programs there is JSON, with base64 and an ``..._encoding`` field where bytes are no UTF-8, and
-``--raw``.
-
-Nothing here decides what is printed when; the verbs do.
+Text is written unchanged. Invalid UTF-8 and control characters never reach a terminal unescaped.
+:func:`escape` is reversible: a quoted word in a txn file accepts its output. JSON uses base64 and
+an ``..._encoding`` field for bytes that are not UTF-8.
 """
 
 from __future__ import annotations
@@ -20,12 +17,12 @@ if TYPE_CHECKING:
     from kvorum import Item
 
 SHOWN_BYTES_MAX = 1024
-"""How much of a binary value is worth showing on a terminal."""
+"""The maximum number of bytes of a binary value to show on a terminal."""
 _ESCAPES = {"\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
 def is_text(value: bytes) -> bool:
-    r"""Whether a terminal can show a value as it is: UTF-8 without control characters.
+    r"""Return whether `value` is UTF-8 without control characters other than whitespace.
 
     >>> is_text("Größe\n".encode()), is_text(b"\xff"), is_text(b"\x1b[2J")
     (True, False, False)
@@ -38,7 +35,7 @@ def is_text(value: bytes) -> bool:
 
 
 def escape(value: bytes) -> str:
-    r"""A value on one line, without loss: ``\n``, ``\t``, ``\r``, ``\\`` and ``\xNN``.
+    r"""Escape `value` losslessly to one line, using ``\n``, ``\t``, ``\r``, ``\\`` and ``\xNN``.
 
     >>> print(escape(b"a\nb\\\x00\xff"), escape("Größe".encode()))
     a\nb\\\x00\xff Größe
@@ -50,7 +47,7 @@ def escape(value: bytes) -> str:
 
 
 def as_typed(word: str | Path) -> str:
-    r"""A word of a command line that we suggest, as one types it in a shell, on one line.
+    r"""Quote `word` for a shell, on one line.
 
     >>> print(as_typed("n1"), as_typed("my data"), as_typed("new\nline"))
     n1 'my data' $'new\nline'
@@ -65,7 +62,7 @@ def as_typed(word: str | Path) -> str:
 
 
 def name_of(word: str) -> str | bytes:
-    r"""What was typed, for the SDK: text where it is UTF-8, which reads better in its messages.
+    r"""Return an argument as str if it is UTF-8 (more readable in SDK errors), else as bytes.
 
     >>> name_of("nightly"), name_of("\udcff")
     ('nightly', b'\xff')
@@ -84,7 +81,7 @@ def _escape_character(character: str) -> str:
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
-    r"""A field of a JSON object; one that is no UTF-8 is base64 and says so.
+    r"""Return a JSON field, base64-encoded and marked as such if `value` is not UTF-8.
 
     >>> json_field("value", b"hello"), json_field("value", b"\xff")
     ({'value': 'hello'}, {'value': '/w==', 'value_encoding': 'base64'})
@@ -98,7 +95,7 @@ def json_field(name: str, value: bytes) -> dict[str, str]:
 
 
 def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
-    """An item as a JSON object; without its value when only keys were asked for."""
+    """Return the JSON form of an item, without its value if `keys_only` is set."""
     return {
         **json_field("key", item.key),
         **({} if keys_only else json_field("value", item.value)),
@@ -110,26 +107,24 @@ def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
 
 
 def write_json(value: object) -> None:
-    """One JSON object on one line."""
+    """Write `value` to standard output as one line of JSON."""
     import json
 
     sys.stdout.write(json.dumps(value, ensure_ascii=False) + "\n")
 
 
 def write_line(line: str) -> None:
-    """One line of text."""
+    """Write one line to standard output."""
     sys.stdout.write(line + "\n")
 
 
 def write_note(line: str) -> None:
-    """One line on standard error, for people."""
-    tell(f"kvorum: {line}\n")
+    """Write one line to standard error, prefixed with the program name."""
+    write_stderr(f"kvorum: {line}\n")
 
 
-def tell(text: str) -> None:
-    """Writes to standard error. What cannot be written there changes nothing: scripts go by the
-    exit code.
-    """
+def write_stderr(text: str) -> None:
+    """Write to standard error, ignoring failures so that they do not change the exit code."""
     try:
         sys.stderr.write(text)
         sys.stderr.flush()
@@ -138,16 +133,16 @@ def tell(text: str) -> None:
 
 
 def discard(stream: TextIO) -> None:
-    """Lets the interpreter flush what is left of a stream into nothing at its exit."""
+    """Redirect `stream` to the null device, so that the flush at exit cannot fail."""
     nothing = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nothing, stream.fileno())
     os.close(nothing)
 
 
 def write_value(value: bytes, *, raw: bool) -> None:
-    """A value alone: as it is when ``raw`` or piped away, with a newline when it is text.
+    """Write a value to standard output, adding a newline to text unless `raw` is set.
 
-    A terminal never gets control characters: it sees the escaped form and how to get the real one.
+    On a terminal, a binary value is escaped unless `raw` is set.
     """
     if not raw and sys.stdout.isatty() and not is_text(value):
         write_line(escape(value[:SHOWN_BYTES_MAX]))

@@ -1,12 +1,10 @@
-"""The ring of partitions as a picture.
+"""Draw the partition ring as SVG.
 
-The outer band is coloured by who leads each partition, the thin arcs inside it by who else holds
-it; beside the ring stand the nodes with what each has of the whole. Whoever rests the pointer on a
-partition is told in words.
+The outer band shows each partition's leader, and the inner arcs show its other replicas. The nodes
+and their shares are listed beside the ring. Each partition has a tooltip.
 
-A node has the same colour wherever it shows, and keeps it when others come after it. There are
-colours for light and for dark paper; the reader's machine chooses, and the paper comes with them,
-so that the picture is legible on any page.
+A node keeps its colour when later nodes are added. The picture has its own background and follows
+the viewer's light or dark colour scheme, so it is legible on any page.
 """
 
 from __future__ import annotations
@@ -24,12 +22,12 @@ RADIUS, BAND, ARC, ARC_STEP = 250.0, 46.0, 9.0, 14.0
 CENTRE = MARGIN + RADIUS + 18
 NODES_LEFT, NODES_TOP, NODE_STEP, BAR_WIDTH = 2 * CENTRE + 24, 118, 44, 150
 GAP = 0.012
-"""Between two partitions, as an angle on the outer edge."""
+"""The gap between two partitions, as an angle on the outer edge."""
 LABELLED_MAX = 128
-"""So many partitions have room for their numbers."""
+"""The maximum number of partitions that are labelled with their numbers."""
 
 FIRST_HUE, HUE_STEP = 212, 137.5
-"""Hues go round by the golden angle: whoever comes next is far from all before."""
+"""Hues advance by the golden angle, so that each differs clearly from the earlier ones."""
 NODE_COLOURS = ("hsl({hue:.0f},62%,44%)", "hsl({hue:.0f},66%,64%)")
 PAPER, INK, PALE, RULE = (
     ("#ffffff", "#12161c"),
@@ -40,7 +38,7 @@ PAPER, INK, PALE, RULE = (
 
 
 def draw(view: RingView) -> str:
-    """The picture, as the text of an SVG file."""
+    """Return the SVG document."""
     height = max(2 * CENTRE, NODES_TOP + len(view.nodes) * NODE_STEP + MARGIN)
     classes = {node.name: f"n{number}" for number, node in enumerate(view.nodes)}
     size = f'width="{WIDTH}" height="{height:.0f}" viewBox="0 0 {WIDTH} {height:.0f}"'
@@ -60,7 +58,7 @@ def draw(view: RingView) -> str:
 
 
 def _style(nodes: int, paper: int) -> str:
-    """Colours on light (0) or dark (1) paper."""
+    """Return the CSS for the light (0) or dark (1) colour scheme."""
     rules = [
         f".paper{{fill:{PAPER[paper]}}}.none{{fill:{RULE[paper]}}}",
         f"text{{fill:{INK[paper]}}}.pale{{fill:{PALE[paper]}}}.on{{fill:{PAPER[paper]}}}",
@@ -106,12 +104,12 @@ def _in_words(part: PartitionView) -> str:
 
 
 def _point(angle: float, radius: float) -> tuple[float, float]:
-    """Clockwise from the top."""
+    """Return the point at `angle`, measured clockwise from the top."""
     return CENTRE + radius * math.sin(angle), CENTRE - radius * math.cos(angle)
 
 
 def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> str:
-    """A piece of a ring; the gaps are equally wide at every radius."""
+    """Return a ring segment whose gaps have the same width at every radius."""
     gap = min(GAP, (end - begin) / 4) * RADIUS / 2
     outer, inner = gap / radius, gap / (radius - width)
     a, b = _point(begin + outer, radius), _point(end - outer, radius)
@@ -128,7 +126,7 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
 
 
 def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
-    """A row for each: how much it holds and, darker, how much of that it leads."""
+    """Yield one row per node, with a bar for its replicas and a darker one for its leaderships."""
     left = NODES_LEFT
     yield text(left, 56, "Who holds what", size=20, weight=700)
     legend = "outside: who leads; inside: who else holds a replica"
@@ -162,7 +160,7 @@ def text(
     weight: int = 400,
     kind: str = "",
 ) -> str:
-    """Words at a point."""
+    """Return an SVG text element."""
     looks = f' class="{kind}"' if kind else ""
     return (
         f'<text x="{x:.1f}" y="{y:.1f}"{looks} font-size="{size:.3g}" text-anchor="{anchor}" '

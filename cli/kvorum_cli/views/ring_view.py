@@ -1,7 +1,7 @@
-"""Who holds what, as ``kvorum ring`` shows it in a table, as JSON and as a picture.
+"""The partition placement that ``kvorum ring`` renders as a table, JSON or SVG.
 
-The partition table is that of the node whose catalog has come furthest; who leads is what the
-leaders say themselves. Nodes are in the order of their names, everywhere.
+The partition table comes from the node with the most recent catalog. Leaders come from the group
+statuses. Nodes are sorted by name.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class PartitionView:
-    """A partition, its leader and its replicas by name; the leader is empty while there is none."""
+    """A partition with the names of its leader ("" if there is none) and replicas."""
 
     group: int
     token_first: int
@@ -29,14 +29,15 @@ class PartitionView:
 
     @property
     def tokens(self) -> str:
-        """The range of its tokens, as far as it takes to tell partitions apart."""
+        """The token range, abbreviated to four hex digits."""
         return f"{self.token_first:016x}"[:4] + "-" + f"{self.token_last:016x}"[:4]
 
 
 @dataclass(frozen=True, slots=True)
 class NodeShare:
-    """What a node has of the whole. ``keys`` is the part of all keys that it holds, from 0 to 1:
-    tokens spread them evenly over the partitions.
+    """A node's share of the partitions.
+
+    `keys` is the fraction of all keys that it holds, assuming that keys are spread evenly.
     """
 
     name: str
@@ -49,14 +50,14 @@ class NodeShare:
 
 @dataclass(frozen=True, slots=True)
 class RingView:
-    """All partitions, and what each node has of them."""
+    """All partitions and each node's share of them."""
 
     partitions: tuple[PartitionView, ...]
     nodes: tuple[NodeShare, ...]
 
     @classmethod
     def of(cls, statuses: Sequence[NodeStatus]) -> RingView:
-        """What the nodes say together. Needs the status of one node at least."""
+        """Build the view from at least one node status."""
         newest = max(statuses, key=_catalog_index)
         members = [member for member in newest.members if not member.expected]
         names = {member.address: member.name for member in members}
@@ -81,7 +82,7 @@ class RingView:
 
     @property
     def summary(self) -> str:
-        """How many there are, and how even it is, in one line."""
+        """One line with the partition count and the range of replicas and leaders per node."""
         count = len(self.partitions)
         copies = max((len(part.replicas) for part in self.partitions), default=0)
         held = _spread([node.replicas for node in self.nodes])
@@ -97,7 +98,7 @@ def _catalog_index(status: NodeStatus) -> int:
 
 
 def _spread(counts: Sequence[int]) -> str:
-    """The least and the most of some numbers.
+    """Format the minimum and maximum of `counts`.
 
     >>> _spread([3, 4, 3]), _spread([2, 2])
     ('3 to 4', '2')

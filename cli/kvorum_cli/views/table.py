@@ -1,12 +1,11 @@
-"""What nodes say of themselves, as a table.
+"""Node and member tables, and table rendering. The group tables are in ``groups.py``.
 
-``kvorum up`` and ``kvorum status`` show the same columns, so that one learns to read them once. A
-row is a :class:`NodeView`: what a node answered, or, when it did not, why. With one partition the
-numbers are those of its group; with several, ROLE says how many groups the node leads, COMMIT and
-APPLIED are sums, TERM and LAG maxima. The catalog (group 0) counts for the state of a node only.
+``kvorum up`` and ``kvorum status`` show the same columns, with one :class:`NodeView` per row. With
+several partitions, ROLE shows how many groups the node leads, COMMIT and APPLIED are sums, and TERM
+and LAG are maxima. The catalog (group 0) affects only the STATE column.
 
-On a terminal tables are coloured and cut to its width; elsewhere they are plain and as wide as they
-need to be, so that ``grep`` and ``awk`` find whole lines. What is said of groups is ``groups.py``.
+On a terminal, tables are coloured and fit its width. Otherwise they are plain and never wrapped,
+for ``grep`` and ``awk``.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
 CATALOG_GROUP = 0
 HEALTHY = "healthy"
 CATCHING_UP_LAG = 1000
-"""A follower this many entries behind would need a while to lead."""
+"""A follower that lags by more entries is shown as catching up."""
 PLAIN_WIDTH = 1000
 LONG_TABLE_ROWS = 16
 PARTS_GAP = 3
@@ -42,7 +41,7 @@ _SIZES = ("B", "kB", "MB", "GB", "TB")
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """A node as somebody outside sees it; ``problem`` says why there is no status."""
+    """A node's status, or the reason (`problem`) why it is unavailable."""
 
     name: str
     address: str
@@ -51,7 +50,7 @@ class NodeView:
 
     @property
     def state(self) -> str:
-        """One word or line for the column STATE."""
+        """The text of the STATE column."""
         if self.status is None:
             return self.problem or "unreachable"
         if self.status.alarms:
@@ -64,14 +63,14 @@ class NodeView:
 
     @property
     def groups(self) -> tuple[GroupStatus, ...]:
-        """The partitions that the node serves: every group but the catalog."""
+        """The node's partition groups, excluding the catalog."""
         if self.status is None:
             return ()
         return tuple(group for group in self.status.groups if group.group != CATALOG_GROUP)
 
     @property
     def role(self) -> str:
-        """leader, follower, ...; with several groups how many of them the node leads."""
+        """The node's role or, with several groups, the number that it leads."""
         roles = [group.role for group in self.groups]
         if len(roles) > 1:
             return f"leads {roles.count('leader')} of {len(roles)}"
@@ -84,7 +83,7 @@ class NodeView:
 
 
 def human_size(size_bytes: int) -> str:
-    """A size with its unit, in powers of 1000.
+    """Format a size with a decimal (SI) unit.
 
     >>> human_size(999), human_size(1_200_000), human_size(25_000_000_000)
     ('999 B', '1.2 MB', '25.0 GB')
@@ -98,7 +97,7 @@ def human_size(size_bytes: int) -> str:
 
 
 def short_cluster_id(cluster_id: bytes) -> str:
-    """Enough of a cluster id to tell clusters apart at a glance.
+    """Abbreviate a cluster ID for display.
 
     >>> short_cluster_id(bytes.fromhex("c1f3000000000000000000000000009a"))
     'c1f3…9a'
@@ -108,7 +107,7 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """What all nodes of a cluster share, in one line; ``places`` come last."""
+    """Return one line with the cluster-wide facts, followed by `places`."""
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
@@ -121,7 +120,7 @@ def headline(status: NodeStatus, *places: str) -> str:
 
 
 def node_row(view: NodeView) -> tuple[str, ...]:
-    """The cells of one row, in the order of the columns."""
+    """Return the table cells for a node."""
     groups = view.groups
     lags = [group.lag for group in groups if group.role != "leader"]
     return (
@@ -138,7 +137,7 @@ def node_row(view: NodeView) -> tuple[str, ...]:
 
 
 def node_table(views: Iterable[NodeView]) -> Table:
-    """NODE ADDRESS ROLE TERM COMMIT APPLIED LAG DISK STATE."""
+    """Return the node table."""
     table = table_of(
         "NODE", "ADDRESS", "ROLE", ">TERM", ">COMMIT", ">APPLIED", ">LAG", ">DISK", "STATE"
     )
@@ -163,11 +162,11 @@ class MemberView:
     zone: str = ""
     weight: int = 1
     partitions: int | None = None
-    """How many it shall hold; None where there is only one."""
+    """The target number of partitions, or None if the cluster has only one."""
 
 
 def member_views(membership: Membership, status: ClusterStatus) -> list[MemberView]:
-    """Everybody whom the catalog knows, by name; those who are expected last."""
+    """Return the members sorted by name, followed by the expected nodes."""
     nodes = {node.identity: node for node in status.nodes}
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     views = []
@@ -204,7 +203,7 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
 
 
 def member_table(views: Iterable[MemberView]) -> Table:
-    """NAME ADDRESS ROLE LAG IDENTITY STATE; with several partitions also ZONE WEIGHT PARTITIONS."""
+    """Return the member table, with placement columns if there are several partitions."""
     views = list(views)
     is_spread = any(view.partitions is not None for view in views)
     spread = ("ZONE", ">WEIGHT", ">PARTITIONS") if is_spread else ()
@@ -221,7 +220,7 @@ def member_table(views: Iterable[MemberView]) -> Table:
 
 
 def console(color: bool | None) -> Console:
-    """Where tables are printed: the terminal, or plain text of any width."""
+    """Return a console for the terminal, or a very wide plain one if output is redirected."""
     from rich.console import Console
 
     if not sys.stdout.isatty():
@@ -232,7 +231,7 @@ def console(color: bool | None) -> Console:
 
 
 def print_renderables(target: Console, *parts: RenderableType) -> None:
-    """Prints tables and lines; without the blanks that a table leaves at the ends of lines."""
+    """Print tables and lines, stripping trailing spaces if output is redirected."""
     if target.is_terminal:
         target.print(*parts, sep="\n")
         return
@@ -244,7 +243,7 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
 
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """A table; on a terminal one that is long stands in several parts, as far as there is room."""
+    """Return a table. On a wide terminal, a long table is split into side-by-side parts."""
     from rich.measure import Measurement
     from rich.table import Table
 
@@ -269,9 +268,9 @@ def _filled(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> Table:
 
 
 def table_of(*columns: str) -> Table:
-    """An empty table; a column whose name begins with ``>`` is one of numbers.
+    """Return an empty table. A column whose name starts with ``>`` is right-aligned.
 
-    Lines of a table do not wrap, save for the last column.
+    Only the last column wraps.
     """
     from rich.table import Table
 

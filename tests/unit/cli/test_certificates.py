@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from kvorum_cli.certificates import Certificate, make_ca, make_node, make_user, read_certificates
-from kvorum_cli.commands.cert import told
+from kvorum_cli.commands.cert import describe_certificate
 from kvorum_cli.commands.doctor import of_own_certificate
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
@@ -238,7 +238,7 @@ def test_show_says_whose_it_is(directory: Path, capsys: pytest.CaptureFixture[st
 
 def test_an_expired_certificate_is_told_as_one(tmp_path: Path) -> None:
     ca = make_ca(tmp_path, now=LONG_AGO, days=10)
-    assert told(ca.certificate) == f"CA {ca.certificate.name}, expired on 2020-01-11"
+    assert describe_certificate(ca.certificate) == f"CA {ca.certificate.name}, expired on 2020-01-11"
 
 
 def test_a_browser_gets_certificate_and_key_in_one_file(

@@ -227,7 +227,7 @@ def test_with_every_ttl_the_command_is_told_before_it_is_killed(ttl: float) -> N
             remaining -= pause
         assert remaining == pytest.approx(min(ttl / 4, 5) + drift)
     assert drift < schedule.kill_at <= 1 + drift
-    assert schedule.tell_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
+    assert schedule.terminate_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
 
 
 def test_the_command_is_told_at_the_end_of_a_long_ttl(tmp_path: Path) -> None:

@@ -134,7 +134,7 @@ def test_lines_may_end_as_on_windows_and_words_may_be_headings_when_quoted() -> 
          '\\" is a quote in it'),
         ('then\n put a b"c"', 2, "quotes do not match at 'b\"c\"'; they go around a whole word, "
          'and \\" is a quote in it'),
-        ('then\n put a "\\q"', 2, '\\q is no escape; there are \\n \\t \\r \\" \\\\ and \\xNN'),
+        ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),
         ("then\nthen", 2, "'then' stands twice in this txn"),
         ("then\n get a\nwhen", 3, "'when' comes before 'then' and 'else'"),
         ("then\n get a\nend", 3, "'end' closes a 'txn' line, and none is open"),

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import StateComparison
 from kvorum_cli.commands.cluster import check_whole
-from kvorum_cli.commands.verify import tell
+from kvorum_cli.commands.verify import print_comparisons
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
 from tests.kit.cluster import NOBODY
@@ -18,7 +18,7 @@ DIFFERENT = StateComparison(1, "n2", True, "entry 7: the state of replica 3 is n
 
 
 def test_equal_states_are_one_line_a_group(capsys: pytest.CaptureFixture[str]) -> None:
-    tell([EQUAL], as_json=False)
+    print_comparisons([EQUAL], as_json=False)
     assert capsys.readouterr().out == "group 0: entry 9: equal (4c1f7f0c93ad0d52)\n"
 
 
@@ -26,7 +26,7 @@ def test_a_difference_is_shown_and_ends_with_a_code_of_its_own(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(Stop, match="replicas differ in group 1") as stop:
-        tell([EQUAL, DIFFERENT], as_json=True)
+        print_comparisons([EQUAL, DIFFERENT], as_json=True)
     assert stop.value.code is Exit.CONFLICT
     assert json.loads(capsys.readouterr().out)["groups"][1] == {
         "group": 1,
@@ -40,7 +40,7 @@ def test_a_difference_is_shown_and_ends_with_a_code_of_its_own(
 def test_too_few_answers_are_no_good_end() -> None:
     finding = "entry 7: too few answers, no answer of replicas 2 and 3"
     with pytest.raises(Stop, match="too few replicas answered in group 1;") as stop:
-        tell([EQUAL, StateComparison(1, "n1", False, finding, has_quorum=False)], as_json=True)
+        print_comparisons([EQUAL, StateComparison(1, "n1", False, finding, has_quorum=False)], as_json=True)
     assert stop.value.code is Exit.UNDECIDED
 
 
