@@ -157,7 +157,8 @@ check: $(INSTALLED) proto-check ## Check format, lint, types, imports and genera
 fix: $(INSTALLED) ## Format the code, fix lint errors and regenerate the tables in the docs
 	@$(BIN)/ruff check --fix --quiet . || true
 	@$(BIN)/ruff format --quiet .
-	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py
+	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py \
+	  tests/unit/cli/test_cli_docs.py
 
 .PHONY: proto
 proto: $(PROTO_READY) ## Generate the protobuf modules from proto/kvorum_proto/*.proto

@@ -447,7 +447,7 @@ def test_a_restore_that_is_interrupted_leaves_nothing_behind(tmp_path: Path, whe
 @pytest.mark.parametrize(
     ("arguments", "code", "told"),
     [
-        (["--name", "n1"], 2, "--name, --initial-cluster and --token go together"),
+        (["--name", "n1"], 2, "--name, --initial-cluster and --token must be given together"),
         (["--nodes", "0"], 2, "must be from 1 to 15"),
         (["--replicas", "2"], 2, "1 nodes cannot hold 2 replicas"),
         (

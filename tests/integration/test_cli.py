@@ -130,8 +130,8 @@ def test_txn(kvorum: Shell, tmp_path: Path) -> None:
     assert kvorum.json("txn", "--file", str(transfer), code=3)["succeeded"] is False
     transfer.write_text("then\n putt a 1\n")
     assert kvorum("txn", "--file", str(transfer), code=2) == (
-        f"kvorum: {transfer}, line 2: 'putt' is no operation; there are put, get, delete, scan, "
-        "incr, txn; did you mean 'put'?\n"
+        f"kvorum: {transfer}, line 2: 'putt' is not an operation; use one of put, get, delete, "
+        "scan, incr, txn; did you mean 'put'?\n"
     )
 
 
@@ -150,11 +150,11 @@ def test_huge_input_is_refused_in_one_short_line(kvorum: Shell, tmp_path: Path) 
     huge.write_bytes(bytes(50_000_000))
     for verb, limit in ((("txn",), "8 MiB"), (("put", "huge"), "2 MiB")):
         line = kvorum(*verb, "--file", str(huge), code=5)
-        assert line == f"kvorum: {huge} is too large: at most {limit} can be taken\n"
+        assert line == f"kvorum: {huge} is too large: the limit is {limit}\n"
     huge.write_bytes(bytes(1_000_000))
     line = kvorum("txn", "--file", str(huge), code=2)
     assert len(line) < 500
-    assert line.endswith("stands before the first heading; begin with 'when' or 'then'\n")
+    assert line.endswith("appears before the first heading; begin with 'when' or 'then'\n")
 
 
 def test_what_is_too_large_is_refused_with_its_limit(kvorum: Shell, tmp_path: Path) -> None:
@@ -228,7 +228,7 @@ def test_up_again_down_and_up_goes_on(
         again = up(tmp_path / "data")
         assert again.returncode == 5
         assert again.stderr.startswith(
-            f"kvorum: the cluster in {tmp_path}/data runs already: n1 (pid"
+            f"kvorum: the cluster in {tmp_path}/data is already running: n1 (pid"
         )
         other = up(tmp_path / "other", "--nodes", "1", "--base-port", str(port))
         assert other.returncode == 5

@@ -63,7 +63,9 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Clust
         kvorum("lease", "revoke", lease)
         assert keeper.wait(PATIENCE_SECONDS) == Exit.LOST
         assert keeper.stderr is not None
-        assert keeper.stderr.read() == f"kvorum: lease {lease} has ended, and its keys with it\n"
+        assert (
+            keeper.stderr.read() == f"kvorum: lease {lease} has ended and its keys were deleted\n"
+        )
 
 
 # --- Locks ---
@@ -72,7 +74,7 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Clust
 def test_one_after_the_other_with_rising_tokens(kvorum: Shell, cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as first:
         token = int(line_of(first))
-        held = f"kvorum: {whoami(first.pid)} has the lock 'nightly'\n"
+        held = f"kvorum: the lock 'nightly' is held by {whoami(first.pid)}\n"
         assert kvorum("lock", "nightly", "--no-wait", "--", "true", code=3) == held
         assert kvorum("lock", "nightly", "--timeout", "2", "--", "true", code=3) == held
         with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as second:
@@ -113,7 +115,7 @@ def test_who_stands_still_for_too_long_has_lost(cluster: Cluster) -> None:
         assert holder.wait(PATIENCE_SECONDS) == Exit.LOST
         assert holder.stderr is not None
         assert holder.stderr.read() == (
-            "kvorum: the lock 'asleep' was lost while this process stood still\n"
+            "kvorum: the lock 'asleep' was lost while this process was paused\n"
         )
 
 
@@ -148,7 +150,7 @@ def test_a_job_is_done_when_its_command_succeeds(kvorum: Shell, tmp_path: Path) 
     kvorum("queue", "push", "mail", "to: grace")
     work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/told"
     failed = kvorum("queue", "pop", "mail", "--", "sh", "-c", f"{work}; exit 4", code=4)
-    assert failed == "kvorum: the command failed with exit code 4: the job of 'mail' is free\n"
+    assert failed == "kvorum: the command failed with exit code 4: the job of 'mail' was released\n"
     assert (tmp_path / "told").read_text() == f"{job} 1\n"
     assert kvorum("queue", "size", "mail") == "2\n"
     kvorum("queue", "pop", "mail", "--", "sh", "-c", work)

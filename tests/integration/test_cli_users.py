@@ -70,7 +70,7 @@ def test_a_team_gets_a_piece_of_the_cluster_with_one_grant(kvorum: As) -> None:
     [
         (("user", "remove", "nemo"), 5, "no user is named 'nemo'; there are: backup, "),
         (("role", "grant", "nemo", "--everything"), 5, "no role is named 'nemo'"),
-        (("role", "grant", "team"), 2, "name keys, a capability or a user"),
+        (("role", "grant", "team"), 2, "give keys, a capability or a user"),
         (("role", "revoke", "team", "a"), 5, "no grant of exactly this range"),
         (("role", "revoke", "team", "--from", "root"), 5, "'team' has no user 'root'"),
         (("role", "revoke", "team", "--from", "nemo"), 5, "no user is named 'nemo'"),

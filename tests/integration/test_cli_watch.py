@@ -86,7 +86,7 @@ def test_a_command_that_failed_is_run_again_with_all_that_follows(
             (tmp_path / "bad").write_text(f"{bad}\n")
             run = f"{command}; ! grep -qx $KVORUM_EVENT_KEY {tmp_path}/bad"
             failed = kvorum(*arguments, "--from", begin, "--exec", run, code=1)
-            found = re.search("--from '(.*)' goes on there", failed)
+            found = re.search("resume with --from '(.*)'", failed)
             assert found is not None
             begin = found[1]
         (tmp_path / "bad").write_text("")

@@ -136,11 +136,11 @@ def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: Lo
     refused = local.shell("kvorum auth enable --admin boss")
     found = re.search(r"you are '(.*?)' here, who is no user, and would be locked out", refused)
     assert found is not None, refused
-    assert "rights count" in local.shell(f"kvorum auth enable --admin {found[1]}")
+    assert "auth is enabled" in local.shell(f"kvorum auth enable --admin {found[1]}")
     local.shell("kvorum user add boss --role admin --certificate")
     local.shell(f"kvorum user remove {found[1]}")
     in_shell(f"kvorum down --data '{local.data}'")
-    assert "rights count here, and you have none" in up(local.data)
+    assert "auth is enabled and you have no permissions" in up(local.data)
     files = f"{local.data}/certificates"
     local.shell(f"kvorum cert client boss --directory '{files}'")
     boss = f"kvorum --tls-certificate '{files}/boss.pem' --tls-key '{files}/boss.key'"
@@ -151,7 +151,7 @@ def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: Lo
         f"export KVORUM_TLS_CERTIFICATE='{files}/boss.pem' KVORUM_TLS_KEY='{files}/boss.key'"
     )
     assert "nobody joined" in local.shell(f"{variables}; kvorum {grow}")
-    assert "rights count no more" in local.shell(f"{boss} auth disable")
+    assert "auth is disabled" in local.shell(f"{boss} auth disable")
     assert local.shell("kvorum status").count("healthy") == 3
 
 
@@ -160,7 +160,7 @@ def test_the_cluster_grows_and_changes_its_mind(local: LocalTls) -> None:
     another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
     assert "4 nodes" in in_shell(f"{another}; kvorum grow 4 --data '{local.data}'")
     refused = up(local.data, "--no-tls")
-    assert "all its nodes change together: 'kvorum down --data" in refused
+    assert "all nodes together: stop it with 'kvorum down --data" in refused
     in_shell(f"kvorum down --data '{local.data}'")
     plain = up(local.data, "--no-tls")
     assert "export KVORUM_ENDPOINTS=" in plain, plain

@@ -90,6 +90,6 @@ def test_an_operator_sees_where_keys_are(cluster: Cluster, kvorum: Shell) -> Non
     group = str(answer["group"])
     assert kvorum("compact", "--keep", "1", "--group", group).startswith("compacted: revision ")
     assert "was compacted" in kvorum("get", "user/42", "--at", "1", code=5)
-    assert "say which with --group" in kvorum("compact", "9", code=2)
+    assert "select one with --group" in kvorum("compact", "9", code=2)
     assert kvorum("compact", "--keep", "1").startswith("compacted ")
     assert kvorum("compact", "--keep", "1").startswith("nothing to compact")

@@ -29,7 +29,14 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import as_typed, escape, write_stderr, write_json, write_line, write_note
+from kvorum_cli.views.output import (
+    as_typed,
+    escape,
+    write_json,
+    write_line,
+    write_note,
+    write_stderr,
+)
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient

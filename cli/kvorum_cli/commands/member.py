@@ -26,7 +26,7 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import as_typed, write_stderr, write_json, write_line
+from kvorum_cli.views.output import as_typed, write_json, write_line, write_stderr
 
 if TYPE_CHECKING:
     from kvorum import AsyncClient, ClusterStatus, Member, Membership

@@ -47,10 +47,10 @@ TEXT_BYTES_MAX = 8 << 20
     help="File that contains the txn. [-: standard input]",
 )
 def txn(file: str) -> None:
-    """Apply operations in one step, if conditions hold.
+    """Apply operations atomically, subject to conditions.
 
     \b
-    when                          # all conditions hold: 'then', else 'else'
+    when                          # if all hold, run 'then', otherwise 'else'
       value greeting = hello      # value, version, create_revision, mod_revision
       version visits > 3          # with = != < >
       absent lock/nightly         # or: exists KEY
@@ -62,13 +62,13 @@ def txn(file: str) -> None:
     else
       get greeting
       scan prefix session/ limit 10 reverse keys-only count
-      txn                         # a txn in a txn, up to 'end'
+      txn                         # a nested txn, up to 'end'
       then
         put retries 1
       end
 
-    Keys may lie in several partitions, and be more than fit one step, but not with a lease, a ttl
-    or a txn in the txn.
+    A txn may span partitions or exceed the size limits of a single txn, unless it uses a lease, a
+    ttl or a nested txn.
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
     from kvorum_cli.commands.txn_text import TxnSyntaxError, parse

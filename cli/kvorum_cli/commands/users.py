@@ -25,7 +25,14 @@ from kvorum_cli.settings import (
     show_help_without_verb,
     tls_paths,
 )
-from kvorum_cli.views.output import escape, json_field, write_stderr, write_json, write_line, write_note
+from kvorum_cli.views.output import (
+    escape,
+    json_field,
+    write_json,
+    write_line,
+    write_note,
+    write_stderr,
+)
 from kvorum_proto.shorten import shorten
 
 if TYPE_CHECKING:

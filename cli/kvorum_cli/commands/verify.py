@@ -62,6 +62,6 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
     if undecided:
         raise Stop(
             Exit.UNDECIDED,
-            f"too few replicas answered in group {', '.join(undecided)}; 'kvorum status' shows which "
-            "nodes are down",
+            f"too few replicas answered in group {', '.join(undecided)}; 'kvorum status' shows "
+            "which nodes are down",
         )

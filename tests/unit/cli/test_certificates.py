@@ -126,15 +126,15 @@ def test_a_new_certificate_takes_the_place_of_the_old_one(directory: Path) -> No
 def test_a_certificate_ends_with_its_ca(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ca = make_ca(tmp_path, days=30)
     assert run(["cert", "node", "n1", "--host", "db1", "--directory", str(tmp_path)]) == 0
-    assert "it ends with" in capsys.readouterr().err
+    assert "certificate expires with" in capsys.readouterr().err
     assert Certificate.of(read_certificates(tmp_path / "n1.pem")[0]).ends == ca.certificate.ends
 
 
 def test_an_expired_ca_signs_nothing(tmp_path: Path) -> None:
     make_ca(tmp_path, days=30, now=LONG_AGO)
-    with pytest.raises(Stop, match=r"ca\.pem has expired on 2020-01-31: 'kvorum cert ca --force"):
+    with pytest.raises(Stop, match=r"ca\.pem expired on 2020-01-31: .*'kvorum cert ca --force"):
         make_node(tmp_path, "n1")
-    with pytest.raises(Stop, match="is the clock of this machine right"):
+    with pytest.raises(Stop, match="check the clock of this machine"):
         make_node(tmp_path, "n1", now=LONG_AGO - timedelta(days=9))
 
 
@@ -177,17 +177,17 @@ def test_the_ca_of_an_organisation_signs_as_well(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "complaint"),
     [
-        (["node", "a" * 64], Exit.USAGE, "like a host name it may have at most 63 characters"),
-        (["node", "a..b"], Exit.USAGE, "cannot stand in a certificate"),
-        (["node", "x-"], Exit.USAGE, "'x-' is no name of a node"),
+        (["node", "a" * 64], Exit.USAGE, "part must have 1 to 63 characters"),
+        (["node", "a..b"], Exit.USAGE, "cannot be used in a certificate"),
+        (["node", "x-"], Exit.USAGE, "'x-' is not a valid node name"),
         (["node", "ca", "--force"], Exit.USAGE, "the file of the CA"),
         (["client", "CA", "--force"], Exit.USAGE, "the file of the CA"),
-        (["client", "ann:x"], Exit.USAGE, "is no name of a user"),
-        (["node", "n1", "--host", "db1:7400"], Exit.USAGE, "give it without a port"),
-        (["node", "n1", "--host", "db1,db2"], Exit.USAGE, "--host again for each other one"),
-        (["node", "n1", "--host", "10.0.0.300"], Exit.USAGE, "is no host name or address"),
-        (["node", "n1", "--host", node_host("n2")], Exit.USAGE, "would name a node"),
-        (["ca"], Exit.REFUSED, "what the old CA has signed is void then"),
+        (["client", "ann:x"], Exit.USAGE, "is not a valid user name"),
+        (["node", "n1", "--host", "db1:7400"], Exit.USAGE, "omit the port"),
+        (["node", "n1", "--host", "db1,db2"], Exit.USAGE, "repeat --host for each host"),
+        (["node", "n1", "--host", "10.0.0.300"], Exit.USAGE, "is not a valid host name or address"),
+        (["node", "n1", "--host", node_host("n2")], Exit.USAGE, "is reserved for node names"),
+        (["ca"], Exit.REFUSED, "invalidates all certificates of the old CA"),
         (["node", "n1", "--days", "0"], Exit.USAGE, "must be from 1 to"),
     ],
 )
@@ -207,18 +207,18 @@ def test_mistakes_are_told_in_a_line(
 
 
 def test_without_a_ca_or_its_key_the_line_says_what_to_do(tmp_path: Path) -> None:
-    with pytest.raises(Stop, match=r"'kvorum cert ca --directory .*' makes one"):
+    with pytest.raises(Stop, match=r"create one with 'kvorum cert ca --directory .*'"):
         make_node(tmp_path, "n1")
     make_ca(tmp_path)
     (tmp_path / "ca.key").unlink()
-    with pytest.raises(Stop, match="make certificates where the CA was made"):
+    with pytest.raises(Stop, match="on the machine that has the CA key"):
         make_node(tmp_path, "n1")
     make_ca(tmp_path / "other")
     (tmp_path / "other" / "ca.key").rename(tmp_path / "ca.key")
-    with pytest.raises(Stop, match="they were mixed up"):
+    with pytest.raises(Stop, match="use a matching pair"):
         make_node(tmp_path, "n1")
     (tmp_path / "ca.key").write_text("nothing")
-    with pytest.raises(Stop, match="no key in PEM form"):
+    with pytest.raises(Stop, match="no PEM key"):
         make_node(tmp_path, "n1")
 
 
@@ -233,12 +233,14 @@ def test_show_says_whose_it_is(directory: Path, capsys: pytest.CaptureFixture[st
     assert (found["kind"], found["name"], found["hosts"][0]) == ("node", "n1", "db1.example.org")
     assert datetime.fromisoformat(found["ends"]) == made.certificate.ends
     assert run(["cert", "show", str(directory / "n1.key")]) == Exit.REFUSED
-    assert "holds a key and no certificate" in capsys.readouterr().err
+    assert "contains a key and no certificate" in capsys.readouterr().err
 
 
 def test_an_expired_certificate_is_told_as_one(tmp_path: Path) -> None:
     ca = make_ca(tmp_path, now=LONG_AGO, days=10)
-    assert describe_certificate(ca.certificate) == f"CA {ca.certificate.name}, expired on 2020-01-11"
+    assert (
+        describe_certificate(ca.certificate) == f"CA {ca.certificate.name}, expired on 2020-01-11"
+    )
 
 
 def test_a_browser_gets_certificate_and_key_in_one_file(

@@ -17,5 +17,5 @@ def test_what_is_no_regular_file_is_never_replaced(
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     assert run(["backup", "save", str(pipe), *force]) == Exit.REFUSED
-    assert "is no regular file, and is not replaced by one" in capsys.readouterr().err
+    assert "is not a regular file" in capsys.readouterr().err
     assert pipe.is_fifo()

@@ -1,60 +1,65 @@
-"""docs/reference/cli.md against the command line: every verb, option, exit code and example."""
+"""Compare docs/reference/cli.md with the CLI: help texts, exit codes and the txn example.
 
+``UPDATE_GOLDEN=1`` regenerates the help texts in the page; ``make fix`` sets it.
+"""
+
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
-import pytest
 
 from kvorum_cli.commands.txn_text import parse
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import cli
-from kvorum_cli.settings import Verb
 
-TEXT = (Path(__file__).resolve().parents[3] / "docs/reference/cli.md").read_text(encoding="utf-8")
-SECTIONS = dict(
-    re.findall(r"^### (kvorum [a-z -]+)\n(.*?)(?=^##|\Z)", TEXT, re.MULTILINE | re.DOTALL)
-)
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/cli.md"
+GENERATED = re.compile(r"(<!-- help: ([a-z -]+) -->\n).*?(<!-- end of help -->)", re.DOTALL)
+GLOBAL_OPTIONS = re.compile(r"\nGlobal options:\n(?:  .*\n)+")
+WIDTH = 100
 
 
-def verbs(group: click.Group = cli, path: str = "kvorum") -> Iterator[tuple[str, Verb]]:
+def read_page() -> str:
+    return PAGE.read_text(encoding="utf-8")
+
+
+def commands(group: click.Group = cli, path: str = "kvorum") -> Iterator[tuple[str, click.Command]]:
     for name, command in group.commands.items():
         if isinstance(command, click.Group):
-            yield from verbs(command, f"{path} {name}")
+            yield from commands(command, f"{path} {name}")
         else:
-            assert isinstance(command, Verb)
             yield f"{path} {name}", command
 
 
-def test_every_verb_has_its_section_and_every_section_its_verb() -> None:
-    assert sorted(SECTIONS) == sorted(path for path, _ in verbs())
+def help_text(path: str) -> str:
+    """Return the help of a command. Only the help of ``kvorum`` keeps the global options."""
+    command = dict(commands(), kvorum=cli)[path]
+    context = click.Context(command, info_name=path, terminal_width=WIDTH, help_option_names=[])
+    text = command.get_help(context) + "\n"
+    return text if command is cli else GLOBAL_OPTIONS.sub("", text)
 
 
-@pytest.mark.parametrize(
-    ("path", "verb"), list(verbs()), ids=lambda value: getattr(value, "name", None)
-)
-def test_every_option_of_a_verb_is_explained_in_its_section(path: str, verb: Verb) -> None:
-    own = [parameter for parameter in verb.params if parameter not in verb.global_options]
-    options = [option for parameter in own for option in parameter.opts if option.startswith("-")]
-    opposites = {option for parameter in own for option in parameter.secondary_opts}
-    named = set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", SECTIONS[path]))
-    everywhere = {option for parameter in verb.global_options for option in parameter.opts}
-    assert named - everywhere - opposites == set(options)
+def test_help_texts_in_page_match_the_cli() -> None:
+    expected = GENERATED.sub(
+        lambda block: f"{block[1]}```text\n{help_text(block[2])}```\n{block[3]}", read_page()
+    )
+    if os.environ.get("UPDATE_GOLDEN") == "1":
+        PAGE.write_text(expected, encoding="utf-8")
+    assert read_page() == expected, "run `make fix`"
 
 
-def test_global_options_are_explained() -> None:
-    section = TEXT.partition("## Global options")[2].partition("\n## ")[0]
-    for parameter in cli.global_options:
-        names = (*parameter.opts, *parameter.secondary_opts)
-        assert all(f"`{name}" in section for name in names), names
+def test_every_command_has_a_section_with_its_help() -> None:
+    sections = re.findall(r"^### (kvorum .+)\n\n<!-- help: \1 -->$", read_page(), re.MULTILINE)
+    assert sorted(sections) == sorted(dict(commands()))
 
 
-def test_every_exit_code_is_explained() -> None:
-    assert re.findall(r"^\| (\d+) \|", TEXT, re.MULTILINE) == [str(int(code)) for code in Exit]
+def test_every_exit_code_is_documented() -> None:
+    documented = re.findall(r"^\| (\d+) \|", read_page(), re.MULTILINE)
+    assert documented == [str(int(code)) for code in Exit]
 
 
-def test_the_txn_of_the_page_is_one() -> None:
-    (example,) = re.findall(r"^```\n(when.*?)```", TEXT, re.MULTILINE | re.DOTALL)
+def test_txn_example_in_page_parses() -> None:
+    (example,) = re.findall(r"^```\n(when.*?)```", read_page(), re.MULTILINE | re.DOTALL)
     txn = parse(example)
     assert (len(txn.when), len(txn.then), len(txn.otherwise)) == (3, 2, 1)

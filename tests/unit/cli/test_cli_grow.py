@@ -39,7 +39,7 @@ def test_a_node_that_does_not_run_is_not_expected_to_give_anything_away() -> Non
 
 @pytest.mark.parametrize(
     ("nodes", "code", "complaint"),
-    [("5", 5, "does not run; 'kvorum up --data"), ("x", 2, "'x' is not"), ("99", 2, "99")],
+    [("5", 5, "is not running; 'kvorum up --data"), ("x", 2, "'x' is not"), ("99", 2, "99")],
 )
 def test_what_cannot_grow(
     nodes: str, code: int, complaint: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

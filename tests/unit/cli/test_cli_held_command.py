@@ -112,7 +112,7 @@ def test_a_program_that_is_not_there_or_is_none(tmp_path: Path) -> None:
     text.write_text("echo $0 $1\n")
     with pytest.raises(Stop, match=r"there is no program 'a && b'.* sh -c 'a && b'") as missing:
         find_program("a && b")
-    with pytest.raises(Stop, match="'chmod \\+x' makes it one") as refused:
+    with pytest.raises(Stop, match="run 'chmod \\+x' on it") as refused:
         find_program(str(text))
     with pytest.raises(Stop, match="it is a directory"):
         find_program(str(tmp_path))

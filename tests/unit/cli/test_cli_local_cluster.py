@@ -78,7 +78,7 @@ def test_what_is_there_goes_on_as_it_was_made(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("wanted", "complaint"),
     [
-        (Wanted(nodes=3), "--nodes 5, not 3: leave out --nodes"),
+        (Wanted(nodes=3), "--nodes 5, not 3: omit --nodes"),
         (Wanted(nodes=7), "has 5 nodes: start it without --nodes, then 'kvorum grow 7' adds some"),
         (Wanted(base_port=7500), "--base-port 7400, not 7500"),
         (Wanted(partitions=4), "--partitions 1, not 4"),
@@ -103,7 +103,7 @@ def test_an_attempt_that_never_kept_data_may_be_corrected(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("wanted", "complaint"),
     [
-        (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas of anything"),
+        (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
         (Wanted(base_port=65_534), "3 nodes from port 65534 go beyond port 65535"),
         (
             Wanted(write_quorum=2),
@@ -136,7 +136,7 @@ def test_a_damaged_manifest_is_refused(tmp_path: Path, content: str) -> None:
 
 def test_a_newer_manifest_is_refused(tmp_path: Path) -> None:
     (tmp_path / MANIFEST).write_text('{"format": 2}')
-    assert "has format 2, this kvorum knows 1" in refusal(lambda: load_manifest(tmp_path))[1]
+    assert "has format 2, but this kvorum supports 1" in refusal(lambda: load_manifest(tmp_path))[1]
 
 
 def test_down_where_nothing_was_ever_up(tmp_path: Path) -> None:
@@ -208,7 +208,7 @@ def test_up_that_is_told_to_end_leaves_no_node_behind(tmp_path: Path) -> None:
         up.terminate()
         assert up.wait() == 128 + signal.SIGTERM
         assert up.stderr is not None
-        assert up.stderr.read().startswith("kvorum: told to end before the cluster served")
+        assert up.stderr.read().startswith("kvorum: terminated before the cluster was ready")
     assert LocalCluster.find(tmp_path / "data").running() == []
 
 
@@ -349,9 +349,9 @@ def test_a_directory_that_cannot_be_written(tmp_path: Path) -> None:
 )
 def test_the_last_words_of_a_node(tmp_path: Path, log: bytes, words: str) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
-    assert cluster.last_words("n1") == ""
+    assert cluster.last_log_line("n1") == ""
     cluster.log_of("n1").write_bytes(log)
-    assert cluster.last_words("n1") == words
+    assert cluster.last_log_line("n1") == words
 
 
 def test_what_is_shown_of_a_cluster_with_a_dead_node(tmp_path: Path) -> None:

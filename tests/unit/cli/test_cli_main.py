@@ -109,14 +109,14 @@ def test_the_entry_point_hands_the_code_to_the_shell(monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize(
     ("typed", "told"),
     [
-        ("pu a 1", "there is no verb 'pu'; did you mean 'put' or 'up'?"),
+        ("pu a 1", "unknown command 'pu'; did you mean 'put' or 'up'?"),
         (
             "up --tsl",
             "up: no such option '--tsl'; did you mean one of: '--no-tls', '--tls', '--tls-ca'?",
         ),
-        ("gte a", "there is no verb 'gte'; did you mean 'get'?"),
-        ("frobnicate", "there is no verb 'frobnicate'"),
-        ("member lst", "member: there is no verb 'lst'; did you mean 'list'?"),
+        ("gte a", "unknown command 'gte'; did you mean 'get'?"),
+        ("frobnicate", "unknown command 'frobnicate'"),
+        ("member lst", "member: unknown command 'lst'; did you mean 'list'?"),
         ("get", "get: missing argument 'KEY'"),
         ("put a", "put: the value is missing: give VALUE, '-' or --file"),
         ("put a 1 --file x", "put: give either VALUE or --file, not both"),
@@ -139,18 +139,18 @@ def test_the_entry_point_hands_the_code_to_the_shell(monkeypatch: pytest.MonkeyP
          "lock: no such option '-l'; a command with its options goes after --"),
         ("elect scheduler", "elect: the command is missing: kvorum elect NAME -- COMMAND"),
         ("elect scheduler --observe --again",
-         "elect: --observe goes without COMMAND, --value and --again"),
-        ("queue pus mail x", "queue: there is no verb 'pus'; did you mean 'push'?"),
+         "elect: --observe cannot be used with COMMAND, --value or --again"),
+        ("queue pus mail x", "queue: unknown command 'pus'; did you mean 'push'?"),
         ("queue push mail", "queue push: the job is missing: give VALUE, '-' or --file"),
         ("lease revoke x", "lease revoke: invalid value for 'LEASE': 'x' is not an integer"),
-        ("lease renew", "lease: there is no verb 'renew'; did you mean 'revoke'?"),
+        ("lease renew", "lease: unknown command 'renew'; did you mean 'revoke'?"),
         ("counter add stock -3", "counter add: no such option '-3'; "
          "a value that begins with a dash goes after --"),
-        ('watch --from {"1":null}', "watch: invalid value for '--from': '{\"1\":null}' must have "
-         "a revision for the number of each partition"),
+        ('watch --from {"1":null}', "watch: invalid value for '--from': '{\"1\":null}' must map "
+         "each partition number to a revision"),
         ('watch --from {"1":5', "watch: invalid value for '--from': '{\"1\":5' is not JSON: "
          "Expecting ',' delimiter: line 1 column 7 (char 6)"),
-        ("up --endpoints a:1", "up: up starts a cluster of its own: leave out --endpoints"),
+        ("up --endpoints a:1", "up: up starts its own cluster: omit --endpoints"),
     ],
 )  # fmt: skip
 def test_a_mistake_is_one_line_that_helps(
@@ -356,7 +356,7 @@ def test_a_bug_keeps_its_traceback_and_is_not_taken_for_not_found(
     error = capsys.readouterr().err
     assert "RuntimeError: boom" in error
     assert error.endswith(
-        "kvorum: this is a bug of kvorum, please report it with the lines above\n"
+        "kvorum: this is a bug in kvorum; please report it with the traceback above\n"
     )
 
 
@@ -441,4 +441,4 @@ def test_a_closed_input_is_no_empty_value() -> None:
         [*line, "put", "key", "-", "--endpoints", NOBODY], capture_output=True, check=False
     )
     assert done.returncode == Exit.INPUT_OUTPUT
-    assert done.stderr == b"kvorum: standard input is closed, or not for reading\n"
+    assert done.stderr == b"kvorum: standard input is closed or not readable\n"

@@ -106,7 +106,7 @@ def test_progress_in_a_pipe_is_one_line_for_each_change(
         ("add n4 a:1,b:2", "'a:1,b:2' must be host:port"),
         ("replace n1 n4", "give HOST:PORT of the new node as well"),
         ("transfer n1 --group x", "'x' is not an integer"),
-        ("promot n1", "there is no verb 'promot'; did you mean 'promote'"),
+        ("promot n1", "unknown command 'promot'; did you mean 'promote'"),
     ],
 )
 def test_mistakes_are_told_before_anything_is_sent(

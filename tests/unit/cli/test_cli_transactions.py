@@ -54,6 +54,6 @@ def test_the_beginning_of_an_id_names_one_transaction() -> None:
     other = replace(PENDING, id="ac" + PENDING.id[2:])
     assert chosen([PENDING, other], "ac") == other
     assert chosen([PENDING], "ff") is None
-    with pytest.raises(Stop, match="say more") as stop:
+    with pytest.raises(Stop, match="give a longer prefix") as stop:
         chosen([PENDING, other], "a")
     assert stop.value.code == Exit.USAGE

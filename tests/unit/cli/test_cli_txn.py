@@ -82,8 +82,8 @@ def test_the_text_may_come_from_windows(capsys: pytest.CaptureFixture[str]) -> N
 def test_bytes_that_are_no_text_are_kept_and_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert parse(text_of(b"then\n put a \xff", "a.txn")).then == (Put(b"a", b"\xff"),)
     assert capsys.readouterr().err == (
-        "kvorum: a.txn, line 2 is not UTF-8; save the file as UTF-8, unless these bytes are meant: "
-        "they are taken as they are\n"
+        "kvorum: a.txn, line 2 is not UTF-8; save the file as UTF-8, unless these bytes are "
+        "intended: they are used unchanged\n"
     )
 
 

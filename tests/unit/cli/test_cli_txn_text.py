@@ -110,17 +110,17 @@ def test_lines_may_end_as_on_windows_and_words_may_be_headings_when_quoted() -> 
     [
         ("", 1, "the txn does nothing: put operations under 'then'"),
         ("when\n absent a", 1, "the txn does nothing: put operations under 'then'"),
-        ("put a 1", 1, "'put' stands before the first heading; begin with 'when' or 'then'"),
-        ("then\n" + "txn\nthen\n" * 1000, 64, "txns stand in each other more than 32 deep"),
+        ("put a 1", 1, "'put' appears before the first heading; begin with 'when' or 'then'"),
+        ("then\n" + "txn\nthen\n" * 1000, 64, "txns are nested more than 32 deep"),
         ("then\n" + " put a 1\n" * 100_000, 100_001, "a txn has at most 100000 lines"),
         ("then\n put a 1" + " 1" * 1_000_000, 2, "'1' is not expected here; quote a key or value "
          "with spaces"),
-        ("wehn\n", 1, "'wehn' stands before the first heading; begin with 'when' or 'then'; "
+        ("wehn\n", 1, "'wehn' appears before the first heading; begin with 'when' or 'then'; "
          "did you mean 'when'?"),
-        ("then\n\n putt a 1", 3, "'putt' is no operation; there are put, get, delete, scan, incr, "
-         "txn; did you mean 'put'?"),
-        ("when\n valeu a = 1", 2, "'valeu' is no condition; there are value, version, "
-         "create_revision, mod_revision, exists and absent; did you mean 'value'?"),
+        ("then\n\n putt a 1", 3, "'putt' is not an operation; use one of put, get, delete, scan, "
+         "incr, txn; did you mean 'put'?"),
+        ("when\n valeu a = 1", 2, "'valeu' is not a condition; use value, version, "
+         "create_revision, mod_revision, exists or absent; did you mean 'value'?"),
         ("when\n value a == 1", 2, "after the key there must be = != < >; write 'value KEY = ...'"),
         ("when\n version a = x", 2, "the number is 'x'; it must be an integer"),
         ("when\n value a", 2, "the relation is missing at the end of the line"),
@@ -135,13 +135,13 @@ def test_lines_may_end_as_on_windows_and_words_may_be_headings_when_quoted() -> 
         ('then\n put a b"c"', 2, "quotes do not match at 'b\"c\"'; they go around a whole word, "
          'and \\" is a quote in it'),
         ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),
-        ("then\nthen", 2, "'then' stands twice in this txn"),
+        ("then\nthen", 2, "'then' appears twice in this txn"),
         ("then\n get a\nwhen", 3, "'when' comes before 'then' and 'else'"),
         ("then\n get a\nend", 3, "'end' closes a 'txn' line, and none is open"),
         ("then\n txn\n then\n  get a", 4, "the txn of line 2 has no 'end'"),
         ("then\n txn\n end", 2, "the txn does nothing: put operations under 'then'"),
         ("when\n exists a\n put a 1", 3,
-         "'put' is no condition; the line 'then' must stand before it"),
+         "'put' is not a condition; add the line 'then' before it"),
     ],
 )  # fmt: skip
 def test_a_mistake_is_named_with_its_line(text: str, line: int, complaint: str) -> None:

@@ -40,7 +40,9 @@ def test_a_difference_is_shown_and_ends_with_a_code_of_its_own(
 def test_too_few_answers_are_no_good_end() -> None:
     finding = "entry 7: too few answers, no answer of replicas 2 and 3"
     with pytest.raises(Stop, match="too few replicas answered in group 1;") as stop:
-        print_comparisons([EQUAL, StateComparison(1, "n1", False, finding, has_quorum=False)], as_json=True)
+        print_comparisons(
+            [EQUAL, StateComparison(1, "n1", False, finding, has_quorum=False)], as_json=True
+        )
     assert stop.value.code is Exit.UNDECIDED
 
 
@@ -53,7 +55,7 @@ def test_without_a_cluster_there_is_nothing_to_compare(capsys: pytest.CaptureFix
 def test_a_partition_that_nobody_holds_ends_with_a_code_of_its_own() -> None:
     second = replace(ALL, group=2)
     check_whole([NODE])
-    with pytest.raises(Stop, match="no node that answers holds group 2: its keys are out") as stop:
+    with pytest.raises(Stop, match="no reachable node holds group 2, so its keys are") as stop:
         check_whole([replace(NODE, partitions=(ALL, second))])
     assert stop.value.code is Exit.INCOMPLETE
     other = replace(NODE, groups=(replace(NODE.groups[1], group=2),))

@@ -112,7 +112,7 @@ def test_every_program_knows_the_home_directory(
     assert command.make_context("x", ["--data=~/kv"]).params == {"data": home / "kv"}
     (home / "change.txn").write_text("put a 1\n")
     assert run(["txn", "--file=~/change.txn"]) == 2
-    assert "line 1: 'put' stands before the first heading" in capsys.readouterr().err
+    assert "line 1: 'put' appears before the first heading" in capsys.readouterr().err
     Path("~").mkdir()
     assert path_of("~") == Path("~")
     assert "kvorum-server: ~ is " in capsys.readouterr().err
