@@ -25,6 +25,7 @@ class Reservation:
         self._caller = caller
         self._parts = _keys_only(parts)
         self._requested: set[int] = set()
+        self._renewed_at = asyncio.get_running_loop().time()
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
         """A transaction uses the reservation by starting its number with this."""
 
@@ -39,38 +40,44 @@ class Reservation:
         """
         if not self._is_supported:
             return False
-        loop = asyncio.get_running_loop()
-        granted: list[int] = []
-        renewed_at = loop.time()
-        # All clients queue in ascending order of groups, so reservations cannot deadlock.
-        for group in self._parts:
-            while loop.time() < deadline:
-                if loop.time() - renewed_at > hold_seconds / 4:
-                    renewed_at = loop.time()
-                    self._send(granted, hold_seconds)
-                self._requested.add(group)
-                route, query = (
-                    self._caller.dispatcher.route(group),
-                    self._query(group, hold_seconds),
-                )
-                try:
-                    await self._caller.query(route, query, VALIDATED, deadline - loop.time())
-                except Locked:
-                    continue  # the leader already delayed its response; the position is kept
-                except KvorumError:
-                    return False
-                granted.append(group)
-                break
-            else:
+        *earlier, last = self._parts
+        # All clients queue in ascending order of groups, so reservations cannot deadlock. Other
+        # commands are held up only when this client is first in all of its queues.
+        for count, group in enumerate(earlier):
+            if not await self._wait(group, earlier[:count], hold_seconds, deadline, activate=False):
                 return False
-        self._send(granted[:-1], hold_seconds)
-        return True
+        if not await self._wait(last, earlier, hold_seconds, deadline, activate=True):
+            return False
+        # A place that was lost meanwhile is now out of order, so this step must not wait long.
+        deadline = min(deadline, asyncio.get_running_loop().time() + 2 * hold_seconds)
+        waits = (self._wait(one, [last], hold_seconds, deadline, activate=True) for one in earlier)
+        return all(await asyncio.gather(*waits))
+
+    async def _wait(
+        self, group: int, held: list[int], hold_seconds: float, deadline: float, *, activate: bool
+    ) -> bool:
+        """Return whether `group` grants the request in time; renew the `held` groups meanwhile."""
+        loop, route = asyncio.get_running_loop(), self._caller.dispatcher.route(group)
+        query = self._query(group, hold_seconds, activate=activate)
+        while loop.time() < deadline:
+            if loop.time() - self._renewed_at > hold_seconds / 4:
+                self._renewed_at = loop.time()
+                self._send(held, hold_seconds)
+            self._requested.add(group)
+            try:
+                await self._caller.query(route, query, VALIDATED, deadline - loop.time())
+            except Locked:
+                continue  # the leader has already delayed its response; the place is kept
+            except KvorumError:
+                return False
+            return True
+        return False
 
     def announce(self, hold_seconds: float) -> None:
         """Request the reservation from all groups without waiting for the responses."""
         if self._is_supported:
             self._requested.update(self._parts)
-            self._send(list(self._parts), hold_seconds)
+            self._send(list(self._parts), hold_seconds, activate=True)
 
     def release(self) -> None:
         """Release the reservation without waiting for the responses."""
@@ -81,14 +88,15 @@ class Reservation:
     def _is_supported(self) -> bool:
         return self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
 
-    def _send(self, groups: list[int], hold_seconds: float) -> None:
+    def _send(self, groups: list[int], hold_seconds: float, *, activate: bool = False) -> None:
         for group in groups:
             route = self._caller.dispatcher.route(group)
-            self._caller.query_and_forget(route, self._query(group, hold_seconds), VALIDATED)
+            query = self._query(group, hold_seconds, activate=activate)
+            self._caller.query_and_forget(route, query, VALIDATED)
 
-    def _query(self, group: int, hold_seconds: float) -> Query:
+    def _query(self, group: int, hold_seconds: float, *, activate: bool) -> Query:
         query = Query(consistency=Query.OPTIMISTIC)
-        query.reserve.ticket = self.ticket
+        query.reserve.ticket, query.reserve.activate = self.ticket, activate
         if hold_seconds:
             query.reserve.hold_ms = int(hold_seconds * 1000)
             query.reserve.part.CopyFrom(self._parts[group])

@@ -7,9 +7,14 @@ from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
 """Retries that follow a random pause. Later ones reserve their keys, which costs round trips."""
+
+RANDOM_RETRIES_OF_READS = 10
+"""The same for a transaction that cannot repeat its reads. Waiting in the queue would make them
+stale, so it first relies on the turn that the leader keeps free for such clients."""
 
 OVERRUNS_MAX = 2
 """Attempts that may outlast their reservation before the transaction stops reserving. Such a
@@ -19,9 +24,10 @@ transaction delays others for nothing, for example because its function writes t
 class Retries:
     """The attempts of one transaction. Call `close` after the last one."""
 
-    def __init__(self, caller: Caller, timeout: float) -> None:
+    def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)
         self._caller = caller
+        self._may_reserve = may_reserve
         self._failures = 0
         self._overruns = 0
         self._started_at = asyncio.get_running_loop().time()
@@ -32,6 +38,12 @@ class Retries:
     def ticket(self) -> bytes:
         """The ticket of the current attempt's reservation; empty if it has none."""
         return b"" if self._reservation is None else self._reservation.ticket
+
+    @property
+    def may_reserve(self) -> bool:
+        """Whether the transaction will reserve its keys soon if it keeps failing."""
+        is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
+        return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     async def wait(self, parts: Mapping[int, TransactionPart]) -> bool:
         """Wait for the next attempt, and return whether there is time for it.
@@ -49,7 +61,8 @@ class Retries:
         return not self.budget.is_exhausted
 
     async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
-        if not parts or self._failures <= RANDOM_RETRIES or self._overruns >= OVERRUNS_MAX:
+        random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
+        if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False
         # A reservation for the same keys keeps its position. One for other keys starts again,
         # because positions acquired at different times could form a cycle.

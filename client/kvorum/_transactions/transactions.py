@@ -336,7 +336,8 @@ class Transaction:
         self._is_over = True
         if kind is not None or self._parts.is_empty:
             return
-        retries = self._retries or Retries(self._caller, self._timeout)
+        is_blind = not self._parts.has_reads
+        retries = self._retries or Retries(self._caller, self._timeout, may_reserve=is_blind)
         try:
             await self._end(retries)
         finally:
@@ -393,6 +394,8 @@ class Transaction:
                 seconds = until - clock()
                 if seconds <= 0:
                     raise coordinator.late()
+                for message in messages.values():
+                    message.may_reserve = retries.may_reserve
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         finally:
             send_last_message(self._caller, primary, coordinator.last_message())

@@ -45,6 +45,7 @@ class Footprint(NamedTuple):
 
     reads: KeySet
     writes: KeySet
+    is_backup: bool = False
 
     def conflicts_with(self, other: "Footprint") -> bool:
         """Return whether either request writes a key that the other reads or writes."""
@@ -67,10 +68,6 @@ def footprint_of_range(start: bytes, range_end: bytes) -> Footprint:
     return Footprint(key_set([(start, range_end)]), key_set(()))
 
 
-WHOLE_GROUP = footprint_of_range(b"", TO_THE_END)
-"""The footprint of a backup."""
-
-
 def footprint_of_part(part: TransactionPart) -> Footprint:
     """Return the footprint of a transaction in one group."""
     reads = [(read.key, b"") for read in part.reads]
@@ -78,7 +75,7 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
     if part.everything:
         reads.append((b"", TO_THE_END))
     writes = [(key_of(write), b"") for write in part.writes if _is_point_write(write)]
-    return Footprint(key_set(reads), key_set(writes))
+    return Footprint(key_set(reads), key_set(writes), part.everything)
 
 
 def _is_point_write(write: Operation) -> bool:
@@ -97,6 +94,16 @@ def footprint_of_write(submission: Submission) -> Footprint:
         key_set(span for span, is_write in accesses if not is_write),
         key_set(span for span, is_write in accesses if is_write),
     )
+
+
+def footprint_of_command(submission: Submission) -> Footprint | None:
+    """Return the footprint of a plain write, prepare or decide, and None for other commands."""
+    arm = submission.WhichOneof("command")
+    if arm == "prepare":
+        return footprint_of_part(submission.prepare.part)
+    if arm == "decide":
+        return footprint_of_part(submission.decide.part)
+    return footprint_of_write(submission) if arm in PLAIN_WRITES else None
 
 
 def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:

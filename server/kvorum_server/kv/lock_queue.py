@@ -3,10 +3,13 @@
 A request that meets a lock is rejected and retried by its client. Under sustained load every retry
 would meet a newer lock, so the leader keeps a first-in, first-out queue with two kinds of entries:
 
-* A *waiter* stands for a plain write, a range read or a read-only prepare that was rejected as
-  LOCKED. It is identified by its footprint, and new locks on those keys yield to it.
+* A *waiter* stands for a request that was rejected as LOCKED. It is identified by its footprint.
+  The next reservation on those keys waits for it, and so do new locks if it has met a lock.
 * A *reservation* is requested by a transaction that has failed several times, or by a backup. It is
-  identified by a ticket. New locks and all writes on its keys yield to it.
+  identified by a ticket. It delays only later reservations until its client *activates* it; from
+  then on new locks and writes on its keys yield to it.
+
+Waiters and reservations thus take turns, and clients that cannot reserve make progress too.
 
 The queue is advisory and exists only in memory. Losing it affects fairness and never correctness,
 because locks and validation alone decide what commits. Apply updates the queue but never reads it:
@@ -17,15 +20,14 @@ milliseconds. Below feature level 5 there are no reservations, and only readers 
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from kvorum_proto.command_pb2 import ErrorCode, Reserve, Submission
-from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
+from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
+from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.footprint import (
     PLAIN_WRITES,
-    WHOLE_GROUP,
     Footprint,
+    footprint_of_command,
     footprint_of_part,
-    footprint_of_write,
 )
 from kvorum_server.kv.locks import LockTable
 from kvorum_server.kv.refusal import Refusal
@@ -33,6 +35,13 @@ from kvorum_server.kv.refusal import Refusal
 WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
 """Bounds of the time for which a waiter has priority after its latest attempt. Within them it is
 twice the longest interval between its attempts, which grows with the latency of its client."""
+
+TURN_ATTEMPTS_MAX = 8
+"""Commands that a waiter may send during its turn before the next reservation goes ahead."""
+
+WRITE_DELAY_MS_MAX = 2000
+"""How long plain writes yield to one reservation. A slow transaction must not make them miss the
+default timeout of five seconds."""
 
 ENTRIES_MAX = 2048
 KEY_BYTES_MAX = 4 * MIB
@@ -53,15 +62,31 @@ class QueueEntry:
     position: int
     seen_at: int
     until: int = 0
+    rank: int = 0
+    """Its order among waiters and active reservations; 0 for a reservation that is not active."""
+
+    # Waiters only.
+    blocks_locks: bool = False
+    has_yielded: bool = False
+    attempts_left: int = TURN_ATTEMPTS_MAX
+    transaction: bytes = b""
+    """The number of the transaction that it has last tried to prepare during its turn."""
+
+    # Reservations only.
+    activated_at: int = 0
     barrier: int = 0
-    """Of a reservation: the end of the log when it arrived. Commands up to there did not yield."""
-    granted_at: int | None = None
+    """The end of the log at activation. Commands up to there did not yield to it."""
     is_released: bool = False
 
     @property
     def is_reservation(self) -> bool:
         """Whether this is a reservation and not a waiter."""
         return isinstance(self.name, bytes)
+
+    def extend(self, log_time: int) -> None:
+        """Keep the priority of a waiter until its next attempt is expected."""
+        duration = max(WAIT_MS_MIN, self.until - self.seen_at, 2 * (log_time - self.seen_at))
+        self.seen_at, self.until = log_time, log_time + min(duration, WAIT_MS_MAX)
 
 
 class LockQueue:
@@ -76,6 +101,7 @@ class LockQueue:
         "_locks",
         "_patience_ms",
         "_prune_at",
+        "_transaction_ms_max",
         "_waiters",
         "_with_ranges",
     )
@@ -83,6 +109,7 @@ class LockQueue:
     def __init__(self, locks: LockTable, config: Config) -> None:
         self._locks = locks
         self._patience_ms = config.transaction_patience_ms
+        self._transaction_ms_max = config.transaction_ms_max
         self._entries: dict[Name, QueueEntry] = {}
         self._by_key: dict[bytes, dict[Name, QueueEntry]] = {}
         self._with_ranges: dict[Name, QueueEntry] = {}
@@ -103,15 +130,38 @@ class LockQueue:
         """Whether ``leave`` can have any effect."""
         return self._waiters > 0
 
-    def wait(self, footprint: Footprint, log_time: int) -> None:
-        """Give priority to a request that was rejected as LOCKED and will be retried."""
+    def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
+        """Add or remove the waiter of a command that has been applied with ``result``."""
+        footprint = footprint_of_command(command)
+        if footprint is None:
+            return
+        decoded, entry = Result.FromString(result), self._entries.get(footprint)
+        is_locked = decoded.error.code == ErrorCode.LOCKED
+        if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
+            if not command.may_reserve:
+                self.wait(footprint, log_time, has_yielded=True)
+        elif is_locked and _may_block_locks(command, level):
+            self.wait(footprint, log_time)
+        elif entry is None or (entry.has_yielded and command.may_reserve):
+            return
+        elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
+            # What it had read before it yielded is stale, so it needs further attempts.
+            entry.attempts_left -= 1
+            entry.transaction = command.prepare.transaction.number or entry.transaction
+            entry.extend(log_time)
+        else:
+            self._remove(entry)
+
+    def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
+        """Give priority to a request that has met a lock, or has yielded, and will be retried."""
         if self._meets_abandoned_lock(footprint, log_time):
             return
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
         if entry is not None:
-            interval = log_time - entry.seen_at
-            duration = max(WAIT_MS_MIN, entry.until - entry.seen_at, 2 * interval)
-            entry.seen_at, entry.until = log_time, log_time + min(duration, WAIT_MS_MAX)
+            entry.rank = entry.position
+            entry.has_yielded |= has_yielded
+            entry.blocks_locks |= not has_yielded
+            entry.extend(log_time)
 
     def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
         """Return whether a conflicting lock is so old that its client has probably crashed.
@@ -127,9 +177,13 @@ class LockQueue:
         if entry is not None:
             self._remove(entry)
 
-    def record_lock_duration(self, milliseconds: int) -> None:
-        """Record for how long a committed transaction has held its locks."""
-        self._lock_ms = max(milliseconds, self._lock_ms * 7 // 8)
+    def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
+        """End the turn of a prepared transaction that has committed after `locked_ms`."""
+        self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
+        self.release(ticket_of(number))
+        waiter = self._entries.get(footprint_of_part(part)) if self._waiters else None
+        if waiter is not None and waiter.transaction == number:
+            self._remove(waiter)
 
     # --- Reservations ---
 
@@ -152,21 +206,42 @@ class LockQueue:
             entry = self._add(ticket, footprint_of_part(request.part), log_time)
             if entry is None:
                 raise Refusal(ErrorCode.LIMIT_EXCEEDED, "the lock queue of the group is full")
+        is_first = self._is_first(entry, log_time)
+        if is_first and request.activate and not entry.rank:
+            self._last_position += 1
+            entry.rank, entry.activated_at = self._last_position, log_time
             entry.barrier = last_index
-        is_ready = applied >= entry.barrier and self._is_ready(entry, log_time)
-        if entry.granted_at is None and is_ready:
-            entry.granted_at = log_time
-        elif entry.granted_at is None and self._meets_abandoned_lock(entry.footprint, log_time):
+        end = entry.seen_at + self._transaction_ms_max
+        if entry.rank:
+            end = entry.activated_at + RESERVATION_MS_MAX
+        entry.until = min(log_time + request.hold_ms, end)
+        if not is_first or not request.activate:
+            return is_first
+        if applied >= entry.barrier and self._is_unlocked(entry, log_time):
+            return True
+        if self._meets_abandoned_lock(entry.footprint, log_time):
             self._remove(entry)
             raise Refusal(ErrorCode.CONFLICT, "a stalled transaction has locked the keys")
-        start = log_time if entry.granted_at is None else entry.granted_at
-        entry.until = min(log_time + request.hold_ms, start + RESERVATION_MS_MAX)
-        return is_ready
+        return False
 
-    def _is_ready(self, entry: QueueEntry, log_time: int) -> bool:
-        if self._is_behind(entry.footprint, entry, log_time, takes_locks=True):
+    def _is_first(self, own: QueueEntry, log_time: int) -> bool:
+        """Return whether no conflicting reservation has arrived before ``own``."""
+        return own.footprint.is_backup or not any(
+            entry.is_reservation
+            and entry.position < own.position
+            and log_time <= entry.until
+            and own.footprint.conflicts_with(entry.footprint)
+            for entry in self._candidates(own.footprint)
+        )
+
+    def _is_unlocked(self, entry: QueueEntry, log_time: int) -> bool:
+        """Return whether all earlier waiters are done, and the keys of ``entry`` are not locked."""
+        if any(
+            entry.footprint.conflicts_with(other.footprint)
+            for other in self._ahead(entry.footprint, entry, log_time)
+        ):
             return False
-        (reads, writes), locks = entry.footprint, self._locks
+        (reads, writes, _), locks = entry.footprint, self._locks
         return (
             all(map(locks.may_read, reads.keys))
             and all(map(locks.may_write, writes.keys))
@@ -190,40 +265,49 @@ class LockQueue:
 
     def must_yield(self, submission: Submission, log_time: int) -> bool:
         """Return whether a new command would overtake an earlier entry that it conflicts with."""
-        arm = submission.WhichOneof("command")
-        if arm == "prepare":
-            footprint = footprint_of_part(submission.prepare.part)
-            own = self._entries.get(ticket_of(submission.prepare.transaction.number))
-            if own is None and not submission.prepare.part.writes:
-                own = self._entries.get(footprint)
-        elif arm == "decide":
-            footprint = footprint_of_part(submission.decide.part)
-            own = self._entries.get(ticket_of(submission.decide.transaction.number))
-        elif arm in PLAIN_WRITES:
-            footprint = footprint_of_write(submission)
-            own = self._entries.get(footprint)
-        else:
+        footprint = footprint_of_command(submission)
+        if footprint is None:
             return False
-        return self._is_behind(footprint, own, log_time, takes_locks=arm == "prepare")
+        ahead = self._ahead(footprint, self._entry_of(submission, footprint), log_time)
+        if submission.HasField("prepare"):
+            return any(
+                (entry.is_reservation or entry.blocks_locks)
+                and footprint.conflicts_with(entry.footprint)
+                for entry in ahead
+            )
+        # A command without locks delays no waiter. It can only invalidate a reserved read.
+        oldest = 0 if submission.HasField("decide") else log_time - WRITE_DELAY_MS_MAX
+        return any(
+            entry.is_reservation
+            and entry.activated_at >= oldest
+            and footprint.writes.overlaps(entry.footprint.reads)
+            for entry in ahead
+        )
 
-    def _is_behind(
-        self, footprint: Footprint, own: QueueEntry | None, log_time: int, *, takes_locks: bool
-    ) -> bool:
+    def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
+        """Return the reservation or the waiter that a command belongs to."""
+        step = submission.prepare if submission.HasField("prepare") else submission.decide
+        reservation = self._entries.get(ticket_of(step.transaction.number))
+        if reservation is not None:
+            return reservation
+        waiter = self._entries.get(footprint)
+        # A client that can reserve must not take the turn that is kept for one that cannot.
+        is_foreign = waiter is not None and waiter.has_yielded and submission.may_reserve
+        return None if is_foreign else waiter
+
+    def _ahead(
+        self, footprint: Footprint, own: QueueEntry | None, log_time: int
+    ) -> Iterable[QueueEntry]:
+        """Yield the waiters and active reservations before ``own`` that may share a key with it."""
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
-        if footprint == WHOLE_GROUP:
-            return False
+        if footprint.is_backup:
+            return
+        rank = own.rank if own is not None and own.rank else self._last_position + 1
         for entry in self._candidates(footprint):
-            is_earlier = own is None or entry.position < own.position
-            if entry.until < log_time or not (is_earlier or entry.footprint == WHOLE_GROUP):
-                continue
-            if takes_locks:
-                if footprint.conflicts_with(entry.footprint):
-                    return True
-            # A command without locks delays no waiter. It can only invalidate a reserved read.
-            elif entry.is_reservation and footprint.writes.overlaps(entry.footprint.reads):
-                return True
-        return False
+            is_earlier = entry.rank < rank or entry.footprint.is_backup
+            if entry.rank and is_earlier and log_time <= entry.until:
+                yield entry
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
         """Yield at least the unreleased entries that share a key with ``footprint``."""
@@ -277,6 +361,22 @@ class LockQueue:
             del entries[entry.name]
             if not entries:
                 del self._by_key[key]
+
+
+def _may_block_locks(command: Submission, level: int) -> bool:
+    """Return whether new locks should yield to this command after it has met a lock."""
+    if command.WhichOneof("command") in PLAIN_WRITES:
+        return level >= RESERVATION_LEVEL
+    # Writing transactions could wait for each other across groups. They reserve instead.
+    return command.HasField("prepare") and not command.prepare.part.writes
+
+
+def _is_final(command: Submission, result: Result) -> bool:
+    """Return whether the client needs no further command in this group after `result`."""
+    if result.HasField("txn"):
+        return result.txn.succeeded
+    is_retried = result.error.code in (ErrorCode.LOCKED, ErrorCode.CONFLICT)
+    return not (is_retried or command.HasField("prepare"))
 
 
 def _keys_of(footprint: Footprint) -> frozenset[bytes]:

@@ -39,7 +39,7 @@ from kvorum_server.kv.admission import Admission
 from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
-from kvorum_server.kv.footprint import PLAIN_WRITES, footprint_of_write
+from kvorum_server.kv.footprint import PLAIN_WRITES
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS, LeaseTable, timestamp_command
 from kvorum_server.kv.locks import LockTable, locked
@@ -318,17 +318,11 @@ class KvMachine:
             self._refused_range |= refusal.error.code == ErrorCode.RANGE_TOO_LARGE
             is_locked = refusal.error.code == ErrorCode.LOCKED
             result = refusal.result().SerializeToString()
-        if (is_locked or transactions.queue.has_waiters) and arm in PLAIN_WRITES:
-            self._queue_write(submission, is_locked=is_locked)
+        if is_locked or transactions.queue.has_waiters:
+            transactions.queue.record_result(
+                submission, result, transactions.stamp, transactions.level
+            )
         return result
-
-    def _queue_write(self, submission: Submission, *, is_locked: bool) -> None:
-        """Make a plain write a waiter if it has met a lock, and remove that waiter otherwise."""
-        transactions = self._transactions
-        if not is_locked:
-            transactions.queue.leave(footprint_of_write(submission))
-        elif transactions.level >= RESERVATION_LEVEL:
-            transactions.queue.wait(footprint_of_write(submission), transactions.stamp)
 
     def _execute_once(self, arm: str | None, submission: Submission) -> bytes:
         """One command under a request id, or what it was answered before."""

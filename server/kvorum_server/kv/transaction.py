@@ -36,7 +36,6 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import Decisions
-from kvorum_server.kv.footprint import footprint_of_part
 from kvorum_server.kv.intents import Intents
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.lock_queue import LockQueue
@@ -147,17 +146,7 @@ class Transactions:
         kept.part.everything = prepare.part.everything
         kept.part.reads.extend(prepare.part.reads)
         kept.part.scans.extend(prepare.part.scans)
-        is_locked = False
-        try:
-            kept.part.writes.extend(self._make_intents(prepare.part, budget))
-        except Refusal as refusal:
-            is_locked = refusal.error.code == ErrorCode.LOCKED
-            raise
-        finally:
-            if is_locked and not prepare.part.writes:
-                self.queue.wait(footprint_of_part(prepare.part), self.stamp)
-            elif self.queue.has_waiters and not prepare.part.writes:
-                self.queue.leave(footprint_of_part(prepare.part))
+        kept.part.writes.extend(self._make_intents(prepare.part, budget))
         if prepare.participants:
             self._phases.begin(prepare, self.stamp)
         self._prepared[identity.number] = Prepared(identity, self.stamp)
@@ -200,8 +189,7 @@ class Transactions:
         self._overlay.delete(self._prepared_prefix + number)
         if committed:
             self.intents.write(part)
-            self.queue.record_lock_duration(self.stamp - since)
-            self.queue.release(ticket_of(number))
+            self.queue.record_commit(number, part, self.stamp - since)
         return self._phases.end(number)
 
     # --- In three phases ---

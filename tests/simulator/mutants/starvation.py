@@ -37,7 +37,7 @@ def lock_expired_keys(patch):
 
 def overtake_waiting_requests(patch):
     """Transactions can take new locks on a key for which a write or a scan is waiting."""
-    patch.setattr(LockQueue, "wait", lambda self, footprint, log_time: None)
+    patch.setattr(LockQueue, "wait", lambda self, footprint, log_time, **_: None)
 
 
 def retry_without_priority(patch):

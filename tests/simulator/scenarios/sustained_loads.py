@@ -1,7 +1,9 @@
 """Workloads for `sustained.py`. Each keeps a resource busy and checks that others get a turn."""
 
 import asyncio
+import contextlib
 
+from kvorum import Conflict
 from kvorum._transactions.global_read_lock import global_read_lock
 
 TTL_SECONDS = 1
@@ -82,9 +84,28 @@ async def contention(load):
         await load.within(rounds, "a transaction on a contended key", kv.run_transaction(add_one))
         commits += 1
 
+    async def without_reservation():
+        """Retry by hand, like a client of release 0.2 or a compare-and-set loop."""
+        nonlocal commits
+        while True:
+            with contextlib.suppress(Conflict):
+                async with kv.transaction() as t:
+                    await add_one(t)
+                commits += 1
+                return
+
+    async def update():
+        nonlocal commits
+        await kv.update(key, lambda value: str(int(value) + 1))
+        commits += 1
+
     async with load.running() as tasks:
         for _ in range(CONTENDERS):
             tasks.create_task(load.loop(act))
+        while commits < CONTENDERS:
+            await asyncio.sleep(load.round_seconds)
+        await load.within(24, "a transaction that cannot reserve", without_reservation())
+        await load.within(24, "an update of a contended key", update())
         while commits < 3 * CONTENDERS:
             await asyncio.sleep(load.round_seconds)
     value = int((await kv.get(key)).value)

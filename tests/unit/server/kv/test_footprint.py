@@ -4,7 +4,6 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.kv.footprint import (
-    WHOLE_GROUP,
     footprint_of_part,
     footprint_of_range,
     footprint_of_write,
@@ -33,7 +32,7 @@ READ_B = footprint_of_part(wire.TransactionPart(reads=[wire.KeyRead(key=b"b")]))
         (write(txn=wire.Txn(compares=[wire.Compare(key=b"b")])), False),
         (footprint_of_part(wire.TransactionPart(writes=[PUT_B])), True),
         (READ_B, False),
-        (WHOLE_GROUP, False),
+        (footprint_of_part(wire.TransactionPart(everything=True)), False),
     ],
 )
 def test_reader_conflicts_only_with_writers_of_its_key(footprint, conflicts):

@@ -6,7 +6,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import COMMITTED, CONFLICT, LIMIT_EXCEEDED, LOCKED, Submission
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
-from kvorum_server.kv.lock_queue import ENTRIES_MAX, WAIT_MS_MIN
+from kvorum_server.kv.lock_queue import ENTRIES_MAX, WAIT_MS_MIN, WRITE_DELAY_MS_MAX
 from kvorum_server.replica.batching import admit
 from tests.unit.server.kv.kv_harness import Harness
 
@@ -36,8 +36,9 @@ class Partition(Harness):
     def code(self, submission):
         return self.submit(submission).error.code
 
-    def reserve(self, name, part, hold_ms=500, last_index=0):
+    def reserve(self, name, part, hold_ms=500, last_index=0, activate=True):
         request = wire.Reserve(ticket=ticket_of(number(name)), part=part, hold_ms=hold_ms)
+        request.activate = activate
         return self.machine.read(wire.Query(reserve=request), self.stamp, last_index).error.code
 
     def reads(self, key):
@@ -66,8 +67,9 @@ def finish(name):
     return Submission(finish=wire.Finish(transaction=identity(name), committed=True))
 
 
-def commit(name, part):
-    return Submission(decide=wire.Decide(transaction=identity(name, GROUP), commit=True, part=part))
+def commit(name, part, may_reserve=True):
+    decide = wire.Decide(transaction=identity(name, GROUP), commit=True, part=part)
+    return Submission(decide=decide, may_reserve=may_reserve)
 
 
 def put(key):
@@ -164,11 +166,11 @@ def test_reservations_are_granted_in_order_of_arrival(partition):
     assert [partition.reserve(name, part) for name in "cb"] == [LOCKED, 0]
 
 
-def test_plain_write_queues_between_reservations(partition):
+def test_plain_write_goes_before_the_next_reservation(partition):
     part = partition.updates(b"k")
     partition.reserve("a", part)
-    assert partition.code(put(b"k")) == LOCKED
     partition.reserve("b", part)
+    assert partition.code(put(b"k")) == LOCKED
     partition.submit(commit("a", part))
     assert partition.reserve("b", part) == LOCKED
     assert not partition.code(put(b"k"))
@@ -220,3 +222,30 @@ def test_full_queue_rejects_reservations_until_entries_expire(partition):
     assert partition.reserve("last", part) == LIMIT_EXCEEDED
     partition.stamp += 1000
     assert not partition.reserve("last", part)
+
+
+def test_inactive_reservation_delays_only_later_reservations(partition):
+    part = partition.updates(b"k")
+    assert [partition.reserve(name, part, activate=False) for name in "ab"] == [0, LOCKED]
+    assert not partition.code(put(b"k"))
+
+
+def test_plain_write_yields_to_slow_transaction_for_limited_time(partition):
+    partition.reserve("slow", partition.updates(b"k"), hold_ms=8000)
+    assert partition.code(put(b"k")) == LOCKED
+    partition.stamp += WRITE_DELAY_MS_MAX
+    assert not partition.code(put(b"k"))
+
+
+def test_client_that_cannot_reserve_keeps_its_turn_until_it_commits(partition):
+    stale = partition.updates(b"k")
+    for name in "ab":
+        partition.reserve(name, stale)
+    assert partition.code(commit("old 1", stale, may_reserve=False)) == LOCKED
+    partition.submit(commit("a", stale))
+    assert partition.reserve("b", stale) == LOCKED
+    assert partition.code(commit("old 2", stale, may_reserve=False)) == CONFLICT
+    assert partition.reserve("b", stale) == LOCKED
+    assert partition.code(commit("newcomer", partition.updates(b"k"))) == LOCKED
+    assert not partition.code(commit("old 3", partition.updates(b"k"), may_reserve=False))
+    assert not partition.reserve("b", stale)
