@@ -37,8 +37,10 @@ from tests.kit.guarded import PASSWORD, GuardedCluster
 EXAMPLE_SECONDS = 30.0
 
 PAGES = (
+    "README.md",
     "docs/guide/client.md",
     "docs/guide/coordination.md",
+    "docs/guide/data-model.md",
     "docs/guide/transactions.md",
     "docs/reference/errors.md",
 )
@@ -91,7 +93,7 @@ ADMINISTRATION = {"problems_of", "risks_of", "AsyncClient.leases", "AsyncClient.
 NAMESPACED = [
     (place, code)
     for place, code in EXAMPLES
-    if "AsyncClient(" not in code and place not in ADMINISTRATION
+    if "Client(" not in code and place not in ADMINISTRATION
 ]
 """The examples that use only `kv` and also work for a client with a namespace."""
 NEED_TLS = [(place, code) for place, code in EXAMPLES if place.endswith("able_auth")]
