@@ -10,7 +10,7 @@ from kvorum_server.auth.subjects import FIRST_KEY, TO_THE_END, subject_of
 
 Capability = Literal["members", "backup", "users", "status"]
 
-SEEING = frozenset({"members", "backup"})
+IMPLY_STATUS = frozenset({"members", "backup"})
 """Capabilities that imply ``status``, which is needed to change members or list partitions."""
 
 
@@ -45,7 +45,7 @@ class Permissions:
         return cls(
             _bounds(grant for grant in grants if grant.read),
             _bounds(grant for grant in grants if grant.write),
-            capabilities | {"status"} if capabilities & SEEING else capabilities,
+            capabilities | {"status"} if capabilities & IMPLY_STATUS else capabilities,
         )
 
     def may_read(self, key: bytes, range_end: bytes = b"") -> bool:

@@ -83,7 +83,7 @@ class ClientStreams:
         """Return the caller of a stream, or None if the stream was closed long ago."""
         return self._callers.get(number)
 
-    def have_other_rights(self) -> bool:
+    def accounts_changed(self) -> bool:
         """Return whether the accounts have changed since the last call."""
         before, self._checked_version = self._checked_version, self.access.version
         return before != self._checked_version
@@ -197,7 +197,7 @@ class ClientStream(QueuedStream[Item]):
         """Whether the client has sent its hello."""
         return self._sent_version is not None
 
-    def judge_again(self) -> None:
+    def revalidate(self) -> None:
         """End the stream if its token or its user is not valid after a change of the accounts."""
         if not self.is_greeted:
             return

@@ -179,10 +179,10 @@ class RequestStreams:
             if stream.is_greeted:
                 stream.nudge()
 
-    def judge_again(self) -> None:
+    def revalidate(self) -> None:
         """Revalidate the user of every stream after the accounts have changed."""
         for stream in list(self._open.values()):
-            stream.judge_again()
+            stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool) -> None:
         """Refresh the overload flags. This is expensive, so it runs once per tick."""

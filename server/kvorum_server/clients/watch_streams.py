@@ -96,10 +96,10 @@ class WatchStreams:
         self._open[stream.number] = stream
         return stream
 
-    def judge_again(self) -> None:
+    def revalidate(self) -> None:
         """Revalidate the user of every stream after the accounts have changed."""
         for stream in list(self._open.values()):
-            stream.judge_again()
+            stream.revalidate()
 
     def forget(self, number: int) -> None:
         """Unregister a stream."""

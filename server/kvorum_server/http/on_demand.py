@@ -13,9 +13,9 @@ from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.connection import Connection, FollowedProtocol
 from kvorum_server.transport.tls_policy import TlsPolicy
-from kvorum_server.transport.unauthenticated import STRANGERS_MAX, UnauthenticatedConnections
+from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 
-CONNECTIONS_MAX = 256 + STRANGERS_MAX
+CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
 """The HTTP connection limit per port, which leaves file descriptors for the log and the state.
 
 Probes count as unauthenticated connections, so they can be evicted.
@@ -99,7 +99,7 @@ class HttpOnDemand:
             return
         gc.freeze()  # exclude the new modules from garbage collection, as at startup
         for waiting, choose in self._waiting:
-            waiting.go_on(choose(self._pages))
+            waiting.hand_over(choose(self._pages))
         self._waiting.clear()
 
     async def close(self) -> None:
@@ -129,7 +129,7 @@ class WaitingProtocol(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._transport.pause_reading()
 
-    def go_on(self, other: asyncio.Protocol) -> None:
+    def hand_over(self, other: asyncio.Protocol) -> None:
         """Hand the connection and its buffered data over to `other`."""
         if self._transport is None or self._has_left:
             return

@@ -15,7 +15,7 @@ from kvorum_server.http.on_demand import CONNECTIONS_MAX
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.transport.call_guard import Refuse
-from kvorum_server.transport.unauthenticated import STRANGERS_MAX
+from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX
 from kvorum_server.types import OperatorLog
 
 CLOSE_SECONDS = 0.2
@@ -94,7 +94,7 @@ class HttpServer:
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
             # Idle keep-alive connections must not use up the slots that probes need.
             assert runner.server is not None
-            if len(runner.server.connections) > CONNECTIONS_MAX - STRANGERS_MAX:
+            if len(runner.server.connections) > CONNECTIONS_MAX - UNAUTHENTICATED_MAX:
                 response.force_close()
                 response.headers["Connection"] = "close"
 

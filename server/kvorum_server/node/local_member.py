@@ -53,7 +53,7 @@ class LocalMember:
         self._initial_cluster, self.joins = initial_cluster, joins
         return before != (initial_cluster, joins)
 
-    def join_again(self) -> None:
+    def rejoin(self) -> None:
         """Prepare to rejoin as a new node after the log was lost.
 
         Raise ConfigError if no other member is known.
@@ -65,7 +65,7 @@ class LocalMember:
                 "must not bootstrap another one; name members of it in --join, or restore a backup"
             )
 
-    def check_beginning(self) -> None:
+    def check_options(self) -> None:
         """Raise ConfigError if the options contradict the data directory."""
         manager, bootstrap = self._manager, self._manager.bootstrap
         if bootstrap is not None:

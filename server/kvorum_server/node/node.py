@@ -130,10 +130,10 @@ class Node:
                 member.follow(found.initial_cluster, found.members)
             is_lost = must_join(self.config.data, opened.recovered)
             if is_lost:
-                member.join_again()
+                member.rejoin()
                 remedy = f"kvorum member replace {self.config.name}"
                 self._log.warning("must join again", remedy=remedy)
-            member.check_beginning()
+            member.check_options()
             self._flush_worker = Worker("flush", self._fail)
             resources.callback(self._flush_worker.stop)
             self._sync_worker = Worker("sync", self._fail)

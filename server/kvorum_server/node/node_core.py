@@ -321,9 +321,9 @@ class NodeCore:
             self.sessions.announce()
         self._has_news = False
         self.clients.expire_tokens()
-        if self.clients.have_other_rights():
-            self.sessions.judge_again()
-            self.watches.judge_again()
+        if self.clients.accounts_changed():
+            self.sessions.revalidate()
+            self.watches.revalidate()
         if self.manager.was_removed:
             self._driver.leave()
         if self.manager.has_bootstrapped and not self._has_announced:

@@ -171,7 +171,7 @@ def check_certificate(other: PeerHello, certified: str) -> None:
         )
 
 
-def judge_name(own: Self, other: PeerHello) -> None:
+def check_removed_name(own: Self, other: PeerHello) -> None:
     """Raise NotExpected if a removed node returns under a new identity.
 
     The certificate proves the name, but the identity is only claimed. The rejection is temporary

@@ -36,9 +36,9 @@ from kvorum_server.peers.handshake import (
     Removed,
     Self,
     check_certificate,
+    check_removed_name,
     is_member,
     judge,
-    judge_name,
     position,
 )
 from kvorum_server.peers.peer_frames import Packet, encode_packets, envelope_bytes
@@ -146,7 +146,7 @@ class Dialling:
             return rest * self._chance()
         self._wanted = self._streams.known(self._address)
         if self._wanted is None:
-            self._streams.let_go(self._address, self._lost)
+            self._streams.stop_dialling(self._address, self._lost)
             return None
         has_kept = bool(self._lost) and not self._streams.is_connected(self._wanted)
         if has_kept or self._streams.has_to_dial(self._wanted):
@@ -239,7 +239,7 @@ class PeerStreams:
         """Return the node expected at `address`, or None if it is no longer dialled."""
         return None if self._is_closing else self._contacts.get(address)
 
-    def let_go(self, address: str, lost: NodeId) -> None:
+    def stop_dialling(self, address: str, lost: NodeId) -> None:
         """Stop dialling `address` and report its last peer as lost."""
         self._dialled.discard(address)
         self.report_lost(lost)
@@ -423,7 +423,7 @@ class PeerStreams:
         check_certificate(hello, certified)
         judge(own, hello, self.hellos.get(hello.identity), reached)
         if certified:
-            judge_name(own, hello)
+            check_removed_name(own, hello)
         self.hellos[hello.identity] = hello
         self.reached[hello.identity] = max(reached, position(hello.log_end))
         self._refused_by.discard(hello.name)

@@ -28,30 +28,30 @@ class Cursor:
     cursor does. ``moves`` counts seeks, so that a scan can detect that another scan moved a shared
     cursor. Using a released cursor is a bug and raises AttributeError.
 
-    Both iterators see the same state. ``hurried`` stops after TOMBSTONES_MAX consecutive
+    Both iterators see the same state. ``limited`` stops after TOMBSTONES_MAX consecutive
     tombstones. The scan then skips the run if it is a known gap (``gaps.py``). Otherwise
     ``iterator``, which has no such limit, finds its end, and the gap is recorded so that later
     scans can skip it.
     """
 
-    __slots__ = ("__weakref__", "_fail", "bound", "hurried", "iterator", "moves")
+    __slots__ = ("__weakref__", "_fail", "bound", "iterator", "limited", "moves")
 
     def __init__(
         self,
         iterator: RdictIter,
-        hurried: RdictIter,
+        limited: RdictIter,
         bound: bytes,
         fail: Callable[[Exception], Exception],
     ) -> None:
         self.iterator = iterator
-        self.hurried = hurried
+        self.limited = limited
         self.bound = bound
         self.moves = 0
         self._fail = fail
 
     def release(self) -> None:
         """Release the iterators and their hold on the database. Call at most once."""
-        del self.iterator, self.hurried
+        del self.iterator, self.limited
 
     def check(self) -> None:
         """Raise EngineDamage if the iterator stopped because of an error.
@@ -64,10 +64,10 @@ class Cursor:
         except Exception as error:
             raise self._fail(error) from error
 
-    def has_given_up(self) -> bool:
-        """Return whether ``hurried`` stopped at the tombstone limit rather than at the end."""
+    def hit_tombstone_limit(self) -> bool:
+        """Return whether ``limited`` stopped at the tombstone limit rather than at the end."""
         try:
-            self.hurried.status()
+            self.limited.status()
         except Exception as error:
             if str(error).startswith("Result incomplete"):
                 return True
@@ -81,14 +81,14 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
         gaps = present()
         if gaps is not None:
             start = gaps.forwards(start)
-        cursor.hurried.seek(start)
-        if cursor.hurried.valid():
-            while cursor.hurried.valid():
-                key = cursor.hurried.key()
-                yield key, cursor.hurried.value()
-                cursor.hurried.next()
+        cursor.limited.seek(start)
+        if cursor.limited.valid():
+            while cursor.limited.valid():
+                key = cursor.limited.key()
+                yield key, cursor.limited.value()
+                cursor.limited.next()
             start = key + b"\x00"
-        if not cursor.has_given_up():
+        if not cursor.hit_tombstone_limit():
             return
         gaps = present()
         if gaps is None or gaps.forwards(start) == start:
@@ -107,16 +107,16 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
         gaps = present()
         if gaps is not None and (end := gaps.backwards(end)) <= start:
             return
-        _seek_before(cursor.hurried, end)
-        while cursor.hurried.valid():
-            end = cursor.hurried.key()
+        _seek_before(cursor.limited, end)
+        while cursor.limited.valid():
+            end = cursor.limited.key()
             if end < start:
                 return
-            yield end, cursor.hurried.value()
+            yield end, cursor.limited.value()
             if end == start:
                 return
-            cursor.hurried.prev()
-        if not cursor.has_given_up():
+            cursor.limited.prev()
+        if not cursor.hit_tombstone_limit():
             return
         gaps = present()
         if gaps is None or gaps.backwards(end) == end:

@@ -65,7 +65,7 @@ class Note(Protocol):
     ) -> None: ...
 
 
-FOR_EVER_SECONDS = 10 * 365 * 86_400
+INTERNAL_TOKEN_SECONDS = 10 * 365 * 86_400
 """Lifetime of internal tokens. They are sent only to other nodes, and end with their user."""
 
 Refuse: TypeAlias = Callable[[str, RemoteCaller], Error | None]
@@ -81,7 +81,7 @@ def status_of(error: Error) -> grpc.StatusCode:
     return known.get(error.code, grpc.StatusCode.UNAVAILABLE)
 
 
-def taken_by(method: str) -> Capability | Anybody | None:
+def requirement_of(method: str) -> Capability | Anybody | None:
     """Return the requirement of a method or HTTP path."""
     if method in TAKES:
         return TAKES[method]
@@ -107,7 +107,7 @@ class CallGuard:
         """Return the token with which this node sends requests on behalf of a user."""
         if identity is None or not self._access.can_issue:
             return ""
-        return self._access.issue(identity, FOR_EVER_SECONDS)
+        return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str:
         """Return why a user lacks a capability, without an audit line; empty if it has it."""
@@ -127,7 +127,7 @@ class CallGuard:
 
     def refuse(self, method: str, caller: RemoteCaller) -> Error | None:
         """Return the error for a caller that may not call `method`, or None."""
-        required = taken_by(method)
+        required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" else ""
         if isinstance(required, Anybody) or (node and not self._access.is_removed_node(node)):

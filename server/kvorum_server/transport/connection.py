@@ -7,7 +7,7 @@ from typing import Any
 
 from kvorum_proto.net.certificate_names import names_in
 from kvorum_proto.wire.stream import written
-from kvorum_server.transport.call_guard import Anybody, taken_by
+from kvorum_server.transport.call_guard import Anybody, requirement_of
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import (
@@ -102,11 +102,13 @@ class Connection:
         """
         self.heard()
         self._admission.served(self.caller)
-        taken = taken_by(method)
-        if taken is Anybody.AT_ALL or self._is_settled:
+        required = requirement_of(method)
+        if required is Anybody.AT_ALL or self._is_settled:
             return
         # If file descriptors are scarce, further clients are served but remain evictable.
-        if taken is Anybody.WITH_NODE_CERTIFICATE or self._unauthenticated.may_settle(self._entry):
+        if required is Anybody.WITH_NODE_CERTIFICATE or self._unauthenticated.may_settle(
+            self._entry
+        ):
             self._settle()
 
     def _settle(self) -> None:

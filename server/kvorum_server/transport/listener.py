@@ -34,7 +34,7 @@ from kvorum_server.transport.unauthenticated import (
 
 BACKLOG = 1024
 """The length of the kernel's accept queue."""
-ACCEPTED_AT_ONCE = 16
+ACCEPT_BATCH = 16
 """Connections accepted per loop iteration, so that each can send a request before it is evicted."""
 ACCEPT_AGAIN_SECONDS = 0.1
 """The delay after ``accept`` failed for lack of file descriptors or memory."""
@@ -162,7 +162,7 @@ class Listener:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def _accept(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTED_AT_ONCE):
+        for _ in range(ACCEPT_BATCH):
             try:
                 accepted, address = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

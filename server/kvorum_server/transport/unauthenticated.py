@@ -11,8 +11,8 @@ import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass
 
-STRANGERS_MAX = 256
-STRANGERS_BYTES_MAX = 64 << 20
+UNAUTHENTICATED_MAX = 256
+UNAUTHENTICATED_BYTES_MAX = 64 << 20
 FILES_RESERVED = 400
 """File descriptors reserved for the log, the state and outgoing streams."""
 
@@ -40,8 +40,8 @@ class UnauthenticatedConnections:
         self,
         *,
         files_max: int,
-        strangers_max: int = STRANGERS_MAX,
-        bytes_max: int = STRANGERS_BYTES_MAX,
+        strangers_max: int = UNAUTHENTICATED_MAX,
+        bytes_max: int = UNAUTHENTICATED_BYTES_MAX,
     ) -> None:
         self._files_max = files_max
         self._client_files_max = files_max - min(strangers_max, files_max // 4)

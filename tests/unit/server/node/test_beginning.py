@@ -67,7 +67,7 @@ def test_nothing_is_wrong_with_a_write_quorum_that_can_be() -> None:
             "n1",
             "consensus is raft, but the cluster of data has paxos, which cannot be changed; leave",
         ),
-        (told(write_quorum=2), None, "n1", "write_quorum is 2, but the cluster of data has 3 for"),
+        (told(write_quorum=2), None, "n1", "write_quorum is 2, but the cluster of data has 3, which"),
         (CONFIG, THREE, "n2", "name is 'n1', but data is the data directory of 'n2'"),
     ],
 )
