@@ -95,7 +95,7 @@ def test_only_a_right_that_was_granted_is_revoked(kvorum: As) -> None:
     kvorum("root", "role", "add", "audit")
     kvorum("root", "role", "grant", "audit", "--prefix", "audit/", "--read")
     revoke = ("role", "revoke", "audit", "--prefix", "audit/")
-    assert "no right to write this range" in kvorum("root", *revoke, "--write", code=5)
+    assert "no permission to write this range" in kvorum("root", *revoke, "--write", code=5)
     assert kvorum("root", *revoke) == "revoked from audit\n"
     assert "audit/" not in kvorum("root", "role", "list")
 

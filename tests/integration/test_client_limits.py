@@ -104,7 +104,7 @@ async def test_who_has_too_many_operations_for_a_txn_is_sent_to_transactions(
     kv: AsyncClient,
 ) -> None:
     puts = [Put(f"many/{number}", "1") for number in range(600)]
-    with pytest.raises(LimitExceeded, match=r"max \(128\); kv\.transaction\(\) takes more"):
+    with pytest.raises(LimitExceeded, match=r"max \(128\); kv\.transaction\(\) has a higher"):
         await kv.txn(then=puts)
     async with kv.transaction() as t:
         for put in puts:

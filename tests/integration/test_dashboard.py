@@ -86,7 +86,7 @@ async def test_it_shows_a_cluster_that_loses_its_nodes(tmp_path: Path) -> None:
         await expect(problems).to_contain_text("one more failure stops writes")
         second.kill()
         await expect(problems).to_contain_text("no quorum")
-        await expect(problems).to_contain_text("only n1 answers; nobody can write there")
+        await expect(problems).to_contain_text("only n1 responds; writes are unavailable")
         await expect(page.locator("#partitions")).to_contain_text("no leader")
         first.kill()
         await expect(problems).to_contain_text("which served this page, is not responding")

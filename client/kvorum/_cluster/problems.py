@@ -120,8 +120,8 @@ def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             "warning",
             f"one more failure stops writes to {_partitions(groups)}: "
-            f"only {_listed(state.alive)} of {len(state.names)} voters answer",
-            f"bring back {_listed(missing, 'or')}, or replace it",
+            f"only {_listed(state.alive)} of {len(state.names)} voters respond",
+            f"restart {_listed(missing, 'or')}, or replace it",
         )
 
 
@@ -131,24 +131,24 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
         return Problem(
             "critical",
             f"no quorum for {_partitions(groups)}: {state.needed} of {_listed(state.names)} are "
-            f"needed, and {_answers(state.alive)}; nobody can write there",
-            f"start {_listed(missing, 'or')} again; what to do when they are lost is in "
+            f"needed, and {_responding(state.alive)}; writes are unavailable",
+            f"start {_listed(missing, 'or')} again; if they are lost, see "
             "docs/operate/backup-and-repair.md",
         )
     return Problem(
         "critical",
-        f"no leader for {_partitions(groups)}, although {_listed(state.alive)} answer",
+        f"no leader for {_partitions(groups)}, although {_listed(state.alive)} respond",
         "an election takes about a second; if this persists, check that the nodes can reach each "
         "other",
     )
 
 
-def _answers(names: Sequence[str]) -> str:
+def _responding(names: Sequence[str]) -> str:
     """
-    >>> _answers([]), _answers(["n1"]), _answers(["n1", "n2"])
-    ('nobody answers', 'only n1 answers', 'only n1 and n2 answer')
+    >>> _responding([]), _responding(["n1"]), _responding(["n1", "n2"])
+    ('none responds', 'only n1 responds', 'only n1 and n2 respond')
     """
-    return f"only {_listed(names)} answer{'s' * (len(names) == 1)}" if names else "nobody answers"
+    return f"only {_listed(names)} respond{'s' * (len(names) == 1)}" if names else "none responds"
 
 
 def _of_node(node: NodeStatus) -> Iterator[Problem]:
@@ -190,7 +190,7 @@ def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     for one, other in sorted(cut):
         yield Problem(
             "warning",
-            f"{one} and {other} both answer, and have no connection to each other",
+            f"{one} and {other} both respond, but have no connection to each other",
             "check the firewalls between them and the addresses in 'kvorum member list'",
         )
 

@@ -30,11 +30,11 @@ from kvorum_proto.wire.stream import Stream as Connection
 
 REMEDIES = {
     WANTS_TLS: "name its CA in KVORUM_TLS_CA",
-    SPEAKS_NO_TLS: "start it with a certificate, or go without KVORUM_TLS_CA",
-    UNKNOWN_CA: "KVORUM_TLS_CA has to name the one of this cluster",
-    WRONG_HOST: "dial a name that it has, or make one with 'kvorum cert node NAME --host HOST'",
-    EXPIRED: "'kvorum cert node NAME --force' makes a new one",
-    NOT_VALID_YET: "is the clock of this machine right?",
+    SPEAKS_NO_TLS: "start it with a certificate, or unset KVORUM_TLS_CA",
+    UNKNOWN_CA: "KVORUM_TLS_CA must name the CA of this cluster",
+    WRONG_HOST: "use a name that it lists, or create one with 'kvorum cert node NAME --host HOST'",
+    EXPIRED: "'kvorum cert node NAME --force' creates a new one",
+    NOT_VALID_YET: "check this machine's clock",
 }
 """Remedies for connection errors that retrying cannot fix."""
 
@@ -166,7 +166,7 @@ async def responses(
     `StreamBroken`, or `LimitExceeded` if `message` is too large.
     """
     if len(message) > MESSAGE_BYTES_MAX:
-        raise LimitExceeded(f"{method} takes {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
+        raise LimitExceeded(f"{method} has {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
     stream: Dialled | None = None
     try:
         stream = await dial(address, method)

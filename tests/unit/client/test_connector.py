@@ -70,10 +70,10 @@ async def test_a_stream_goes_by_tls(certificates: Path) -> None:
 @pytest.mark.parametrize(
     ("certificate", "ca", "complaint"),
     [
-        ("n1", "other/ca.pem", "is of an unknown CA: KVORUM_TLS_CA has to name the one of this"),
-        ("n1", "ca.pem", "is not for this host: dial a name that it has, or make one with 'kvorum"),
-        ("old", "ca.pem", "has expired: 'kvorum cert node NAME --force' makes a new one"),
-        ("", "ca.pem", "it speaks no TLS: start it with a certificate, or go without KVORUM_TLS"),
+        ("n1", "other/ca.pem", "is of an unknown CA: KVORUM_TLS_CA must name the CA of this"),
+        ("n1", "ca.pem", "is not for this host: use a name that it lists, or create one with"),
+        ("old", "ca.pem", "has expired: 'kvorum cert node NAME --force' creates a new one"),
+        ("", "ca.pem", "it speaks no TLS: start it with a certificate, or unset KVORUM_TLS"),
     ],
 )
 async def test_a_call_says_what_is_wrong_and_what_to_do(

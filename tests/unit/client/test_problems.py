@@ -45,7 +45,7 @@ def test_a_dead_node_costs_the_spare_one() -> None:
     assert told(node(1), node(2), unreachable=dead) == [
         "warning: n3 does not answer: h3:7400 gave no status: connection refused",
         "warning: one more failure stops writes to the catalog and partition 1: only n1 and n2 of "
-        "3 voters answer",
+        "3 voters respond",
     ]
 
 
@@ -55,7 +55,7 @@ def test_without_a_quorum_it_is_said_who_is_missing() -> None:
     first, *_ = told(alone)
     assert first == (
         "critical: no quorum for the catalog and partition 1: 2 of n1, n2 and n3 are needed, and "
-        "only n2 answers; nobody can write there"
+        "only n2 responds; writes are unavailable"
     )
     remedy = problems_of(ClusterStatus((alone,), ()))[0].remedy
     assert remedy.startswith("start n1 or n3 again")
@@ -87,7 +87,7 @@ def test_one_node_can_have_many() -> None:
 def test_nodes_that_answer_and_do_not_reach_each_other() -> None:
     cut = tuple(replace(member, connected=member.identity != 2) for member in node(3).members)
     (found,) = told(node(1), node(2), node(3, members=cut))
-    assert found == "warning: n2 and n3 both answer, and have no connection to each other"
+    assert found == "warning: n2 and n3 both respond, but have no connection to each other"
 
 
 def test_a_zone_that_holds_a_quorum() -> None:
