@@ -26,7 +26,7 @@ from typing import Any
 from kvorum._client import AsyncClient
 from kvorum._errors import KvorumError
 from kvorum._io.environment import Environment
-from kvorum._kv.lease_keeper import LOOK_SECONDS
+from kvorum._kv.lease_keeper import POLL_SECONDS
 from kvorum_proto.wire.stream import StreamBroken
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.world.frames import ClientBytes, Frame
@@ -208,7 +208,7 @@ class Process:
         """SIGCONT, or its machine wakes up."""
         if self.suspended:
             self.suspended = False
-            self._knows_at = self._scheduler.now + int(LOOK_SECONDS * SECOND) + PASS_MAX
+            self._knows_at = self._scheduler.now + int(POLL_SECONDS * SECOND) + PASS_MAX
         self.note("resume")
         self.paused = False
         self.loop.resume()
