@@ -1,7 +1,7 @@
-"""What a dataclass of a compiled module does beside its constructor; see ``build_core.py``.
+"""Dataclass behavior for the value classes of compiled modules; see ``build_core.py``.
 
-Interpreted modules have real dataclasses and no use for this. That a frozen value is never changed
-is seen to by them, in tests, and by the type checker.
+Interpreted modules use real dataclasses and do not need this. Immutability is enforced only by
+those dataclasses in tests, and by the type checker.
 """
 
 from dataclasses import make_dataclass
@@ -15,14 +15,14 @@ def _fields_named(names: tuple[str, ...]) -> Any:
 
 
 class _Fields:
-    """What ``dataclasses.fields`` and ``replace`` look for, made when one of them does."""
+    """A descriptor that lazily creates the metadata for ``dataclasses.fields`` and ``replace``."""
 
     def __get__(self, instance: object, owner: Any) -> Any:
         return _fields_named(owner.__match_args__)
 
 
 class NativeValue:
-    """Compares, prints and copies by the fields that a subclass names in ``__match_args__``."""
+    """Provides equality, hash, repr and copying for the fields in ``__match_args__``."""
 
     __dataclass_fields__: ClassVar[Any] = _Fields()
 
