@@ -187,7 +187,7 @@ class ConsensusCore:
         Terms and votes are handled here; everything else is passed to the current role.
         """
         if isinstance(message, PreVoteRequest):
-            self.voter.judge_pre_vote(source, message)
+            self.voter.handle_pre_vote(source, message)
             return
         if isinstance(message, VoteRequest) and self.voter.disregards(message):
             return
@@ -199,7 +199,7 @@ class ConsensusCore:
         if message.term < self.term:
             self.voter.answer_stale(source, message)
         elif isinstance(message, VoteRequest):
-            self.voter.judge_vote(source, message)
+            self.voter.handle_vote(source, message)
         else:
             self.state.step(source, message)
 
@@ -511,7 +511,7 @@ class ConsensusCore:
             ),
             heard_replicas=leader.health.heard_replicas() if leader else frozenset(),
             full_replicas=leader.health.full_replicas() if leader else frozenset(),
-            roomy_replicas=leader.health.roomy_replicas() if leader else frozenset(),
+            replicas_with_space=leader.health.replicas_with_space() if leader else frozenset(),
         )
 
     def configuration_at(self, index: int) -> Configuration:
@@ -574,13 +574,13 @@ class ConsensusCore:
         self._restart_timeout()
         candidate = Candidate(self, is_pre_vote=True, connection_lost=connection_lost)
         self.state = candidate
-        self.tell("lost its connection to the leader" if connection_lost else reason)
+        self.record_role_change("lost its connection to the leader" if connection_lost else reason)
         request = PreVoteRequest(
             candidate.next_term,
             self.log.last_index,
             self.log.last_term,
             connection_lost,
-            self.elections.told_commit(self.commit),
+            self.elections.commit_to_send(self.commit),
         )
         for replica in self._other_voters():
             self.send(replica, request)
@@ -598,7 +598,7 @@ class ConsensusCore:
         self.leader = None
         self._restart_timeout()
         self.state = Candidate(self, is_pre_vote=False, connection_lost=connection_lost)
-        self.tell("transfer" if transfer else "pre-vote won")
+        self.record_role_change("transfer" if transfer else "pre-vote won")
         self.promise(self.replica, self.elections.vote(self.log, self.term))
         request = VoteRequest(
             self.term,
@@ -606,7 +606,7 @@ class ConsensusCore:
             self.log.last_term,
             transfer,
             connection_lost,
-            self.elections.told_commit(self.commit),
+            self.elections.commit_to_send(self.commit),
         )
         for replica in self._other_voters():
             self.promise(replica, request)
@@ -624,7 +624,7 @@ class ConsensusCore:
         self.leader = leader
         self._restart_timeout()
         self.state = Follower(self)
-        self.tell(reason)
+        self.record_role_change(reason)
 
     def _enter_term(self, term: int) -> None:
         """Switch to `term` and drop the unsent votes and acknowledgements of the old term.
@@ -644,7 +644,7 @@ class ConsensusCore:
         self.leader = self.replica
         self._restart_timeout()
         self.state = Leader(self)
-        self.tell("elected")
+        self.record_role_change("elected")
 
     def follow(self, leader: ReplicaId) -> None:
         """Record a message from `leader`, the leader of the current term."""
@@ -675,7 +675,7 @@ class ConsensusCore:
             self.config.election_ticks_min, self.config.election_ticks_max
         )
 
-    def tell(self, reason: str) -> None:
+    def record_role_change(self, reason: str) -> None:
         """Record a role change for the operator log."""
         self.output.transitions.append(RoleChange(self.role, self.term, self.leader, reason))
 

@@ -36,7 +36,7 @@ class Elections(Protocol):
         """Return the term in which `replica` campaigns if its current term is `term`."""
         ...
 
-    def told_commit(self, commit: int) -> int:
+    def commit_to_send(self, commit: int) -> int:
         """Return the commit index to put in vote requests, or 0 if voters do not need it."""
         ...
 
@@ -62,7 +62,7 @@ class Voter:
         self.core = core
         self.elections = elections
 
-    def judge_pre_vote(self, source: ReplicaId, request: PreVoteRequest) -> None:
+    def handle_pre_vote(self, source: ReplicaId, request: PreVoteRequest) -> None:
         """Respond to a pre-vote request. This changes neither the term nor the vote."""
         core = self.core
         granted = (
@@ -81,7 +81,7 @@ class Voter:
                 connection_lost=request.connection_lost, reason=f"has a log that {source} lacks"
             )
 
-    def judge_vote(self, source: ReplicaId, request: VoteRequest) -> None:
+    def handle_vote(self, source: ReplicaId, request: VoteRequest) -> None:
         """Respond to a vote request. Grant at most one vote per term (5.2)."""
         core = self.core
         assert request.term == core.term, "the caller handles other terms"

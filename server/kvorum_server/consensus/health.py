@@ -28,7 +28,7 @@ class ReplicaHealth:
         self._core = core
         self._followers = followers
 
-    def hears_quorum(self) -> bool:
+    def has_active_quorum(self) -> bool:
         """Check-quorum: return whether a quorum responded within the maximum election timeout."""
         return has_quorum(self._core.log.configuration, self._active())
 
@@ -45,7 +45,7 @@ class ReplicaHealth:
         full = {replica for replica, progress in self._followers.items() if progress.disk_full}
         return frozenset(full | {self._core.replica} if self._core.disk_full else full)
 
-    def roomy_replicas(self) -> frozenset[ReplicaId]:
+    def replicas_with_space(self) -> frozenset[ReplicaId]:
         """Return the followers that reported to this leader that their disk is not full."""
         return frozenset(
             replica

@@ -88,7 +88,7 @@ class Leader:
         unasked, self._unasked = self._unasked, set()
         for replica, progress in self.followers.items():
             commit = min(core.commit, progress.matched)
-            if replica in unasked or progress.told_commit < commit:
+            if replica in unasked or progress.sent_commit < commit:
                 has_news = True
                 # Only heartbeats get a response, and a new leader must learn which followers have a
                 # state.
@@ -105,7 +105,7 @@ class Leader:
             return False
         commit = core.commit
         return all(
-            progress.told_commit >= min(commit, progress.matched)
+            progress.sent_commit >= min(commit, progress.matched)
             for progress in self.followers.values()
         )
 
@@ -131,7 +131,7 @@ class Leader:
         Reads do not depend on this check; each is confirmed by a read-index round.
         """
         core = self.core
-        if not self.health.hears_quorum():
+        if not self.health.has_active_quorum():
             core.become_follower(core.term, None, "no quorum within the election timeout")
         elif self._is_stuck():
             core.step_down("its own writes do not become durable")
@@ -352,7 +352,7 @@ class Leader:
             core.send(replica, request)
             last = previous + len(request.entries)
             progress.sent(last)
-            progress.told_commit = max(progress.told_commit, min(core.commit, last))
+            progress.sent_commit = max(progress.sent_commit, min(core.commit, last))
 
     def _want_snapshot(self, replica: ReplicaId) -> None:
         if not self.core.rebuilding:
@@ -376,12 +376,12 @@ class Leader:
         commit = self.core.commit
         if commit == self.core.log.last_index == self.core.applied_index:
             for replica, progress in self.followers.items():
-                if progress.watched and progress.told_commit < min(commit, progress.matched):
+                if progress.watched and progress.sent_commit < min(commit, progress.matched):
                     yield replica, min(commit, progress.matched)
 
     def _send_commit(self, replica: ReplicaId, commit: int) -> None:
         """Send the commit index. If the message is lost, the next heartbeat repeats it."""
-        self.followers[replica].told_commit = commit
+        self.followers[replica].sent_commit = commit
         self.core.send(replica, Committed(self.core.term, commit))
 
     def _send_probe(self, replica: ReplicaId, previous: int) -> None:
@@ -394,7 +394,7 @@ class Leader:
     def _send_heartbeat(self, replica: ReplicaId, progress: Progress) -> None:
         core = self.core
         commit = min(core.commit, progress.matched)
-        progress.told_commit = max(progress.told_commit, commit)
+        progress.sent_commit = max(progress.sent_commit, commit)
         # Confirm freshness only if the follower has all entries committed before the round.
         vouched_at = progress.vouched_at if commit >= self._vouched_index else 0
         heartbeat = HeartbeatRequest(
@@ -535,7 +535,7 @@ class Leader:
         return self.core.commit >= self.first_index
 
     def _is_stuck(self) -> bool:
-        """Return whether the leader's own writes have stalled for so long that it should resign.
+        """Return whether the leader's own writes have stalled long enough for it to resign.
 
         Heartbeats need no disk, so a leader with a hung disk would otherwise keep leading without
         serving. A *full* disk does not count: reads continue, and leadership is transferred to a

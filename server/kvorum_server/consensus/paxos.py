@@ -51,7 +51,7 @@ class Paxos:
         mine = term - term % REPLICAS_MAX + replica
         return mine if mine > term else mine + REPLICAS_MAX
 
-    def told_commit(self, commit: int) -> int:
+    def commit_to_send(self, commit: int) -> int:
         """Return `commit`: the candidate's log is complete up to that index."""
         return commit
 
@@ -87,7 +87,7 @@ class Paxos:
             return
         recovery = LogRecovery(core, votes, voter, end)
         core.state = recovery
-        core.tell(f"elected, lacks entries of {voter}")
+        core.record_role_change(f"elected, lacks entries of {voter}")
         recovery.ask(log.last_index, log.last_term)
 
 

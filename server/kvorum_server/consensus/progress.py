@@ -50,7 +50,7 @@ class Progress:
     """PROBE only: consecutive probes without a response, although heartbeats get one."""
     inflight: deque[int] = field(default_factory=deque)
     """REPLICATE only: the last index of each request in flight, in ascending order."""
-    told_commit: int = 0
+    sent_commit: int = 0
     """The highest commit index sent to the follower."""
     sent_at: int = 0
     """The follower's clock in its latest heartbeat response."""

@@ -22,7 +22,7 @@ class Raft:
         """Return ``term + 1``. Any replica may campaign in any term."""
         return term + 1
 
-    def told_commit(self, commit: int) -> int:
+    def commit_to_send(self, commit: int) -> int:
         """Return 0, because voters only compare last log positions."""
         return 0
 

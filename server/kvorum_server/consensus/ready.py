@@ -120,5 +120,5 @@ class Status:
     """
     full_replicas: frozenset[ReplicaId] = frozenset()
     """On the leader: the replicas (itself included) that reported a full disk."""
-    roomy_replicas: frozenset[ReplicaId] = frozenset()
+    replicas_with_space: frozenset[ReplicaId] = frozenset()
     """On the leader: the followers that reported free disk space in this term."""

@@ -7,7 +7,7 @@ from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
 from kvorum_server.kv.locks import TO_THE_END, is_in_range, key_of
 
 Span = tuple[bytes, bytes]
-"""A key and a range end as commands name them; an empty range end means the key alone."""
+"""A key and a range end, as in commands. An empty range end means a single key."""
 
 
 class KeySet(NamedTuple):

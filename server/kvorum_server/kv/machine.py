@@ -1,8 +1,8 @@
-"""The state machine of a partition: commands in, rows and encoded results out.
+"""The state machine of a partition: it applies commands and produces rows and encoded results.
 
-The parts: ``operations`` and ``txn`` decide, ``mvcc`` writes, ``session`` and ``lease`` remember,
-``queries`` reads, ``changes`` tells those who watch, ``compaction`` forgets. Here they are put
-together, with one handler for each command.
+``operations`` and ``txn`` execute commands, ``mvcc`` writes versions, ``session`` and ``lease``
+keep their tables, ``queries`` serves reads, ``changes`` feeds watches, and ``compaction`` removes
+old revisions. This module connects them and has one handler per command.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -69,9 +69,9 @@ NO_LIMITS = UserLimits()
 
 
 class KvMachine:
-    """The StateMachine of a partition, resting on the rows of one space.
+    """The StateMachine of a partition, stored in the rows of one space.
 
-    ``tokens`` are those of the keys that belong to it, None for all keys.
+    ``tokens`` is the token range of the partition's keys, or None for all keys.
     """
 
     __slots__ = (
@@ -114,11 +114,10 @@ class KvMachine:
         tokens: TokenRange | None = None,
         cache: RowCache | None = None,
     ) -> None:
-        """Rebuilds what is in memory from the rows of the space; none = an empty group.
+        """Rebuild the in-memory state from the rows of `space`. No rows means an empty group.
 
-        ``cache`` is shared with the other partitions of the node.
-
-        Raises NewerFormat or DamagedRows when the rows cannot be used.
+        `cache` is shared with the other partitions of the node. Raises NewerFormat or DamagedRows
+        if the rows cannot be read.
         """
         self._meta_key = MetaRow.key(space)
         row = overlay.get(self._meta_key)
@@ -166,7 +165,7 @@ class KvMachine:
         }
 
     def _make_handlers(self) -> dict[str, Callable[[Any], bytes]]:
-        """One for each command; most are an operation that is a command of its own."""
+        """Return the handler of each command. Most handlers run a single operation."""
         handlers: dict[str, Callable[[Any], bytes]] = {
             "put": self._put,
             "txn": self._txn,
@@ -197,7 +196,7 @@ class KvMachine:
         return handlers
 
     def admit(self, submission: Submission) -> Error | None:
-        """Refuses what must never reach the log."""
+        """Return an error if `submission` must not enter the log, else None."""
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
@@ -208,26 +207,26 @@ class KvMachine:
         return [index for index, one in enumerate(submissions) if queue.must_yield(one, log_time)]
 
     def lease_keys(self, lease: int) -> int:
-        """How many keys end with a lease."""
+        """Return the number of keys attached to `lease`."""
         found = self._leases.find(lease)
         return 0 if found is None else found.keys
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """The keys that end with a lease."""
+        """Return the keys attached to `lease`."""
         return self._leases.each_key(lease) if self.lease_keys(lease) else ()
 
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Applies the next entry; one encoded Result for each submission.
+        """Apply the next entry and return one encoded Result per submission.
 
-        A function of the rows, the entry and Config: it reads no clock and draws no number. The
-        commands run in order and see each other through the overlay; events, session rows and the
-        meta row are written once, at the end, into the same engine write as everything else of the
-        turn. Each result is encoded once: the same bytes go to the client and into the session row.
+        The outcome depends only on the rows, the entry and Config; it uses no clock or randomness.
+        Commands run in order and see earlier writes through the overlay. Events, session rows and
+        the meta row are written once at the end, as part of the turn's single engine write. Each
+        result is encoded once, and the same bytes go to the client and into the session row.
         """
-        assert entry.index == self._index + 1, "entries are applied in order, each once"
-        assert entry.stamp >= self._stamp, "log time never goes back"
+        assert entry.index == self._index + 1, "entries must be applied in order, exactly once"
+        assert entry.stamp >= self._stamp, "log time must not decrease"
         results: list[bytes] = []
         self.hash_due = False
         if entry.kind is EntryKind.COMMANDS:
@@ -235,15 +234,15 @@ class KvMachine:
                 submissions = _parse(entry.payload)
             revision = self._versions.revision
             results = self._apply_commands(entry, submissions)
-            assert len(results) == len(submissions), "every submission has its result"
-            assert self._versions.revision >= revision, "the revision never goes back"
+            assert len(results) == len(submissions), "each submission must have one result"
+            assert self._versions.revision >= revision, "the revision must not decrease"
         self._index, self._term, self._stamp = entry.index, entry.term, entry.stamp
         self._overlay.put(self._meta_key, self._meta().encode())
         self._retention.note(entry.stamp, self._versions.revision)
         return results
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
-        """Every command of an entry, once for each (session, sequence) and each request id."""
+        """Run the entry's commands, at most once per (session, sequence) and per request id."""
         versions, sessions, leases = self._versions, self._sessions, self._leases
         sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
@@ -289,19 +288,24 @@ class KvMachine:
         self._request_ids.finish_entry()
         if self._refused_range:
             self._refused_range = False
-            return [self._named(Result.FromString(one)).SerializeToString() for one in results]
+            return [
+                self._with_range_limit(Result.FromString(one)).SerializeToString()
+                for one in results
+            ]
         return results
 
-    def _named(self, result: Result) -> Result:
-        """An answer for a client, with the limit that a range has met. Sessions keep it without,
-        for what they keep has to be the same on nodes of every release.
+    def _with_range_limit(self, result: Result) -> Result:
+        """Add the limit's value to a RANGE_TOO_LARGE error before it is sent to the client.
+
+        Sessions store the result without it, because stored results must be identical across
+        releases.
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
             result.error.message += f"; range_keys_max is {self._config.range_keys_max}"
         return result
 
     def _execute(self, arm: str | None, submission: Submission) -> bytes:
-        """One command. A refusal is a result; any other exception stops the node."""
+        """Run one command. A Refusal becomes its result; any other exception stops the node."""
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
             return NO_COMMAND
@@ -325,7 +329,7 @@ class KvMachine:
         return result
 
     def _execute_once(self, arm: str | None, submission: Submission) -> bytes:
-        """One command under a request id, or what it was answered before."""
+        """Run a command with a request id, or return the stored result of an earlier run."""
         user = self._leases.user
         known = self._request_ids.find(submission.request, user)
         if known is not None:
@@ -334,11 +338,12 @@ class KvMachine:
         self._request_ids.keep(submission.request, result, user)
         return result
 
-    # --- One handler for each command ---
+    # --- Command handlers ---
 
     def _put(self, put: Put) -> bytes:
-        """A put without options, the most frequent command by far, has a path of its own; it does
-        what ``Operations.put`` does, and the model test runs both.
+        """Run a put, with a fast path for the most common case: no options and no locks.
+
+        The fast path must behave like ``Operations.put``; the model test covers both.
         """
         if (
             put.lease
@@ -354,7 +359,7 @@ class KvMachine:
         return self._answers.encode(self._versions.commit())
 
     def _run(self, operation: Callable[[Any, Result, Budget], None], command: object) -> bytes:
-        """One operation as a command of its own."""
+        """Run a single operation as a command."""
         result = Result()
         budget = Budget(self._config)
         operation(command, result, budget)
@@ -374,7 +379,7 @@ class KvMachine:
         return result.SerializeToString()
 
     def _compact(self, compact: Compact) -> bytes:
-        """Visible at once; what it forgets is cleared away in slices, see ``compaction``."""
+        """Raise the compacted revision. Rows are deleted later in slices; see ``compaction``."""
         versions, revision = self._versions, compact.revision
         if revision <= versions.compacted_revision:
             raise compacted(versions, revision)
@@ -385,8 +390,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Revisions and fencing tokens begin above all that a cluster of the same data gave out;
-        whoever asks for what was between is told that it is compacted.
+        """Skip past all revisions and fencing tokens that a cluster with the same data issued.
+
+        The skipped revisions count as compacted.
         """
         versions = self._versions
         versions.revision = max(versions.revision, command.revision)
@@ -396,7 +402,7 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Changes nothing; whoever drives this machine sees what was asked."""
+        """Set ``hash_due`` for the caller. The state does not change."""
         self.hash_due = command.format == HASH_FORMAT
         result = Result()
         result.done.SetInParent()
@@ -421,14 +427,14 @@ class KvMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Answers from the applied state; a Scan when that takes more than a slice."""
+        """Run `query` on the applied state. Return a RunningScan if it needs several slices."""
         log_time = max(log_time, self._stamp)
         try:
             if query.HasField("reserve"):
                 return self._reserve(query.reserve, log_time, last_index)
             return self._queries.answer(query, log_time)
         except Refusal as refusal:
-            return self._named(refusal.result())
+            return self._with_range_limit(refusal.result())
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
         """Raise LOCKED until the reservation is granted, so that it waits like a blocked read."""
@@ -440,7 +446,7 @@ class KvMachine:
         result.done.SetInParent()
         return result
 
-    # --- Upkeep ---
+    # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
         """Return the compaction, lease expiry and deletion of transaction records that are due."""
@@ -480,19 +486,19 @@ class KvMachine:
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """What brings transactions to their end."""
+        """Return the requests needed to complete unfinished transactions."""
         if self._transactions.are_over:
             return ()
         return self._transactions.deferred_requests(log_time, under_way, level)
 
     def collect_garbage(self) -> bool:
-        """One slice of what compaction has forgotten."""
+        """Delete one slice of compacted rows. Return False if none are left."""
         return self._cleaner.advance(
             self._versions.compacted_revision, self._config.compaction_slice_rows
         )
 
     def status(self) -> MachineStatus:
-        """Where the group stands here."""
+        """Return the status of this replica's state."""
         return MachineStatus(
             applied_index=self._index,
             applied_term=self._term,
@@ -505,14 +511,14 @@ class KvMachine:
         )
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say; raises AssertionError if not."""
+        """Raise AssertionError if memory differs from the rows."""
         row = self._overlay.get(self._meta_key)
         if row is None:
-            assert self._index == 0, "an applied entry leaves a meta row"
+            assert self._index == 0, "the meta row is missing"
         else:
-            assert MetaRow.decode(self._space, row) == self._meta(), "memory is at the rows' place"
+            assert MetaRow.decode(self._space, row) == self._meta(), "the meta row is stale"
         assert self._versions.compacted_revision <= self._versions.revision, (
-            "the future is not compacted"
+            "the compacted revision exceeds the current revision"
         )
         self._sessions.check_invariants()
         self._request_ids.check_invariants()
@@ -530,7 +536,7 @@ class KvMachine:
 
 
 def _parse(payload: bytes) -> Sequence[Submission]:
-    """A payload that is no batch holds no commands: every replica finds the same."""
+    """Parse `payload`. A malformed payload has no commands, on every replica alike."""
     try:
         return parse_batch(payload)
     except DecodeError:

@@ -1,9 +1,9 @@
-"""Transactions over several groups, as each group has them: what is prepared, what was decided.
+"""One group's part in cross-partition transactions: prepared parts and decided outcomes.
 
-All groups but the *primary* ``prepare``: they validate and lock what was read, and keep the writes
-as *intents*. Then the primary decides in one entry, which **is the commit point**, and the
-others ``finish``. All of these commands are idempotent but ``prepare``. ``docs/develop/design.md``
-says why.
+All groups except the *primary* ``prepare``: they validate and lock the reads and store the writes
+as *intents*. The primary then decides in one entry, which **is the commit point**, and the others
+``finish``. All of these commands except ``prepare`` are idempotent. See ``docs/develop/design.md``
+for the reasoning.
 """
 
 from collections.abc import Container, Iterator
@@ -53,14 +53,14 @@ from kvorum_server.types import GroupId
 
 
 class Prepared(NamedTuple):
-    """A transaction that holds locks here. ``since`` is log time, milliseconds."""
+    """A transaction that holds locks in this group. ``since`` is log time in milliseconds."""
 
     identity: TransactionId
     since: int
 
 
 class Transactions:
-    """What a group remembers of transactions, and its part in them."""
+    """A group's transaction state and the handlers of its transaction commands."""
 
     __slots__ = (
         "_config",
@@ -101,11 +101,11 @@ class Transactions:
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
-        """The field of this name in the submission that is being applied."""
+        """``must_yield`` of the submission being applied."""
         self.stamp = 0
         """Log time of the entry being applied, milliseconds."""
         self.level = 0
-        """Its feature level."""
+        """Feature level of the entry being applied."""
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
         loaded = list(self._load_prepared())
@@ -120,16 +120,16 @@ class Transactions:
         )
 
     def __len__(self) -> int:
-        """How many have prepared here and are not over."""
+        """Return the number of transactions that are prepared here and not finished."""
         return len(self._prepared)
 
     # --- As a participant ---
 
     def prepare(self, prepare: Prepare, result: Result, budget: Budget) -> None:
-        """Judges and locks a part. CONFLICT, LOCKED, or what its increments are refused for.
+        """Validate and lock a part. Raises CONFLICT, LOCKED or the error of an increment.
 
-        It comes with a session, which answers a second copy with the first result, so nothing is
-        prepared again that has finished.
+        A prepare requires a session. The session returns the stored result for a duplicate, so a
+        finished transaction is never prepared again.
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
@@ -139,9 +139,9 @@ class Transactions:
         if identity.number in self._prepared:
             raise Refusal(ErrorCode.INVALID_REQUEST, "the transaction is prepared here already")
         if self.level >= 2 and identity.primary == self._group and self.stamp > identity.not_after:
-            # Three phases: whoever has asked how it ended was told that it was aborted.
+            # Three-phase commit: an outcome query may already have reported an abort.
             raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over")
-        self._check_room()
+        self._check_capacity()
         kept = Prepare(transaction=identity)
         kept.part.everything = prepare.part.everything
         kept.part.reads.extend(prepare.part.reads)
@@ -156,8 +156,9 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate ``part`` and return its intents, unless it must yield to a waiting request or
-        to an expired lease.
+        """Validate `part` and return its intents.
+
+        Raises LOCKED if the part must yield to a waiting request or to an expired lease.
         """
         if self.must_yield:
             raise locked()
@@ -167,9 +168,9 @@ class Transactions:
         return intents
 
     def finish(self, finish: Finish, result: Result, _: Budget) -> None:
-        """Applies or drops the intents. Who has none has finished already, or never began.
+        """Apply or discard the intents, and release the locks in the same entry and revision.
 
-        Locks are freed in the same entry and the same revision.
+        Do nothing if the transaction has already finished or never prepared here.
         """
         result.done.SetInParent()
         identity = finish.transaction
@@ -181,7 +182,7 @@ class Transactions:
             )
 
     def _end(self, identity: TransactionId, committed: bool) -> bool:
-        """Frees the locks and does what was intended, or does not; whether it had three phases."""
+        """Release the locks and, if `committed`, apply the intents. Return whether it was 3PC."""
         number = identity.number
         since = self._prepared.pop(number).since
         part = self.locks.held[number]
@@ -192,10 +193,10 @@ class Transactions:
             self.queue.record_commit(number, part, self.stamp - since)
         return self._phases.end(number)
 
-    # --- In three phases ---
+    # --- Three-phase commit ---
 
     def pre_commit(self, command: PreCommit, result: Result, _: Budget) -> None:
-        """Everybody has prepared: from here on only all together can drop it."""
+        """Record that all participants have prepared. This group can no longer drop alone."""
         identity = command.transaction
         if identity.number in self._phases:
             self._phases.pre_commit(identity.number, self.stamp)
@@ -208,14 +209,14 @@ class Transactions:
         result.done.SetInParent()
 
     def confirm(self, confirm: Confirm, result: Result, _: Budget) -> None:
-        """Another group has pre-committed, too; after the last one it is committed."""
+        """Record another group's pre-commit, and commit if it was the last one."""
         result.done.SetInParent()
         number = confirm.transaction.number
         if number in self._phases and self._phases.confirm(number, confirm.participant):
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """The client says nothing more, or another group has dropped it."""
+        """Abort because the client stopped responding or another group has aborted."""
         result.done.SetInParent()
         number = drop.transaction.number
         if number not in self._phases:
@@ -224,7 +225,7 @@ class Transactions:
             self._conclude(drop.transaction, committed=False)
 
     def _conclude(self, identity: TransactionId, *, committed: bool) -> TransactionOutcome:
-        """Finishes here, and sees to it that all others do."""
+        """Finish in this group and record the outcome, so that the others are notified."""
         outcome = COMMITTED if committed else ABORTED
         others = self._phases.others(identity.number)
         self._end(identity, committed)
@@ -234,14 +235,13 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commits or aborts. A refusal means that the transaction is aborted and stays so.
+        """Commit or abort a transaction. A rejected commit leaves it permanently aborted.
 
-        Everything that was read is as it was at this moment, because it is locked or is validated
-        just now.
+        At this point all of its reads are still valid, because they are locked or validated here.
 
-        Nothing is committed in an entry stamped after ``not_after``. So what has no record when log
-        time is beyond that was aborted, and no late message can change it. Once records may have
-        been forgotten, having none says nothing: who decides then is told so.
+        No entry stamped after ``not_after`` commits the transaction. If it has no record by then,
+        it is aborted, and no late message can change that. After the retention period, a missing
+        record proves nothing, so the outcome is reported as unknown.
         """
         identity = decide.transaction
         self._check_primary(identity)
@@ -255,8 +255,8 @@ class Transactions:
         elif self.stamp > identity.not_after:
             outcome = self._outcome_without_record(identity)
             if outcome == FORGOTTEN and self.level >= 2:
-                # Another copy may have committed it. Of the codes that say so, this one is final
-                # to every client library.
+                # An earlier duplicate may have committed it. Among the codes for an unknown
+                # outcome, this is the one that no client library retries.
                 raise Refusal(
                     ErrorCode.STALE_SEQUENCE,
                     "the decision comes so late that an earlier copy of it may be forgotten",
@@ -270,7 +270,7 @@ class Transactions:
         result.decide.revision = self._versions.revision_so_far
 
     def _decide(self, decide: Decide, budget: Budget) -> TransactionOutcome:
-        """The decision, which stays whatever comes later."""
+        """Make and record the final decision."""
         identity, participants = decide.transaction, tuple(decide.participants)
         if not decide.commit:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
@@ -282,7 +282,7 @@ class Transactions:
                     ErrorCode.LIMIT_EXCEEDED, f"a transaction has transaction_ms_max ({longest}) ms"
                 )
             if participants:
-                self._check_room()
+                self._check_capacity()
             part = TransactionPart(writes=self._make_intents(decide.part, budget))
         except Refusal:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
@@ -293,10 +293,10 @@ class Transactions:
         return COMMITTED
 
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
-        """How a transaction ended, or that it may still be committed. Of one in three phases every
-        group may know that.
+        """Report a transaction's outcome, or PENDING if it may still commit.
 
-        It is a command because its entry moves log time on.
+        In three-phase commit, any participant may know the outcome. This is a command and not a
+        query because its entry advances log time.
         """
         identity = recover.transaction
         if self.level < 2:
@@ -310,8 +310,10 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Pending until its time is over. Who wants more time than anybody gets is not waited for:
-        the first question ends the transaction, and the record keeps a later decision from it.
+        """Return the outcome of a transaction without a record: PENDING until ``not_after``.
+
+        A transaction whose deadline exceeds ``transaction_ms_max`` is aborted at the first query.
+        The abort is recorded, so that a later decision cannot commit it.
         """
         if self._asks_for_too_long(identity):
             self._decisions.record(identity, ABORTED, self.stamp, ())
@@ -322,16 +324,16 @@ class Transactions:
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
     def _asks_for_too_long(self, identity: TransactionId) -> bool:
-        """Only the primary can tell: ``not_after`` is a time of its log, and of no other."""
+        """Return whether the deadline is too far ahead. It is in the primary's log time only."""
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Some participants have finished."""
+        """Record that some participants have finished."""
         self._decisions.settle(settle)
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        """Marks that nobody asks for any more go."""
+        """Delete transaction records that are no longer needed."""
         self._decisions.forget(forget, self.stamp, budget, self.level)
         result.done.SetInParent()
 
@@ -342,27 +344,27 @@ class Transactions:
                 f"group {identity.primary} decides this transaction, not group {self._group}",
             )
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         limit = self._config.transactions_max
         if len(self._prepared) + len(self._decisions.unsettled) >= limit:
             raise Refusal(
                 ErrorCode.LIMIT_EXCEEDED, f"the group has transactions_max ({limit}) transactions"
             )
 
-    # --- What the leader sees to ---
+    # --- Leader maintenance ---
 
     @property
     def are_over(self) -> bool:
-        """Whether nothing holds a lock here and everything decided here has been finished."""
+        """Whether no transaction holds locks here and all decided here have finished."""
         return not (self._prepared or self._decisions.unsettled)
 
     def deferred_requests(
         self, log_time: int, under_way: Container[bytes], level: int
     ) -> Iterator[DeferredRequest]:
-        """Whom the leader should ask so that every transaction comes to its end.
+        """Yield the requests that the leader should send to complete unfinished transactions.
 
-        Nobody needs the client after the decision: the leader of the primary sees to the rest until
-        everybody has finished, those of the others when their locks get old.
+        The client is not needed after the decision. The primary's leader notifies participants
+        until all have finished, and their leaders query the primary when their locks get old.
         """
         yield from self._decisions.deferred_requests(under_way)
         patience_ms = self._config.transaction_patience_ms
@@ -373,11 +375,11 @@ class Transactions:
         yield from self._phases.deferred_requests(log_time, under_way, level, self.queue)
 
     def forgettable(self, log_time: int) -> Forget | None:
-        """The command that is due when marks have been kept for long enough."""
+        """Return a Forget command if marks are past their retention, else None."""
         return self._decisions.forgettable(log_time)
 
     def describe(self, answer: TransactionsResult, log_time: int) -> None:
-        """Everything that is not over here."""
+        """Add all of this group's unfinished transactions to `answer`."""
         answer.SetInParent()
         for number, (identity, since) in self._prepared.items():
             part = self.locks.held[number]
@@ -392,7 +394,7 @@ class Transactions:
             info.age_ms = max(0, log_time - since)
             answer.transactions.append(info)
 
-    # --- From rows ---
+    # --- Loading ---
 
     def _load_prepared(self) -> Iterator[tuple[bytes, Prepared, TransactionPart]]:
         end = table_end(self._space, Table.PREPARED)
@@ -403,16 +405,13 @@ class Transactions:
             yield number, Prepared(prepare.transaction, since), prepare.part
 
     def check_invariants(self) -> None:
-        """Memory is what the rows say; raises AssertionError if not.
-
-        The locks are those of the prepared rows.
-        """
+        """Raise AssertionError if memory, including the locks, differs from the rows."""
         self._phases.check_invariants(self._prepared)
         self._decisions.check_invariants()
         loaded = {number: (prepared, part) for number, prepared, part in self._load_prepared()}
         assert self._prepared == {number: one for number, (one, _) in loaded.items()}
         assert self.locks.held == {number: part for number, (_, part) in loaded.items()}, (
-            "the locks are those of the rows"
+            "the locks differ from the rows"
         )
 
 

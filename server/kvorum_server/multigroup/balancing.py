@@ -148,6 +148,6 @@ class Balancing:
         target = status.configuration.replica_of(successor)
         return (
             target in status.configuration.voters
-            and target in status.roomy_replicas
+            and target in status.replicas_with_space
             and status.matched[target] + self._config.learner_lag_entries_max >= status.last_index
         )

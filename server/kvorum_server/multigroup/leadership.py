@@ -53,5 +53,5 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
 def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
     """Transfer leadership away from this node's full disk, to a voter with free space."""
     status = replica.consensus.status()
-    with_space = map(status.configuration.identity_of, status.roomy_replicas)
+    with_space = map(status.configuration.identity_of, status.replicas_with_space)
     hand_over(replica, set(connected).intersection(with_space), None)

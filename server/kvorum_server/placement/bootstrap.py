@@ -65,7 +65,7 @@ def make_bootstrap(
     number of partitions is invalid.
     """
     if partitions > UINT32_MAX:
-        raise ConfigError(f"partitions is {partitions}; no cluster can have so many, choose fewer")
+        raise ConfigError(f"partitions is {partitions}; it must be at most {UINT32_MAX}")
     if replicas > len(members):
         raise ConfigError(
             f"replicas is {replicas}, but initial_cluster names {len(members)} nodes; "
@@ -118,8 +118,8 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
     default. ``session_window`` is capped at the largest value that can be sent to a client; no
     session could ever be opened with a larger one.
 
-    >>> told = Config(session_window=7, tick_ms=10)
-    >>> effective = with_cluster_settings(told, Bootstrap(settings={"session_window": 64}))
+    >>> configured = Config(session_window=7, tick_ms=10)
+    >>> effective = with_cluster_settings(configured, Bootstrap(settings={"session_window": 64}))
     >>> effective.session_window, effective.tick_ms
     (64, 10)
     """
@@ -170,7 +170,7 @@ def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str:
             f"{bootstrap.partitions} partitions"
         )
     if bootstrap.protocol not in protocols:
-        return f"its consensus protocol is {bootstrap.protocol!r}, which this program does not know"
+        return f"its consensus protocol is {bootstrap.protocol!r}, which is not supported"
     return flaw_in_write_quorum(
         bootstrap.write_quorum, replicas=bootstrap.replicas, protocol=bootstrap.protocol
     )
@@ -194,8 +194,8 @@ def choices_told(config: Config, *, founds: bool) -> dict[str, str]:
     """
     if founds:
         return {"consensus": config.protocol, "write_quorum": str(config.write_quorum)}
-    told = {"consensus": config.consensus, "write_quorum": str(config.write_quorum or "")}
-    return {option: value for option, value in told.items() if value}
+    configured = {"consensus": config.consensus, "write_quorum": str(config.write_quorum or "")}
+    return {option: value for option, value in configured.items() if value}
 
 
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:

@@ -128,7 +128,7 @@ def admit(
     level: int,
     log_time: int = 0,
     of_node: bool = False,
-    judge: Authorizer | None = None,
+    authorizer: Authorizer | None = None,
 ) -> Admitted:
     """Parse and validate an encoded CommandBatch that has one id per submission.
 
@@ -136,7 +136,7 @@ def admit(
         shortage: If not empty, describes a full disk; only ``FREEING_COMMANDS`` are accepted.
         level: The feature level of the entry that will contain the commands.
         of_node: Whether the sender is another node instead of a client.
-        judge: Checks the requesting user's permissions, if auth is enabled.
+        authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
         batch = CommandBatch.FromString(commands)
@@ -145,7 +145,7 @@ def admit(
     submissions = batch.submissions[:]
     if len(submissions) != len(ids):
         return _all_malformed(ids, f"{len(submissions)} commands came with {len(ids)} ids")
-    if level >= USERS_LEVEL and _sign(submissions, judge, level):
+    if level >= USERS_LEVEL and _sign(submissions, authorizer, level):
         commands = CommandBatch(submissions=submissions).SerializeToString()
     refusals: dict[int, bytes] = {}
     batch.DiscardUnknownFields()
@@ -168,12 +168,12 @@ def admit(
     elif yielding:
         refusals = _reject_prepares(submissions, yielding) | refusals
     for position, submission in enumerate(submissions):
-        error = None if judge is None else judge.command(submission)
+        error = None if authorizer is None else authorizer.command(submission)
         if error is None and not (of_node and submission.WhichOneof("command") in NODE_COMMANDS):
             error = machine.admit(submission) or _refuse_request_id(submission, level)
         if error is not None:
             refusals.setdefault(position, Result(error=error).SerializeToString())
-        elif judge is not None and (opened := judge.unstored_session(submission)):
+        elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             refusals.setdefault(position, opened)  # the result is returned without a log entry
         elif shortage and submission.WhichOneof("command") not in FREEING_COMMANDS:
             remedy = "delete keys or compact, or add disk space"
@@ -200,24 +200,24 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
     return {index: result for index in positions if submissions[index].HasField("prepare")}
 
 
-def _sign(submissions: Iterable[Submission], judge: Authorizer | None, level: int) -> bool:
+def _sign(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
     """Add the user and the user's limits to each command. Return whether any command changed.
 
     Leases that the user must not renew are removed from keep-alives.
     """
     has_changed = False
     for submission in submissions:
-        number = 0 if judge is None else judge.signature(submission)
+        number = 0 if authorizer is None else authorizer.signature(submission)
         if submission.principal != number:
             submission.principal = number
             has_changed = True
-        if judge is None:
+        if authorizer is None:
             continue
         if submission.HasField("lease_keep_alive"):
-            has_changed |= judge.strike_lost_leases(submission)
-        has_changed |= judge.drop_session(submission)
+            has_changed |= authorizer.strike_lost_leases(submission)
+        has_changed |= authorizer.drop_session(submission)
         if level >= LIMITS_LEVEL:
-            has_changed |= judge.set_limits(submission)
+            has_changed |= authorizer.set_limits(submission)
     return has_changed
 
 

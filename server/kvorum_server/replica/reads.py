@@ -199,7 +199,7 @@ class ReadQueue:
             ready += self._stale
             self._stale = []
         if applied != self._locked_at:
-            self.look_again()
+            self.retry_blocked()
         if ready or self.has_work:
             answers = ReadResponses(outbox, replica.group)
             self._enqueue(ready, replica, answers)
@@ -301,11 +301,11 @@ class ReadQueue:
     # --- Waiting for transactions ---
 
     @property
-    def meet_locks(self) -> bool:
+    def has_blocked(self) -> bool:
         """Whether any query is blocked by a transaction's lock."""
         return bool(self._locked)
 
-    def look_again(self) -> None:
+    def retry_blocked(self) -> None:
         """Requeue the blocked queries, because their locks may have been released."""
         locked, self._locked = self._locked, []
         for connection, request, reading in locked:
@@ -383,7 +383,7 @@ class ReadQueue:
         for sealed in (*self._sealed.values(), *(queries for _, queries in self._allowed)):
             waiting += sealed
         asking = [(connection, request) for connection, request, _, _ in waiting]
-        self.look_again()
+        self.retry_blocked()
         for connection, request, reading in (*self._points.empty(), *self._ranges.empty()):
             if reading.scan is not None:
                 reading.scan.close()

@@ -156,7 +156,7 @@ class Replica:
             for command in self.machine.maintenance(self.log_time):
                 self.requests.submit_own(command)
         self.requests.tick()
-        self.requests.readers.look_again()
+        self.requests.readers.retry_blocked()
         self.comparison.tick(self, peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
         return is_due or not is_idle or self.transfers.are_under_way

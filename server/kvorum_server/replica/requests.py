@@ -102,24 +102,24 @@ class Requests:
         replica: "Replica",
         proposed: Proposed,
         level: int,
-        judge: Authorizer | Error | None,
+        authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
         """Reject a client's commands, or queue them for this turn's entries at feature `level`.
 
-        `judge` checks the client's permissions. If it is an Error, every command gets that error.
+        `authorizer` checks the client's permissions. If it is an Error, all commands get it.
         """
         connection, ids = proposed.connection, proposed.ids
         of_node = connection == NODES
         # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
         waiting = 0 if proposed.urgent or of_node else self._pending_commands + len(ids)
         refusal = self._refuse_request(replica, waiting)
-        if refusal is None and isinstance(judge, Error):
-            refusal = Result(error=judge).SerializeToString()
+        if refusal is None and isinstance(authorizer, Error):
+            refusal = Result(error=authorizer).SerializeToString()
         if refusal is not None:
             replica.answer(connection, list(ids), [refusal] * len(ids), outbox)
             return
-        assert not isinstance(judge, Error), "an Error was handled above"
+        assert not isinstance(authorizer, Error), "an Error was handled above"
         admitted = admit(
             proposed.commands,
             ids,
@@ -128,7 +128,7 @@ class Requests:
             level=level,
             log_time=replica.log_time,
             of_node=of_node,
-            judge=judge,
+            authorizer=authorizer,
         )
         if proposed.urgent:
             admitted = only_renewals(admitted)
@@ -137,7 +137,7 @@ class Requests:
         self._pending_commands += len(admitted.submissions)
         if of_node and _only_finishes(admitted):
             self._postponed.append((connection, admitted))
-            if replica.consensus.watched or self.readers.meet_locks:
+            if replica.consensus.watched or self.readers.has_blocked:
                 self.flush_postponed()
             return
         self.flush_postponed()
@@ -147,7 +147,7 @@ class Requests:
         self,
         replica: "Replica",
         asked: Asked,
-        judge: Authorizer | Error | None,
+        authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
         """Queue a client's queries for a read round or, if they need none, for the end of
@@ -155,8 +155,8 @@ class Requests:
         """
         connection = asked.connection
         for request, query in zip(asked.ids, asked.queries, strict=True):
-            if judge is not None:
-                denied = judge if isinstance(judge, Error) else judge.query(query)
+            if authorizer is not None:
+                denied = authorizer if isinstance(authorizer, Error) else authorizer.query(query)
                 if denied is not None:
                     answer = Result(error=denied).SerializeToString()
                     replica.answer(connection, [request], [answer], outbox)
@@ -219,7 +219,7 @@ class Requests:
     @property
     def await_ticks(self) -> bool:
         """Whether any work is waiting for the next tick."""
-        return bool(self.conclusions or self._postponed or self.readers.meet_locks)
+        return bool(self.conclusions or self._postponed or self.readers.has_blocked)
 
     def tick(self) -> None:
         """Release the commands that were waiting to share an entry."""

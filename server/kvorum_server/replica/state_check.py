@@ -214,17 +214,17 @@ class StateCheck:
         ):
             replica.send(leader, own, outbox)
 
-    def is_damaged(self, replica: "Replica", source: ReplicaId, told: StateDamage) -> bool:
-        """Return whether `told` proves that this replica's state differs from the majority's.
+    def is_damaged(self, replica: "Replica", source: ReplicaId, message: StateDamage) -> bool:
+        """Return whether `message` proves that this replica's state differs from the majority's.
 
         The message is checked against the replica's own hash at that index, so a late or duplicate
         message is harmless.
         """
         consensus = replica.consensus
-        if told.term != consensus.term or consensus.leader != source:
+        if message.term != consensus.term or consensus.leader != source:
             return False
         own = self._own
-        return own is not None and own.index == told.index and own.hash != told.hash
+        return own is not None and own.index == message.index and own.hash != message.hash
 
     def reset(self) -> None:
         """Discard the current hash, because the state was replaced or lost."""
