@@ -80,7 +80,7 @@ class Balancer:
             route.share = fair_share(len(route.queries), rest)
             yield link
 
-    def doubt_silent(self, calls: Iterable[Request], now: float) -> None:
+    def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
         """Mark the silent carriers of slow `calls` as suspect, and requeue those calls."""
         for call in calls:
             for link in call.carriers:

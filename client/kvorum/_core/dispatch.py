@@ -258,7 +258,7 @@ class Dispatcher:
                 requeue(to_resend)
             for route in served:
                 route.confirm(link, now)
-                route.tell_time(link, replies.log_time, now)
+                route.record_log_time(link, replies.log_time, now)
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route)
 
@@ -285,7 +285,7 @@ class Dispatcher:
                 elif route.trusted and call.repeatable and not call.promise.done():
                     # A former leader may never answer, for example if its disk is stuck.
                     route.requeue([call])
-        self._balancer.doubt_silent(slow, now)
+        self._balancer.requeue_from_silent(slow, now)
         for call in overdue:
             target = call.route.target
             reachable = (
@@ -308,7 +308,7 @@ class Dispatcher:
         """Yield the frames to write now, combining all requests for one node."""
         packer = Packer()
         for route in filter(Route.has_work, self._routes.values()):
-            for link in self._takers(route, now):
+            for link in self._links_for(route, now):
                 frame = next_frame(route, link, now, self._prepare)
                 if frame is None:
                     break
@@ -318,7 +318,7 @@ class Dispatcher:
                     route.requeue([link.in_flight[link.last_id]])
         yield from packer.rest()
 
-    def _takers(self, route: Route, now: float) -> Iterator[Link]:
+    def _links_for(self, route: Route, now: float) -> Iterator[Link]:
         """Yield the link for each frame of the requests queued in `route`."""
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):

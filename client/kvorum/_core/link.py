@@ -47,9 +47,9 @@ class Link:
 
     __slots__ = (
         "address",
+        "avoided_until",
         "changed_at",
         "congested",
-        "doubted_until",
         "failures",
         "health",
         "heard_at",
@@ -76,7 +76,7 @@ class Link:
         """
         self.health = NodeHealth()
         self.suspect = False
-        self.doubted_until = 0.0
+        self.avoided_until = 0.0
         self.congested = False
         self.reason = ""
         self.unwanted = False
@@ -95,12 +95,12 @@ class Link:
         """Mark the link as suspect, because its responses are overdue."""
         assert self.state is LinkState.READY, f"{self!r} is not ready"
         self.suspect = True
-        self.doubted_until = now + DOUBT_SECONDS
+        self.avoided_until = now + DOUBT_SECONDS
         self.health.eject(now)
 
     def doubtful(self, now: float) -> bool:
         """Return whether to prefer other links. This expires, because a response may be lost."""
-        return self.suspect and now < self.doubted_until
+        return self.suspect and now < self.avoided_until
 
     def is_dead(self, now: float) -> bool:
         """Return whether to close a silent stream.

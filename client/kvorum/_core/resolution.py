@@ -18,7 +18,7 @@ RETRY_SECONDS_MAX = 2.0
 """Shorter than the default call timeout, so that an earlier DNS outage does not fail a call."""
 ADDRESSES_MAX = 256
 """The maximum number of addresses per name; further records are ignored."""
-FAINT_WEIGHT = 0.01
+ZERO_WEIGHT = 0.01
 """Replaces weight 0, which means a very small chance next to other weights (RFC 2782)."""
 
 
@@ -106,10 +106,10 @@ def in_order(records: Sequence[Record], jitter: Callable[[], float]) -> tuple[Re
     ordered = []
     while left:
         candidates = [record for record in left if record.priority == left[0].priority]
-        chance = jitter() * sum(record.weight or FAINT_WEIGHT for record in candidates)
+        chance = jitter() * sum(record.weight or ZERO_WEIGHT for record in candidates)
         chosen = candidates[-1]
         for record in candidates:
-            chance -= record.weight or FAINT_WEIGHT
+            chance -= record.weight or ZERO_WEIGHT
             if chance < 0:
                 chosen = record
                 break

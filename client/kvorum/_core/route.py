@@ -40,6 +40,7 @@ class Route:
         "is_probing",
         "is_spread",
         "log_time",
+        "log_time_received_at",
         "opening",
         "probe_sent_at",
         "queries",
@@ -50,7 +51,6 @@ class Route:
         "share",
         "steps",
         "target",
-        "told_at",
         "trusted",
         "urgent",
     )
@@ -74,7 +74,7 @@ class Route:
         self.steps = 0
         """The number of endpoints tried since the group last responded."""
         self.log_time = 0
-        self.told_at = NEVER
+        self.log_time_received_at = NEVER
         self.is_spread = False
         self.refusals: dict[Link, NodeHealth] = {}
         """For a spread route: the health of the nodes that rejected requests for this group."""
@@ -103,13 +103,13 @@ class Route:
         self.trusted = trusted or self.any_replica
         self.aimed_at = now
         self.probe_sent_at = 0.0
-        self.told_at = NEVER
+        self.log_time_received_at = NEVER
 
     def search(self, at: float) -> None:
         """Clear the target, and start a search no earlier than `at`."""
         self.target = None
         self.trusted = False
-        self.told_at = NEVER
+        self.log_time_received_at = NEVER
         self.redirects = 0
         self.search_at = at
 
@@ -137,17 +137,17 @@ class Route:
             self.answered_at = now
             self.steps = 0
 
-    def tell_time(self, link: Link, log_time: int, now: float) -> None:
+    def record_log_time(self, link: Link, log_time: int, now: float) -> None:
         """Record the log time, in milliseconds, that the target reported."""
         if link is self.target:
-            self.log_time, self.told_at = log_time, now
+            self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
         """Estimate the log time; return None if the current leader has not reported it recently.
 
         A previous leader's time is unusable, because a new leader continues from the last entry.
         """
-        elapsed = now - self.told_at
+        elapsed = now - self.log_time_received_at
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None
 
     def requeue(self, calls: list[Request]) -> None:

@@ -32,8 +32,8 @@ class Reader:
         "event_of",
         "events",
         "feeds",
-        "in_hand",
         "is_slow",
+        "last_feed",
         "size_bytes",
         "taken",
         "wanted",
@@ -47,7 +47,7 @@ class Reader:
         """Each entry also has the event's feed and size."""
         self.taken: deque[tuple[Feed, Event]] = deque()
         """The events already handed to the consumer, which precede `events`."""
-        self.in_hand: Feed | None = None
+        self.last_feed: Feed | None = None
         """The feed of the last event read, until the next one is requested."""
         self.size_bytes = 0
         self.is_slow = False
@@ -63,12 +63,12 @@ class Reader:
         One thread may call this concurrently with the loop. A signal handler cannot make it lose an
         event, because Python runs handlers only after calls and this method makes none.
         """
-        self.in_hand = None
+        self.last_feed = None
         if not self.taken:
             return None
         feed, event = self.taken[0]
         del self.taken[0]
-        self.in_hand = feed
+        self.last_feed = feed
         feed.read += 1
         feed.read_revision = event.revision
         return event

@@ -160,7 +160,7 @@ class WatchRegistry:
         self._settle(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
         for feed in reader.feeds:
-            if feed.read < feed.received or feed is reader.in_hand:
+            if feed.read < feed.received or feed is reader.last_feed:
                 places[feed.group] = feed.read_revision
         return places
 
@@ -354,7 +354,7 @@ class WatchRegistry:
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
-                _is_doubtful(link, now),
+                _should_avoid(link, now),
                 not self._dispatcher.directory.may_hold(group, link.address),
                 len(stream.feeds) // self._feeds_per_stream,
                 not is_open,
@@ -374,7 +374,7 @@ class WatchRegistry:
                     del self._streams[address]
 
 
-def _is_doubtful(link: Link, now: float) -> bool:
+def _should_avoid(link: Link, now: float) -> bool:
     """Return whether to prefer other nodes, because this one is slow to open or just failed."""
     if link.state is LinkState.OPENING:
         return now - link.changed_at > OPENING_SECONDS

@@ -275,7 +275,7 @@ class KeyValue:
         """
         name = as_key(key)
         if expected is None or isinstance(expected, Item):
-            condition = is_still(name, expected)
+            condition = is_unchanged(name, expected)
         else:
             condition = Field("value", name) == as_bytes(expected, "expected")
         return PutResult(
@@ -742,7 +742,7 @@ def _allow_staleness(query: Query, seconds: float) -> None:
     query.staleness_ms_max = round(seconds * 1000)
 
 
-def is_still(key: bytes, item: Item | None) -> Compare:
+def is_unchanged(key: bytes, item: Item | None) -> Compare:
     """Return the condition that `key` was not written since `item` was read."""
     if item is None:
         return Field("version", key) == 0

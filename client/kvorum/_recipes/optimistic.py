@@ -18,7 +18,7 @@ from kvorum._blocking import Blocking, attribute, blocking
 from kvorum._errors import Conflict, DeadlineExceeded, InvalidRequest
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._io.loop_thread import current_owner
-from kvorum._kv.key_value import exchange, is_still
+from kvorum._kv.key_value import exchange, is_unchanged
 from kvorum._operations import as_bytes, as_key
 from kvorum._recipes.client import RecipeClient, Turn
 from kvorum._types import Bytes, Item
@@ -137,7 +137,7 @@ class Optimistic:
         """Write `value` if the key is unchanged since `turn.item`. The key keeps its lease."""
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease
-        condition, timeout = is_still(self._key, item), self._remaining(deadline)
+        condition, timeout = is_unchanged(self._key, item), self._remaining(deadline)
         self._attempts += 1
         try:
             revision = await exchange(
