@@ -137,19 +137,19 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     An option at its default counts as not set, because most nodes do not set these options.
 
     >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
-    ['leases_max is 9, but this cluster was founded with 2 and keeps it for its life']
+    ['leases_max is 9, but this cluster was created with 2 and cannot change it']
     """
     kept = with_cluster_settings(config, bootstrap)
     defaults = Config()
     changed = [
-        f"this cluster was founded with a {name} of {bootstrap.settings[name]}, "
-        f"{getattr(kept, name)} is used: no larger one works"
+        f"this cluster was created with a {name} of {bootstrap.settings[name]}, "
+        f"{getattr(kept, name)} is used, which is the maximum"
         for name in CLUSTER_SETTINGS
         if bootstrap.settings.get(name, 0) > getattr(kept, name)
     ]
     return changed + [
-        f"{name} is {getattr(config, name)}, but this cluster was founded with "
-        f"{getattr(kept, name)} and keeps it for its life"
+        f"{name} is {getattr(config, name)}, but this cluster was created with "
+        f"{getattr(kept, name)} and cannot change it"
         for name in CLUSTER_SETTINGS
         if getattr(config, name) not in (getattr(kept, name), getattr(defaults, name))
     ]

@@ -133,7 +133,7 @@ def test_an_option_that_the_cluster_has_otherwise_is_told() -> None:
     assert not ignored_settings(Config(), founded(3))
     assert not ignored_settings(Config(session_window=64), founded(3))
     (line,) = ignored_settings(Config(session_window=7), founded(3))
-    assert line.startswith("session_window is 7, but this cluster was founded with 64")
+    assert line.startswith("session_window is 7, but this cluster was created with 64")
 
 
 def test_what_apply_obeys_is_the_same_on_every_node() -> None:
