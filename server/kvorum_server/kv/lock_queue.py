@@ -1,12 +1,15 @@
 """The order in which contending requests get their keys.
 
-A request that hits a lock is rejected and retried by its client. Under sustained load every retry
-would hit a newer lock, so the leader keeps a first-in, first-out queue with two kinds of entries:
+A request that meets a lock is rejected and retried by its client. Under sustained load every retry
+would meet a newer lock, so the leader keeps a first-in, first-out queue with two kinds of entries:
 
-* A *waiter* represents a plain write, a range read or a read-only prepare that was rejected as
-  LOCKED. It is identified by its footprint, and new locks on those keys yield to it.
+* A *waiter* stands for a request that was rejected as LOCKED. It is identified by its footprint.
+  The next reservation on those keys waits for it, and so do new locks if it has met a lock.
 * A *reservation* is requested by a transaction that has failed several times, or by a backup. It is
-  identified by a ticket. New locks and all writes on its keys yield to it.
+  identified by a ticket. It delays only later reservations until its client *activates* it; from
+  then on new locks and writes on its keys yield to it.
+
+Waiters and reservations thus take turns, and clients that cannot reserve make progress too.
 
 The queue is advisory and exists only in memory. Losing it affects fairness and never correctness,
 because locks and validation alone decide what commits. Apply updates the queue but never reads it:
@@ -142,7 +145,7 @@ class LockQueue:
         elif entry is None or (entry.has_yielded and command.may_reserve):
             return
         elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
-            # What it had read before it yielded is stale, so it needs further attempts.
+            # Its reads from before it yielded are stale, so it needs further attempts.
             entry.attempts_left -= 1
             entry.transaction = command.prepare.transaction.number or entry.transaction
             entry.extend(log_time)
