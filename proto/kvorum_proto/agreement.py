@@ -1,22 +1,21 @@
-"""How a cluster agrees, as far as its operator chooses: the protocol, and how many keep a write.
+"""The consensus options of a cluster: the protocol and the write quorum.
 
-Both are fixed when a cluster is made. The command line judges a choice before it starts anything,
-nodes judge it again, and both say the same: so the names and the judgement are here, below them.
-What to choose is told in ``docs/reference/consensus.md``.
+Both are fixed when the cluster is created. The CLI and the nodes share this module so that they
+validate them identically. ``docs/reference/consensus.md`` explains how to choose.
 """
 
 PROTOCOLS = ("raft", "paxos")
 PROTOCOL_DEFAULT = "raft"
 CHOOSING_PROTOCOLS = frozenset({"paxos"})
-"""Those under which an operator may choose the write quorum."""
+"""The protocols that support a configurable write quorum."""
 
 
 def flaw_in_write_quorum(write_quorum: int, *, replicas: int, protocol: str) -> str:
-    """Why no cluster can begin with this write quorum; empty when one can. 0 = more than half.
+    """Return why `write_quorum` is invalid, or "" if it is valid. 0 means a majority.
 
-    It is how many replicas of a partition have made a write durable when it is acknowledged. More
-    than half is safe under any protocol; another number is a matter of Multi-Paxos, where a new
-    leader then has to hear of as many replicas as leave no write quorum without one.
+    The write quorum is the number of a partition's replicas that must store a write durably before
+    it is acknowledged. Only Multi-Paxos supports values other than a majority; its election quorum
+    then has to intersect every write quorum.
 
     >>> flaw_in_write_quorum(2, replicas=5, protocol="paxos")
     ''

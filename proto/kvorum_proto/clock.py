@@ -1,15 +1,15 @@
-"""The clock by which leases are counted: it goes on while the machine is suspended.
+"""The clock for leases, which keeps running while the machine is suspended.
 
-``time.monotonic``, and with it the clock of an event loop, stands still then on Linux. Who wakes up
-would take a lock for its own that others have had for hours.
+On Linux, ``time.monotonic`` and the event loop's clock stop during a suspend. A resumed client
+would then assume that it still holds a lock that expired hours ago.
 """
 
 import time
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Where Linux has two clocks, macOS has one that does both."""
+"""macOS has no CLOCK_BOOTTIME; its CLOCK_MONOTONIC includes suspend time."""
 
 
 def boot_time() -> float:
-    """Seconds since some moment before the machine was last started; never goes back."""
+    """Return monotonic seconds from an arbitrary origin, including time spent suspended."""
     return time.clock_gettime(_CLOCK)

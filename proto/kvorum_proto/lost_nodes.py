@@ -1,7 +1,7 @@
-"""The note that a recovery leaves beside the data of a survivor: who must never start again.
+"""The file in a survivor's data directory that lists the nodes excluded by a recovery.
 
-``kvorum-server recover`` writes it, ``kvorum up`` reads it, because it would start the old nodes as
-well: two of them are a majority, and would go on as the old cluster.
+``kvorum-server recover`` writes it. ``kvorum up`` reads it to avoid restarting those nodes, which
+could form a majority and continue as the old cluster.
 """
 
 import contextlib
@@ -13,13 +13,13 @@ FILE = "lost-nodes.json"
 
 
 def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
-    """What was recovered stays so if there is no room for a note."""
+    """Write the file, ignoring errors so that a full disk does not fail the recovery."""
     with contextlib.suppress(OSError):
         (data / FILE).write_text(json.dumps({"lost": sorted(names)}) + "\n", encoding="utf-8")
 
 
 def read_lost_nodes(data: Path) -> frozenset[str]:
-    """The names of the nodes that were lost when ``data`` was recovered; empty for other data."""
+    """Return the names of the excluded nodes; empty if `data` was not recovered."""
     try:
         return frozenset(map(str, json.loads((data / FILE).read_bytes())["lost"]))
     except (OSError, ValueError, KeyError, TypeError):
@@ -27,5 +27,5 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
 
 
 def forget_lost_nodes(data: Path) -> None:
-    """The note has been read, and names may be given to new nodes."""
+    """Delete the file once it has been processed, so that the names can be reused."""
     (data / FILE).unlink(missing_ok=True)

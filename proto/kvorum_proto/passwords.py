@@ -1,6 +1,6 @@
-"""Passwords as the cluster keeps them: what scrypt makes of them, so that nobody can read them.
+"""Password hashing with scrypt.
 
-Both functions take tens of milliseconds and 32 MiB, and release the GIL: call them in a thread.
+Both functions take tens of milliseconds and 32 MiB, and release the GIL, so call them in a thread.
 """
 
 import hmac
@@ -18,7 +18,7 @@ PASSWORD_BYTES_MAX = 1024
 
 
 def hash_password(password: str) -> PasswordHash:
-    """What to keep of a password; another one each time."""
+    """Hash `password` with a new random salt."""
     made = PasswordHash(
         salt=os.urandom(SALT_BYTES), cost=COST, block_size=BLOCK_SIZE, parallelism=1
     )
@@ -27,12 +27,12 @@ def hash_password(password: str) -> PasswordHash:
 
 
 def is_password(password: str, known: PasswordHash) -> bool:
-    """Whether this is the password that was kept."""
+    """Return whether `password` matches the hash `known`."""
     return hmac.compare_digest(_derive(password, known), known.hash)
 
 
 def _derive(password: str, known: PasswordHash) -> bytes:
-    composed = unicodedata.normalize("NFC", password)  # keyboards differ in how they write an é
+    composed = unicodedata.normalize("NFC", password)  # input methods encode é differently
     return scrypt(
         composed.encode("utf-8", "surrogateescape"),
         salt=known.salt,

@@ -1,7 +1,6 @@
-"""Whether this installation can run nodes: what only they need is an extra of the package.
+"""Check whether the ``server`` extra is installed, without importing it.
 
-The command line asks before it starts one, and ``kvorum-server`` before it imports its insides.
-Without the extra, both say the same line, and neither imports anything to find out.
+The CLI checks before it starts a node, and ``kvorum-server`` before it imports its dependencies.
 """
 
 import importlib.util
@@ -23,7 +22,7 @@ MODULES = (
 
 
 def flaw_in_installation() -> str:
-    """What is wrong and how to mend it; empty when nodes can run."""
+    """Return an error message if the server extra is missing, otherwise ""."""
     if all(map(importlib.util.find_spec, MODULES)):
         return ""
     return "the server is not installed: pip install 'kvorum[server]'"

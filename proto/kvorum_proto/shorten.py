@@ -1,8 +1,7 @@
-"""Messages for people that quote what they are about, whatever that is.
+"""Truncate error messages that quote user input.
 
-A message names the key, the word or the option that is wrong. Where that has megabytes, because a
-file was taken for another or a value for a key, the message would have them too, and nobody would
-find what it says. So clients, commands and nodes send their messages through here.
+A message quotes the invalid key, argument or option, which may be megabytes long if the wrong file
+or value was passed. The client, the CLI and the nodes pass their messages through this module.
 """
 
 import re
@@ -12,7 +11,7 @@ _LONG_WORD = re.compile(r"(\S{60})\S{200,}(\S{20})")
 
 
 def shorten(message: str) -> str:
-    """The same message without the middle of what is too long to be read.
+    """Return `message` with the middle of overlong words, or of the whole text, cut out.
 
     >>> shorten("key 'a' not found")
     "key 'a' not found"

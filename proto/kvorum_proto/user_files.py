@@ -1,11 +1,10 @@
-"""Text files and paths as people write them, for the command line and for nodes.
+"""Decode user-written text files and expand paths, for the CLI and the nodes.
 
-Editors and shells on Windows put a byte-order mark before UTF-8, and PowerShell writes UTF-16. Both
-can be told from the first bytes and are read. A legacy code page cannot: which letters its bytes
-mean is known only to who saved the file, so the line is named and nothing is guessed.
+UTF-8 with a byte-order mark and UTF-16, both common on Windows, are detected from the first bytes.
+A legacy code page cannot be detected, so the error names the line instead of guessing.
 
-``~`` is replaced by a shell only where a word begins with it: not in ``--data=~/kv``, in a file, or
-in the environment of a service. There it is replaced here.
+Shells expand ``~`` only at the start of a word, not in ``--data=~/kv``, in files or in a service's
+environment. This module expands it in those cases.
 """
 
 import codecs
@@ -16,7 +15,7 @@ from pathlib import Path
 
 
 def decode_text(data: bytes) -> str:
-    r"""The text of a file. Raises ValueError with a clause that names the line.
+    r"""Decode a text file. Raise ValueError with the line number if the encoding is invalid.
 
     >>> decode_text("\ufefftick_ms = 10".encode()), decode_text("when".encode("utf-16"))
     ('tick_ms = 10', 'when')
@@ -37,7 +36,7 @@ def decode_text(data: bytes) -> str:
 def _encoding_of(data: bytes) -> str:
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "utf-16"
-    match [byte == 0 for byte in data[:2]]:  # no text of ours begins with a zero or has one there
+    match [byte == 0 for byte in data[:2]]:  # a NUL byte here implies UTF-16
         case [False, True]:
             return "utf-16-le"
         case [True, False]:
@@ -46,11 +45,10 @@ def _encoding_of(data: bytes) -> str:
 
 
 def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
-    """The path that somebody means who writes ``~/...``, whether or not a shell has seen it.
+    """Expand a leading ``~`` in `path`.
 
-    If there is a folder called ``~`` with that path in it, it stays what is meant: whoever has data
-    there must not find an empty directory after an upgrade. Then ``warn`` gets a line about it.
-    ``./~`` is that folder in any case.
+    If the path exists under a directory literally named ``~``, call `warn` and keep it, so that
+    data stored there by an older release is still found. ``./~`` always refers to that directory.
     """
     literal = Path(path)
     if not re.match("~(/|$)", str(path)):

@@ -1,8 +1,8 @@
-"""``make wheels``: a compiled wheel for each Python that kvorum supports, tried before it counts.
+"""``make wheels``: build and test a compiled wheel for each supported Python version.
 
-Each is built by the interpreter it is for, gets the oldest platform tag that its symbols allow, is
-installed into a new environment from dist/, and has to run a node there. Interpreters that this
-machine lacks are named in the end, with exit code 1.
+Each wheel is built by its own interpreter and gets the oldest platform tag that its symbols allow.
+It is then installed into a new environment, where it must run a node. If an interpreter is missing,
+the script reports it at the end and exits with 1.
 """
 
 import os
@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DIST = ROOT / "dist"
 PORTS = range(21_000, 32_000)
-"""Below those that a system gives to whoever connects somewhere."""
+"""Below the range of ephemeral ports."""
 VERSIONS = ("3.11", "3.12", "3.13")
 MANAGED = (".pyenv/versions", ".local/share/uv/python")
 HAS_VENV = "import ensurepip, sys, venv; print(*sys.version_info[:2], sep='.')"
@@ -29,7 +29,7 @@ ENVIRONMENT = {
 
 
 def run(*command: str | Path, **variables: str) -> str:
-    """Runs a command outside of the clone and returns what it prints; raises when it fails."""
+    """Run a command outside the repository and return its output. Raise if it fails."""
     return subprocess.run(
         [str(part) for part in command],
         cwd=tempfile.gettempdir(),
@@ -41,9 +41,7 @@ def run(*command: str | Path, **variables: str) -> str:
 
 
 def find_python(version: str) -> str | None:
-    """An interpreter of that version that can make virtual environments: on the path, or among
-    those that pyenv and uv have installed.
-    """
+    """Return an interpreter of `version` with venv support, from PATH, pyenv or uv."""
     program = f"python{version}"
     installed = [path for place in MANAGED for path in Path.home().glob(f"{place}/*/bin/{program}")]
     for candidate in (program, "python3", sys.executable, *map(str, installed)):
@@ -58,7 +56,7 @@ def find_python(version: str) -> str | None:
 
 
 def is_free(port: int) -> bool:
-    """Whether nobody listens on a port of this machine."""
+    """Return whether a local port is unused."""
     with socket.socket() as unused:
         try:
             unused.bind(("127.0.0.1", port))
@@ -68,7 +66,7 @@ def is_free(port: int) -> bool:
 
 
 def build(python: str, directory: Path) -> Path:
-    """Builds the wheel of one interpreter into dist/."""
+    """Build the wheel for one interpreter into dist/."""
     run(python, "-m", "venv", directory / "build")
     built = directory / "wheel"
     pip = (directory / "build/bin/python", "-m", "pip", "--quiet")
@@ -84,8 +82,8 @@ def build(python: str, directory: Path) -> Path:
     return Path(shutil.copy(wheel, DIST))
 
 
-def try_out(python: str, wheel: Path, directory: Path) -> None:
-    """Installs a wheel as a user would, and has a node of it store something."""
+def smoke_test(python: str, wheel: Path, directory: Path) -> None:
+    """Install the wheel into a new environment, start a node, and write and read a key."""
     run(python, "-m", "venv", directory / "try")
     programs = directory / "try/bin"
     run(programs / "python", "-m", "pip", "--quiet", "install", f"{wheel}[server]")
@@ -103,7 +101,7 @@ def try_out(python: str, wheel: Path, directory: Path) -> None:
 
 
 def main() -> None:
-    """Builds what can be built here and says what is missing."""
+    """Build all possible wheels and report the missing interpreters."""
     DIST.mkdir(exist_ok=True)
     missing = []
     for version in VERSIONS:
@@ -114,7 +112,7 @@ def main() -> None:
         print(f"Python {version}: compiling takes a minute or two ...", flush=True)
         with tempfile.TemporaryDirectory(prefix="kvorum-wheels-") as directory:
             wheel = build(python, Path(directory))
-            try_out(python, wheel, Path(directory))
+            smoke_test(python, wheel, Path(directory))
         print(f"Python {version}: a node ran from {wheel.relative_to(ROOT)}", flush=True)
     if missing:
         sys.exit(f"No wheel for Python {', '.join(missing)}: this machine has no such interpreter.")

@@ -1,10 +1,8 @@
-"""Compiles the inner modules of the server whenever a wheel is built.
+"""A Hatch build hook that compiles the server's core modules into the wheel.
 
-The turns of a node are typed Python without I/O, which ``build_core.py`` has mypyc turn into C. The
-sources stay in the wheel, beside what was made of them. Where compiling fails, the wheel has the
-sources alone, and the same modules run as they are. ``KVORUM_COMPILE=0`` leaves compiling out,
-``KVORUM_COMPILE=required`` makes a failure one of the build. Editable installations run the
-sources.
+``build_core.py`` compiles them with mypyc. The sources stay in the wheel, so if compilation fails,
+the same modules run interpreted. ``KVORUM_COMPILE=0`` skips compilation, and
+``KVORUM_COMPILE=required`` makes a failure fatal. Editable installations are not compiled.
 """
 
 import os
@@ -22,46 +20,46 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCES = ("server/kvorum_server", "proto/kvorum_proto")
 TOOLS = ("mypy", "setuptools", "types-protobuf")
-"""What compiling needs, in the versions of requirements/dev.txt: those that the tests have seen."""
+"""The build dependencies, pinned to the tested versions in requirements/dev.txt."""
 MACHINES = ("x86_64", "aarch64", "arm64")
-"""Those for which mypy's own dependencies have wheels; elsewhere pip would fail to build them."""
+"""The architectures for which mypy's dependencies have wheels; elsewhere pip would fail."""
 
 
 class CannotCompile(Exception):
-    """Why the wheel has the sources alone, in one line."""
+    """Compilation is not possible. The message is a one-line reason."""
 
 
 class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
-    """See the module's text."""
+    """The build hook."""
 
     def dependencies(self) -> list[str]:
-        """What the front end has to install first; nothing where that would be in vain."""
+        """Return the additional build dependencies; none if compilation is off or impossible."""
         try:
             if not _is_wanted():
                 return []
             _try_compiler()
         except (CannotCompile, OSError):
-            return []  # initialize() says why
+            return []  # initialize() reports the reason
         pins = Path(self.root, "requirements/dev.txt").read_text(encoding="utf-8").splitlines()
         return [pin for pin in pins if pin.partition("==")[0] in TOOLS]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Compiles a copy of the sources; what comes out goes into the wheel."""
+        """Compile a copy of the sources and add the extension modules to the wheel."""
         if self.target_name != "wheel" or version != "standard" or not _is_wanted():
             return
-        self._place = Path(tempfile.mkdtemp(prefix="kvorum-build-"))
+        self._build_directory = Path(tempfile.mkdtemp(prefix="kvorum-build-"))
         try:
             _try_compiler()
             self.app.display_info("Compiling the core of the node: a minute or two ...")
             self._compile()
         except (CannotCompile, OSError) as error:
-            if _wish() == "required":
-                shutil.rmtree(self._place)
+            if _compile_mode() == "required":
+                shutil.rmtree(self._build_directory)
                 sys.exit(f"KVORUM_COMPILE=required, but the node cannot be compiled: {error}")
             self.app.display_warning(f"The node is not compiled and will be slower: {error}")
             return
-        for compiled in self._place.rglob(f"*{sysconfig.get_config_var('EXT_SUFFIX')}"):
-            place = compiled.relative_to(self._place)
+        for compiled in self._build_directory.rglob(f"*{sysconfig.get_config_var('EXT_SUFFIX')}"):
+            place = compiled.relative_to(self._build_directory)
             if place.parts[0] != "build":
                 build_data["force_include"][str(compiled)] = str(place)
         build_data["pure_python"] = False
@@ -69,37 +67,39 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
 
     def _compile(self) -> None:
         for source in SOURCES:
-            shutil.copytree(Path(self.root, source), self._place / Path(source).name)
+            shutil.copytree(Path(self.root, source), self._build_directory / Path(source).name)
         done = subprocess.run(
             [sys.executable, str(Path(self.root, "tools/build/build_core.py"))],
-            cwd=self._place,
+            cwd=self._build_directory,
             capture_output=True,
             text=True,
             check=False,
         )
         if done.returncode:
-            show = self.app.display_info if _wish() == "required" else self.app.display_debug
+            show = (
+                self.app.display_info if _compile_mode() == "required" else self.app.display_debug
+            )
             show(f"{done.stdout}{done.stderr}")
             raise CannotCompile(f"mypyc failed with: {_last_line(done.stderr or done.stdout)}")
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """The wheel is written."""
+        """Delete the build directory."""
         if hasattr(self, "_place"):
-            shutil.rmtree(self._place)
+            shutil.rmtree(self._build_directory)
 
 
-def _wish() -> str:
+def _compile_mode() -> str:
     return os.environ.get("KVORUM_COMPILE") or "1"
 
 
 def _is_wanted() -> bool:
-    if _wish() not in ("0", "1", "required"):
-        sys.exit(f"KVORUM_COMPILE is {_wish()!r}; it must be 0, 1 or required")
-    return _wish() != "0"
+    if _compile_mode() not in ("0", "1", "required"):
+        sys.exit(f"KVORUM_COMPILE is {_compile_mode()!r}; it must be 0, 1 or required")
+    return _compile_mode() != "0"
 
 
 def _try_compiler() -> None:
-    """Raises CannotCompile unless a C file that includes Python's headers compiles."""
+    """Raise CannotCompile unless a C file that includes Python's headers compiles."""
     if sys.implementation.name != "cpython" or platform.machine() not in MACHINES:
         raise CannotCompile(f"not for {sys.implementation.name} on {platform.machine()}")
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
@@ -113,12 +113,12 @@ def _try_compiler() -> None:
         except OSError as error:
             raise CannotCompile(f"no C compiler: {error}") from error
     if done.returncode:
-        complaint = next((line for line in done.stderr.splitlines() if "error" in line), "")
+        error_line = next((line for line in done.stderr.splitlines() if "error" in line), "")
         raise CannotCompile(
             f"the C compiler {shlex.join(compiler)!r} failed with Python's headers: "
-            f"{complaint or f'exit code {done.returncode}'}"
+            f"{error_line or f'exit code {done.returncode}'}"
         )
 
 
 def _last_line(text: str) -> str:
-    return (text.strip().splitlines() or ["nothing said"])[-1]
+    return (text.strip().splitlines() or ["no output"])[-1]

@@ -90,7 +90,7 @@ def format_serial(number: int) -> str:
 
 
 def node_host(name: str) -> str:
-    """The DNS name in the certificate of a node, which the others expect.
+    """Return the DNS name that peers expect in the certificate of the node `name`.
 
     >>> node_host("n1")
     'n1.node.kvorum.internal'

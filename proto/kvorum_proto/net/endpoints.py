@@ -1,17 +1,16 @@
-"""What may be written as an endpoint: the address of a node, or a name behind which DNS has some.
+"""Parse endpoints: a node's address, or a DNS name that resolves to nodes.
 
 ::
 
     host:port                   one address
-    dns:///name:port            every A and AAAA record of the name, each with this port
-    srv:///_kvorum._tcp.zone    every SRV record of the name, with ports of their own
+    dns:///name:port            every A and AAAA record of the name, with this port
+    srv:///_kvorum._tcp.zone    every SRV record of the name, each with its own port
 
-Between the second and the third slash may stand the DNS server to ask, as in gRPC's names:
-``dns://10.0.0.2:53/name:port``. Without one the system's servers are asked.
+As in gRPC names, a DNS server may be given between the second and third slash:
+``dns://10.0.0.2:53/name:port``. The default is the system's resolvers.
 
-Nothing is looked up here, that is for ``lookup``. Client, command line and nodes share this page,
-so that a text that one of them takes is taken by all, and so that the command line can judge one
-without loading a client.
+Resolution is in ``lookup``. The client, the CLI and the nodes share this module, so they accept the
+same syntax and the CLI can validate it without importing the client.
 """
 
 import re
@@ -30,12 +29,12 @@ NAME_LENGTH_MAX = 253
 
 @dataclass(frozen=True, slots=True)
 class DnsName:
-    """A name that stands for nodes. ``server`` is who is asked, host:port; empty: the system's."""
+    """A DNS name that resolves to nodes. `server` is a resolver's host:port, or "" for default."""
 
     kind: Literal["dns", "srv"]
     name: str
     port: int = 0
-    """Of every node behind the name; 0 when each has its own."""
+    """The port of all nodes, or 0 for SRV names."""
     server: str = ""
 
     def __str__(self) -> str:
@@ -49,7 +48,7 @@ Endpoint: TypeAlias = str | DnsName
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """An address that DNS has named, host:port; of an SRV record also the rest."""
+    """A resolved host:port address. The other fields are set only for SRV records."""
 
     address: str
     priority: int = 0
@@ -59,8 +58,9 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What came of a lookup: records that count for ``ttl`` seconds, or the trouble, as a clause
-    that goes on after the name and stays the same as long as the trouble does.
+    """The result of a lookup: records that are valid for `ttl` seconds, or an error.
+
+    `trouble` is a clause that follows the name in messages. It is stable while the cause persists.
     """
 
     records: tuple[Record, ...] = ()
@@ -69,7 +69,7 @@ class Answer:
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """What a text names. Raises ValueError with one clause that names the text.
+    """Parse an endpoint. Raise ValueError with a message that quotes `text` if it is invalid.
 
     >>> parse_endpoint("127.0.0.1:7400")
     '127.0.0.1:7400'
@@ -103,7 +103,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def split_address(address: str) -> tuple[str, int] | None:
-    """Host, without brackets, and port of ``host:port``; None when it is none.
+    """Split ``host:port`` into the host, without brackets, and the port; None if invalid.
 
     >>> split_address("[::1]:7400"), split_address("localhost")
     (('::1', 7400), None)
@@ -122,7 +122,7 @@ def _checked(name: str, text: str) -> str:
 
 
 def is_literal(host: str) -> bool:
-    """Whether a host is written as an IP address, and not by a name."""
+    """Return whether `host` is an IP address rather than a name."""
     try:
         ip_address(host)
     except ValueError:

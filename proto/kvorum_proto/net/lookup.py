@@ -1,8 +1,7 @@
-"""Lookups by dnspython: the records behind one name, with the addresses of the hosts they name.
+"""Resolve DNS endpoints with dnspython, for clients and joining nodes.
 
-Clients find their nodes by it, and new nodes the others. Importing dnspython takes longer than many
-a program runs that needs no DNS, so a client imports this module with its first lookup. Nothing is
-remembered here: when an answer has run out, and what counts while DNS is down, is for who asks.
+dnspython is slow to import, so the client imports this module on its first lookup. Nothing is
+cached here: the caller handles expiry and DNS outages.
 """
 
 import asyncio
@@ -23,21 +22,21 @@ from kvorum_proto.net.endpoints import Answer, DnsName, Record, split_address
 
 LOOKUP_SECONDS_MAX = 2.0
 TRY_SECONDS = 0.5
-"""After so long the next server is asked, or the same one again: datagrams get lost."""
+"""The timeout before a query is retried, on the next or the same server."""
 HOSTS_FILE_TTL = 5.0
-"""What the system knows by itself comes without a time to live."""
+"""The TTL for results from the system resolver, which reports none."""
 UNLIMITED = float("inf")
 
 Hosts = tuple[tuple[str, ...], float]
-"""Addresses, and for how many seconds they count."""
+"""Addresses and their TTL in seconds."""
 
 
 async def look_up(name: DnsName) -> Answer:
-    """The addresses behind a name, or what the trouble is.
+    """Resolve `name` and return its addresses or the error.
 
-    Asked are the system's servers, as its resolver would (search list included), or the one that
-    the endpoint names. What the system knows without DNS, from its hosts file for example, is asked
-    of the system itself when DNS does not know a name.
+    Query the endpoint's DNS server if it has one, and otherwise the system's servers with its
+    search list. If these do not know the name, fall back to ``getaddrinfo``, which also reads the
+    hosts file.
     """
     try:
         resolver = await _resolver(name.server)
@@ -50,12 +49,12 @@ async def look_up(name: DnsName) -> Answer:
 
 
 async def _resolver(server: str) -> Resolver:
-    """The resolver of the system, or one that asks only ``server``."""
+    """Return the system's resolver, or one that queries only `server`."""
     resolver = Resolver(configure=not server)
     if server:
         address = split_address(server)
         assert address is not None, "an endpoint names its server as host:port"
-        resolver.nameservers = list(await _ask_system(address[0]))
+        resolver.nameservers = list(await _getaddrinfo(address[0]))
         resolver.port = address[1]
     resolver.use_search_by_default = True
     resolver.timeout, resolver.lifetime = TRY_SECONDS, LOOKUP_SECONDS_MAX
@@ -63,7 +62,7 @@ async def _resolver(server: str) -> Resolver:
 
 
 async def _services(resolver: Resolver, name: DnsName) -> Answer:
-    """The SRV records of a name. The root as a target says that there is no such service."""
+    """Resolve the SRV records of `name`. A target of "." means that there is no service."""
     found = await resolver.resolve(name.name, SRV)
     services = [cast(dns.rdtypes.IN.SRV.SRV, service) for service in found]
     services = [service for service in services if service.target != root]
@@ -82,21 +81,20 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
 
 
 async def _host(resolver: Resolver, target: Name, service: Found) -> Hosts:
-    """The addresses of a host that a service names; its name when it has none.
+    """Resolve an SRV target, preferring the additional records in the SRV response.
 
-    It is looked up where the service was, for only that server may know it, unless the server sent
-    its addresses along. One that it knows nothing of stays a name, and whoever connects has the
-    system look it up: nodes, for instance, answer for their own zone only. A host that nobody
-    answers for in time is left out.
+    The target is looked up on the same server, which may be the only one that knows it. If that
+    server does not know it (nodes serve only their own zone), return the name for the system to
+    resolve on connect. If the lookup times out, return no addresses.
     """
-    sent_along = [
+    additional_rows = [
         rows
         for kind in (A, AAAA)
         if (rows := service.response.get_rrset(service.response.additional, target, IN, kind))
     ]
-    if sent_along:
-        hosts = tuple(row.to_text() for rows in sent_along for row in rows)
-        return hosts, min(rows.ttl for rows in sent_along)
+    if additional_rows:
+        hosts = tuple(row.to_text() for rows in additional_rows for row in rows)
+        return hosts, min(rows.ttl for rows in additional_rows)
     try:
         return await _hosts(resolver, target, is_system=False)
     except (NXDOMAIN, NoAnswer, NoNameservers):
@@ -106,7 +104,7 @@ async def _host(resolver: Resolver, target: Name, service: Found) -> Hosts:
 
 
 async def _hosts(resolver: Resolver, name: str | Name, *, is_system: bool) -> Hosts:
-    """The A and AAAA records of a name. Raises DNSException when it has neither."""
+    """Return the A and AAAA records of `name`. Raise DNSException if it has neither."""
     answers = await asyncio.gather(*(_try(resolver, name, kind) for kind in (A, AAAA)))
     found = [answer for answer in answers if isinstance(answer, Found)]
     if found:
@@ -115,7 +113,7 @@ async def _hosts(resolver: Resolver, name: str | Name, *, is_system: bool) -> Ho
     (error, *_) = [answer for answer in answers if isinstance(answer, DNSException)]
     if is_system and isinstance(error, (NXDOMAIN, NoAnswer)):
         try:
-            return await _ask_system(str(name)), HOSTS_FILE_TTL
+            return await _getaddrinfo(str(name)), HOSTS_FILE_TTL
         except OSError:
             raise error from None
     raise error
@@ -128,8 +126,8 @@ async def _try(resolver: Resolver, name: str | Name, kind: RdataType) -> Found |
         return error
 
 
-async def _ask_system(host: str) -> tuple[str, ...]:
-    """The addresses of a host as any program finds them. Raises OSError."""
+async def _getaddrinfo(host: str) -> tuple[str, ...]:
+    """Resolve `host` with ``getaddrinfo``. Raise OSError on failure."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
     return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
@@ -140,7 +138,7 @@ def _text(name: Name) -> str:
 
 
 def _join(host: str, port: int) -> str:
-    """As the members of a cluster write their addresses.
+    """Format an address as cluster members do.
 
     >>> _join("::1", 7400), _join("10.0.0.1", 7400)
     ('[::1]:7400', '10.0.0.1:7400')
@@ -149,7 +147,7 @@ def _join(host: str, port: int) -> str:
 
 
 def _clause(error: DNSException | OSError, name: DnsName) -> str:
-    """What is wrong with a name, to go on after it."""
+    """Describe a lookup error as a clause that follows the name."""
     match error:
         case NXDOMAIN():
             return "does not exist"

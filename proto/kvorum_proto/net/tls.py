@@ -1,7 +1,6 @@
-"""TLS for our programs: from PEM files to contexts, read again when the files have changed.
+"""Build TLS contexts from PEM files, and reload them when the files change.
 
-The certificate of a node has a DNS name made of the node's own (``certificate_names``); no other
-certificate opens a stream between nodes. Any other one is a user's, whose name is its common name.
+``certificate_names`` describes how certificates identify nodes and users.
 """
 
 import os
@@ -13,19 +12,19 @@ from dataclasses import dataclass, field
 from kvorum_proto.net.certificate_names import NODE_SUFFIX
 
 LOOK_SECONDS = 1.0
-"""Between two looks at whether the files have changed."""
+"""The minimum interval between checks for changed files."""
 
 LOAD_ATTEMPTS = 3
-"""How often the files are loaded if they change during loading."""
+"""The number of load attempts if the files change during loading."""
 
 PROTOCOLS = ["kvorum/1", "http/1.1", "h2"]
-"""By ALPN, as nodes prefer them. Browsers offer HTTP/2 as well, and only gRPC speaks it here."""
+"""ALPN protocols by preference. h2 is last: browsers offer it, but nodes use it only for gRPC."""
 
 ANY_NODE = "*" + NODE_SUFFIX
-"""In place of a host's name: the certificate of any node will do."""
+"""A server name that accepts the certificate of any node."""
 
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNKNOWN_PROTOCOL")
-"""With which OpenSSL reports that the other side has answered something else."""
+"""The OpenSSL errors which mean that the peer did not respond with TLS."""
 
 WANTS_TLS = "it wants TLS"
 SPEAKS_NO_TLS = "it speaks no TLS"
@@ -46,17 +45,19 @@ WRONG_CERTIFICATES = {
     62: WRONG_HOST,
     64: WRONG_HOST,
 }
-"""By the codes with which OpenSSL ends the check of one."""
+"""Messages by OpenSSL verification error code."""
 
 
 class TlsError(ValueError):
-    """Certificate, key or CA cannot be used; one line that names the file and the remedy."""
+    """A certificate, key or CA is unusable. The message names the file and the remedy."""
 
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of PEM files. ``ca`` has the certificates that others are judged by, none: those of the
-    system. ``certificate`` and ``key`` say who this program is; a client may do without.
+    """The paths of the PEM files.
+
+    `ca` verifies peers; if empty, the system's CAs are used. `certificate` and `key` identify this
+    program and are optional for a client.
     """
 
     ca: str = ""
@@ -68,7 +69,7 @@ class TlsFiles:
             raise TlsError("a certificate and its key belong together: give both files or none")
 
     def paths(self) -> list[str]:
-        """Those that there are."""
+        """Return the paths that are set."""
         return [path for path in (self.ca, self.certificate, self.key) if path]
 
 
@@ -103,7 +104,7 @@ class Tls:
         self._warn = warn
         self._check = check
         self._warned = ""
-        self._looked_at = time.monotonic()
+        self._checked_at = time.monotonic()
         self._seen, self._loaded = self._load()
 
     def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
@@ -114,7 +115,7 @@ class Tls:
             client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
             if not files.certificate:
                 return seen, _Loaded(client)
-            any_host, server = _of_any_host(files), _context(files, ssl.PROTOCOL_TLS_SERVER)
+            any_host, server = _any_host_context(files), _context(files, ssl.PROTOCOL_TLS_SERVER)
             loaded = _Loaded(client, any_host, server, _read(files.certificate), _read(files.key))
             # Each step reads the files again, so they match only if no file was replaced meanwhile.
             if _state(files) == seen:
@@ -125,12 +126,12 @@ class Tls:
 
     def client(self) -> ssl.SSLContext:
         """Return the client context, which verifies the host name."""
-        self._look()
+        self._reload_if_changed()
         return self._loaded.client
 
     def client_of_any_host(self) -> ssl.SSLContext:
         """Return the context with which a node dials; the caller verifies the peer's name."""
-        self._look()
+        self._reload_if_changed()
         assert self._loaded.any_host is not None, "a node has a certificate"
         return self._loaded.any_host
 
@@ -140,39 +141,40 @@ class Tls:
         It verifies a client certificate if there is one. The listener decides whether one is
         required, so that it can send a readable error.
         """
-        self._look()
+        self._reload_if_changed()
         assert self._loaded.server is not None, "a node has a certificate"
         return self._loaded.server
 
     def certificate_and_key(self) -> tuple[bytes, bytes]:
         """Return the certificate chain and the key in use, as PEM; empty if there are none."""
-        self._look()
+        self._reload_if_changed()
         return self._loaded.certificate, self._loaded.key
 
-    def _look(self) -> None:
+    def _reload_if_changed(self) -> None:
         now = time.monotonic()
-        if now - self._looked_at < LOOK_SECONDS:
+        if now - self._checked_at < LOOK_SECONDS:
             return
-        self._looked_at = now
+        self._checked_at = now
         try:
             if _state(self.files) != self._seen:
                 self._seen, self._loaded = self._load()
                 self._warned = ""
-        except TlsError as error:  # one file may be there before the other
+        except TlsError as error:  # the files may be only partly replaced
             if self._warned != str(error):
                 self._warned = str(error)
                 self._warn(str(error))
 
 
 class _ServerObject(ssl.SSLObject):
-    """The server's side of a handshake, which says that it refuses a certificate: event loops drop
-    the connection when a handshake fails, with what it has to say.
+    """A server-side TLS object that sends its alert when it rejects a certificate.
+
+    Event loops drop the connection, including unsent data, as soon as a handshake fails.
     """
 
     _refusal: ssl.SSLCertVerificationError | None = None
 
     def do_handshake(self) -> None:
-        """Fails for a certificate only when the other side has said something more, or left."""
+        """Defer a certificate error until the next call, so that the alert is sent first."""
         if self._refusal is not None:
             raise self._refusal
         try:
@@ -183,7 +185,7 @@ class _ServerObject(ssl.SSLObject):
 
 
 def reason_of(error: ssl.SSLError) -> str:
-    """Why there is no connection by TLS, or none any more, in one clause.
+    """Describe a TLS error in one clause.
 
     >>> reason_of(ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number"))
     'it speaks no TLS'
@@ -204,7 +206,7 @@ def reason_of(error: ssl.SSLError) -> str:
 
 
 def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
-    """What changes when somebody writes or replaces a file. Raises TlsError."""
+    """Return each file's inode, mtime and size, to detect changes. Raise TlsError."""
     state = []
     for path in files.paths():
         try:
@@ -251,11 +253,11 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     return context
 
 
-def _of_any_host(files: TlsFiles) -> ssl.SSLContext:
+def _any_host_context(files: TlsFiles) -> ssl.SSLContext:
     context = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     return context
 
 
 def _no_password() -> str:
-    raise TlsError("the key has a password, and nobody is there to type it: remove it")
+    raise TlsError("the key is password-protected: use an unencrypted key")

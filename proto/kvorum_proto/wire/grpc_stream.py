@@ -1,8 +1,7 @@
-"""Streams of frames over gRPC, for networks that let HTTP/2 through and nothing else: a mesh, an
-ingress, a load balancer of layer 7.
+"""Frame streams over gRPC, for networks that allow only HTTP/2, such as service meshes.
 
-They behave as those of ``stream.py``, which is quicker and the default. Each has a connection of
-its own. The one difference: who dials cannot say why it ends a stream.
+They behave like the streams of ``stream.py``, which are faster and the default, except that the
+dialling side cannot send a reason when it ends a stream. Each stream has its own connection.
 """
 
 import asyncio
@@ -33,33 +32,30 @@ OPTIONS = (
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.enable_retries", 0),
 )
-"""A connection for each stream, and about as much patience with a silent one as over TCP."""
+"""One connection per stream, with keepalive timeouts similar to those of the TCP transport."""
 
-NOT_SAID_BY_THE_OTHER_SIDE = (
+CONNECTION_LOST_STATUSES = (
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.INTERNAL,
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.UNKNOWN,
 )
-"""Statuses with which gRPC itself, or a proxy, ends a call whose connection is gone."""
+"""The statuses that gRPC or a proxy generates when the connection is lost."""
 
 Call: TypeAlias = grpc.aio.StreamStreamCall[Any, Any]
 
 
 class GrpcStream:
-    """The dialling end. One task may read and another one write at the same time."""
+    """The dialling side of a stream. One task may read while another writes."""
 
     def __init__(self, channel: grpc.aio.Channel, call: Call, names: Names) -> None:
         self.names = names
-        """Whom the certificate of the other side names, if any node would do."""
+        """The names in the peer's certificate; set only when dialling with ANY_NODE."""
         self._channel = channel
         self._call = call
 
     async def read(self) -> bytes | None:
-        """The next frame; None when the other side has nothing more to say and all is well.
-
-        Raises StreamBroken.
-        """
+        """Return the next frame, or None after a clean end. Raise StreamBroken on failure."""
         try:
             frame = await self._call.read()
         except (grpc.RpcError, asyncio.InvalidStateError):
@@ -71,7 +67,7 @@ class GrpcStream:
         return None
 
     async def write(self, frame: bytes) -> None:
-        """Sends a frame; waits while the other side is slow to take them. Raises StreamBroken."""
+        """Send a frame, waiting under backpressure. Raise StreamBroken on failure."""
         try:
             await self._call.write(frame)
         except (grpc.RpcError, asyncio.InvalidStateError):
@@ -81,12 +77,12 @@ class GrpcStream:
         if not self._call.done():
             return StreamBroken("the stream is closed")
         code, details = await self._call.code(), await self._call.details()
-        if code in NOT_SAID_BY_THE_OTHER_SIDE:
+        if code in CONNECTION_LOST_STATUSES:
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """Ends the stream and waits until the other side has heard it, or takes too long."""
+        """End the stream, wait briefly for the peer to end it too, and close the connection."""
         with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError, TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
                 await self._call.done_writing()
@@ -95,7 +91,7 @@ class GrpcStream:
         await self.close()
 
     async def close(self) -> None:
-        """Drops the connection with all that is under way; idempotent."""
+        """Close the connection and discard data in flight. Idempotent."""
         self._call.cancel()
         await self._channel.close(None)
 
@@ -109,10 +105,10 @@ async def dial(
     server_name: str = "",
     token: str = "",
 ) -> GrpcStream:
-    """Opens a stream to ``host:port`` for a method such as ``KV/Session``. Close it.
+    """Open a stream to ``host:port`` for a method such as ``KV/Session``.
 
-    ``tls``, ``server_name`` and ``token`` are as in ``stream.py``. Raises StreamBroken, at the
-    latest after CONNECT_SECONDS_MAX.
+    The caller must close it. `tls`, `server_name` and `token` are as in ``stream.dial``. Raise
+    StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
@@ -127,9 +123,9 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """A channel that is connected, and whom the other side's certificate names."""
+    """Return a connected channel and the names in the peer's certificate."""
     names = Names()
-    if tls is not None and server_name == ANY_NODE:  # gRPC always wants to know whom it dials
+    if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
         names = await names_at(address, tls, server_name)
         server_name = node_host(names.node)
     channel = _channel(address, frame_bytes_max, tls, server_name)
@@ -144,7 +140,7 @@ async def _open(
 
 
 async def _explain(address: str, tls: Tls | None, server_name: str) -> None:
-    """Raises StreamBroken if it was for TLS that gRPC could not connect: it does not say so."""
+    """Raise StreamBroken if TLS caused the connection failure, which gRPC does not report."""
     if tls is not None:
         await names_at(address, tls, server_name)
     elif await speaks_tls(address):

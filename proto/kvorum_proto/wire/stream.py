@@ -1,4 +1,4 @@
-"""Streams of frames over TCP or TLS: how our programs speak with nodes, and nodes with each other.
+"""Frame streams over TCP or TLS, between clients and nodes and between nodes.
 
 ::
 
@@ -7,12 +7,13 @@
     frame    = length (4)  payload (length)
     end      = length (4) with its highest bit set  reason (length)
 
-Integers are big-endian; a payload is a message of this package. Who has nothing more to say sends
-an *end*: without a reason when all is well, else the name of a gRPC status, a space, and one line
-for people. A connection that closes without an end has broken. Who gets a frame that it cannot take
-ends the stream with the reason, so that both sides can say it. Who leaves shuts down its half of
-the connection; TLS knows no halves, and a second end stands for that. ``docs/develop/design.md``
-says why there is gRPC beside it.
+Integers are big-endian, and a payload is a protobuf message of this package. A side that has
+finished sending writes an end marker. Its reason is empty on success, and otherwise a gRPC status
+name, a space and a one-line message. A connection that closes without an end marker is broken.
+
+A side that receives an unacceptable frame ends the stream with the reason, so that both sides can
+report it. To disconnect, a side half-closes the connection; over TLS, which cannot be half-closed,
+it sends a second end marker. ``docs/develop/design.md`` explains why gRPC is supported too.
 """
 
 import asyncio
@@ -30,14 +31,14 @@ from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.net.tls import ANY_NODE, SPEAKS_NO_TLS, WANTS_TLS, Tls, reason_of
 
 MESSAGE_BYTES_MAX = 8 << 20
-"""Of a frame that a client sends or gets."""
+"""The maximum size of a frame to or from a client."""
 CONNECT_SECONDS_MAX = 2.0
 NEXT_ADDRESS_SECONDS = 0.25
-"""A host with several addresses: when the next one is tried beside those that have not answered."""
+"""The Happy Eyeballs delay before the next address of a host is tried in parallel."""
 UNREAD_BYTES_MAX = 1 << 20
 UNSENT_BYTES_MAX = 1 << 20
 LEAVE_SECONDS_MAX = 1.0
-"""How long the other side may take to hear why a stream has ended."""
+"""How long to wait for the peer to receive the end marker."""
 
 ANSWER = b"kvorum/1\n"
 OPENING = b"kvorum/1 %s\n"
@@ -45,28 +46,30 @@ HEAD = struct.Struct(">I")
 END = 1 << 31
 
 WRONG_PASSWORD = "no user of this name has this password"
-"""The reason with which every node would end that login."""
+"""The error for a failed login. Every node would return it, so clients do not retry."""
 
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
-"""How an alert begins, and a handshake."""
+"""The first bytes of a TLS alert and of a TLS handshake."""
 
 AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
 
 ROUND_TRIP = struct.Struct("=68xI")
-"""Where Linux has the smoothed round trip in its ``tcp_info``, in microseconds."""
+"""The position of the smoothed round-trip time, in microseconds, in Linux's ``tcp_info``."""
 
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
-"""When a silent connection is probed, and how often before a machine is taken for gone."""
+"""TCP keepalive settings: idle seconds, probe interval and probe count."""
 UNTAKEN_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
-"""A machine is gone that has taken nothing for so long. Linux also ends a silent connection by this
-limit, whatever the number of probes. Only clients that were served have the longer one: they may
-read slowly, or not at all for a while."""
+"""Values for TCP_USER_TIMEOUT: how long sent data may remain unacknowledged.
+
+Linux also applies the limit to idle connections, regardless of the probe count. Only accepted
+clients get the longer one, because they may read slowly or pause.
+"""
 
 
 class StreamBroken(Exception):
-    """A stream ended or could not be opened; the text says why, in one clause.
+    """A stream failed or could not be opened. The message is one clause.
 
-    ``status`` is the name of a gRPC status when the other side has said why.
+    `status` is the name of the gRPC status, if the peer sent one.
     """
 
     def __init__(self, reason: str, status: str = "") -> None:
@@ -75,17 +78,16 @@ class StreamBroken(Exception):
 
 
 class SpeaksNoTls(StreamBroken):
-    """The other side has answered, and not with TLS."""
+    """The peer responded, but not with TLS."""
 
 
 class Stream(asyncio.Protocol):
-    """One end of a stream. ``answer`` is what a dialled one has to begin with.
+    """One side of a stream. `answer` is the preamble that the dialling side expects.
 
-    One task may read and another one write at the same time. Nobody waits for the network as long
-    as no more than UNSENT_BYTES_MAX are on their way out; what comes in waits in the kernel when
-    UNREAD_BYTES_MAX are here and not read. The kernel notices a machine that is gone, by probes on
-    a silent connection and by what it does not take on a busy one; a process that stands still is
-    for whoever waits for its answer to notice.
+    One task may read while another writes. Writes block only when more than UNSENT_BYTES_MAX are
+    buffered, and reading from the socket pauses above UNREAD_BYTES_MAX. The kernel detects a dead
+    machine through keepalive probes and unacknowledged data. A paused process must be detected by
+    the caller's timeouts.
     """
 
     def __init__(
@@ -107,44 +109,44 @@ class Stream(asyncio.Protocol):
         self._is_paused = False
         self._reader: asyncio.Future[None] | None = None
         self._take: Callable[[bytes], None] | None = None
-        """Who gets frames as they come; nobody: they wait to be read."""
+        """The callback for incoming frames. If None, they are queued for ``read``."""
         self._failure: BaseException | None = None
-        """What taking one has raised."""
+        """The exception that the callback raised."""
         self._writer: asyncio.Future[None] | None = None
         self.is_full = False
-        """Whether the other side is slow to take what was written."""
+        """Whether the write buffer is above its limit."""
         self._broken: tuple[str, str] | None = None
-        """Why nothing more will come, and the status that came with it."""
+        """The reason and status of the stream's failure."""
         self._has_ended = False
-        """The other side has said that it has nothing more to say."""
+        """Whether the peer has sent its end marker."""
         self._is_over = False
-        """We have said so."""
-        self._is_deaf = False
-        """What comes is let go."""
-        self._unheard_bytes = 0
-        """Of the payload that is let go, how much is still to come."""
+        """Whether this side has sent its end marker."""
+        self._is_discarding = False
+        """Whether incoming data is discarded."""
+        self._discard_bytes = 0
+        """The remaining bytes of the payload that is being discarded."""
         self.lost: asyncio.Future[None] = loop.create_future()
-        """Done when the connection is gone."""
+        """Completed when the connection is closed."""
 
     def peer(self) -> str:
-        """The address of the other side."""
+        """Return the peer's address."""
         return address_of(self._transport)
 
     @property
     def names(self) -> Names:
-        """Whom the certificate of the other side names; nobody without TLS."""
+        """The names in the peer's certificate; empty without TLS."""
         return names_in(self._transport.get_extra_info("peercert"))
 
     def round_trip_seconds(self) -> float | None:
-        """See the function; None where the system does not tell."""
+        """Return the kernel's round-trip estimate, or None if it is unavailable."""
         return round_trip_seconds(self._transport)
 
-    # --- For those who speak ---
+    # --- Reading and writing ---
 
     async def read(self) -> bytes | None:
-        """The next frame; None when the other side has nothing more to say and all is well.
+        """Return the next frame, or None after a clean end.
 
-        Raises StreamBroken, and what ``deliver_to`` says.
+        Raise StreamBroken on failure, or the exception of the ``deliver_to`` callback.
         """
         while not self._frames:
             if self._failure is not None:
@@ -155,10 +157,10 @@ class Stream(asyncio.Protocol):
                 return None
             self._reader = self._loop.create_future()
             await self._reader
-        return self._take_out()
+        return self._pop_frame()
 
-    def _take_out(self) -> bytes:
-        """The oldest frame; more may come when most of them are taken."""
+    def _pop_frame(self) -> bytes:
+        """Pop the oldest frame, and resume reading once the queue is half empty."""
         frame = self._frames.popleft()
         self._unread_bytes -= len(frame)
         if self._is_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
@@ -167,9 +169,10 @@ class Stream(asyncio.Protocol):
         return frame
 
     def deliver_to(self, take: Callable[[bytes], None] | None) -> None:
-        """Hands frames to ``take`` from here on, within the loop pass in which they arrive; None:
-        to nobody any more. What it raises, the next ``read`` raises, and no frame comes after that;
-        until then ``read`` waits for the end of the stream.
+        """Pass each frame to `take` in the loop iteration in which it arrives; None disables this.
+
+        Meanwhile, ``read`` waits for the end of the stream. If `take` raises an exception, delivery
+        stops and ``read`` raises it.
         """
         self._take = take
         if self._frames:
@@ -177,31 +180,29 @@ class Stream(asyncio.Protocol):
 
     def _deliver(self) -> None:
         while self._frames and self._take is not None and self._failure is None:
-            frame = self._take_out()
+            frame = self._pop_frame()
             try:
                 self._take(frame)
-            except BaseException as error:  # noqa: BLE001 - for who reads
+            except BaseException as error:  # noqa: BLE001 - re-raised by read
                 self._failure = error
                 self._frames.clear()
                 _wake(self._reader)
 
     async def write(self, frame: bytes) -> None:
-        """Sends a frame; waits while the other side is slow to take them. Raises StreamBroken."""
+        """Send a frame, waiting under backpressure. Raise StreamBroken on failure."""
         self.post(frame)
         while self.is_full:
             self._writer = self._loop.create_future()
             await self._writer
 
     def post(self, frame: bytes) -> None:
-        """Sends a frame, and leaves it to the caller to stop when it ``is_full``. Raises
-        StreamBroken.
-        """
+        """Send a frame without waiting; the caller must check ``is_full``. Raise StreamBroken."""
         if self.lost.done() or self._is_over:
             raise StreamBroken(*(self._broken or ("the stream is closed", "")))
         self._transport.write(HEAD.pack(len(frame)) + frame)
 
     def end(self, status: str = "", reason: str = "") -> None:
-        """Says that nothing more will be written, and why, if that is no good end; idempotent."""
+        """Send the end marker, with `status` and `reason` after an error. Idempotent."""
         if self._is_over or self.lost.done():
             return
         self._is_over = True
@@ -209,16 +210,14 @@ class Stream(asyncio.Protocol):
         self._transport.write(HEAD.pack(END | len(text)) + text)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """Ends the stream and waits until the other side has all that was written, the reason
-        included, or takes too long; then drops the connection.
-        """
+        """End the stream, wait briefly for the peer to receive everything, and close it."""
         self.end(status, reason)
-        self._is_deaf = True
+        self._is_discarding = True
         if not self._transport.is_closing():
             if self._is_paused:
                 self._transport.resume_reading()
             if self._transport.can_write_eof():
-                with contextlib.suppress(OSError):  # the other side is gone already
+                with contextlib.suppress(OSError):  # the peer has already disconnected
                     self._transport.write_eof()
             else:
                 self._transport.write(HEAD.pack(END))
@@ -226,14 +225,14 @@ class Stream(asyncio.Protocol):
         await self.close()
 
     async def close(self) -> None:
-        """Drops the connection with all that is under way; idempotent."""
+        """Close the connection and discard data in flight. Idempotent."""
         self._transport.abort()
         await asyncio.shield(self.lost)
 
-    # --- For the event loop ---
+    # --- asyncio.Protocol callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands."""
+        """Configure the write buffer and TCP keepalive."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
         connection: socket.socket = transport.get_extra_info("socket")
@@ -243,13 +242,13 @@ class Stream(asyncio.Protocol):
                 connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def data_received(self, data: bytes) -> None:
-        """Cuts what has come into frames."""
+        """Split the received bytes into frames."""
         received = self._received
         received += data
         if self._answer and not self._is_answered():
             return
-        if self._is_deaf:
-            self._let_go()
+        if self._is_discarding:
+            self._discard_received()
             return
         begin = 0
         while len(received) - begin >= HEAD.size and not self._has_ended:
@@ -266,7 +265,7 @@ class Stream(asyncio.Protocol):
                 payload = bytes(view[begin + HEAD.size : end])
             begin = end
             if head & END:
-                self._take_end(payload)
+                self._handle_end(payload)
             else:
                 self._frames.append(payload)
                 self._unread_bytes += length
@@ -281,13 +280,13 @@ class Stream(asyncio.Protocol):
             self._is_paused = True
             self._transport.pause_reading()
 
-    def _let_go(self) -> None:
-        """Looks for nothing in what has come but that the other side leaves, too."""
+    def _discard_received(self) -> None:
+        """Discard incoming frames, but detect when the peer disconnects too."""
         received = self._received
         while True:
-            passed = min(self._unheard_bytes, len(received))
+            passed = min(self._discard_bytes, len(received))
             del received[:passed]
-            self._unheard_bytes -= passed
+            self._discard_bytes -= passed
             if len(received) < HEAD.size:
                 return
             if self._has_ended:
@@ -296,16 +295,16 @@ class Stream(asyncio.Protocol):
             (head,) = HEAD.unpack_from(received)
             del received[: HEAD.size]
             self._has_ended = bool(head & END)
-            self._unheard_bytes = head & ~END
+            self._discard_bytes = head & ~END
 
     def _hang_up(self) -> None:
-        """The other side has left."""
+        """Close the connection after the peer has disconnected."""
         self._received.clear()
         if not self._transport.is_closing():
             self._transport.close()
 
     def _is_answered(self) -> bool:
-        """Whether the other side has begun as a node begins; breaks the stream if it never will."""
+        """Consume the node's preamble and return whether it is complete. Abort if it is wrong."""
         answer, received = self._answer, self._received
         if received.startswith(TLS_RECORDS):
             self._break(WANTS_TLS)
@@ -316,17 +315,17 @@ class Stream(asyncio.Protocol):
             del received[: len(answer)]
         return not self._answer
 
-    def _take_end(self, text: bytes) -> None:
+    def _handle_end(self, text: bytes) -> None:
         self._has_ended = True
         status, _, reason = text.decode("utf-8", "replace").partition(" ")
         if status:
             self._broken = reason, status
 
     def _refuse(self, reason: str) -> None:
-        """Nothing more can be read here; the other side is told why, and the reader, who leaves."""
+        """Stop reading, and report `reason` to both the peer and the local reader."""
         self._broken = self._broken or (reason, "")
         self.end("RESOURCE_EXHAUSTED", reason)
-        self._is_deaf = True
+        self._is_discarding = True
         _wake(self._reader)
 
     def _break(self, reason: str) -> None:
@@ -334,16 +333,16 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
 
     def pause_writing(self) -> None:
-        """Too much waits for the other side."""
+        """Apply backpressure to writers."""
         self.is_full = True
 
     def resume_writing(self) -> None:
-        """It has taken most of it."""
+        """Wake the waiting writer."""
         self.is_full = False
         _wake(self._writer)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The connection is gone, whoever has ended it."""
+        """Record why the connection closed, and wake all waiters."""
         if self._broken is None and not self._has_ended:
             reason = "connection reset" if error else "connection closed"
             self._broken = reason_of(error) if isinstance(error, ssl.SSLError) else reason, ""
@@ -355,13 +354,13 @@ class Stream(asyncio.Protocol):
 
 
 def address_of(transport: asyncio.BaseTransport) -> str:
-    """``host:port`` of the other side of a connection; empty when it was never there."""
+    """Return the peer's ``host:port``, or "" if it is unknown."""
     name = transport.get_extra_info("peername")
     return written(name) if name else ""
 
 
 def written(name: tuple[Any, ...]) -> str:
-    """An address of a socket as ``host:port``.
+    """Format a socket address as ``host:port``.
 
     >>> written(("10.0.0.7", 7400)), written(("::1", 7400, 0, 0))
     ('10.0.0.7:7400', '[::1]:7400')
@@ -371,13 +370,13 @@ def written(name: tuple[Any, ...]) -> str:
 
 
 def round_trip_seconds(transport: asyncio.BaseTransport) -> float | None:
-    """Until the other machine has acknowledged what it gets, by the kernel's own estimate."""
+    """Return the kernel's round-trip estimate for a connection, or None if it is unavailable."""
     connection = transport.get_extra_info("socket")
     if connection is None or transport.is_closing() or not hasattr(socket, "TCP_INFO"):
         return None
     try:
         known = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, ROUND_TRIP.size)
-    except OSError:  # it has just ended
+    except OSError:  # the connection has just closed
         return None
     return float(ROUND_TRIP.unpack(known)[0]) / 1_000_000
 
@@ -396,11 +395,11 @@ async def dial(
     server_name: str = "",
     token: str = "",
 ) -> Stream:
-    """Opens a stream to ``host:port`` for a method such as ``KV/Session``. Close it.
+    """Open a stream to ``host:port`` for a method such as ``KV/Session``.
 
-    With ``tls`` the certificate of the other side has to be for ``server_name``, or for the host if
-    there is none; see also ANY_NODE. ``token`` says who asks. Raises StreamBroken, at the latest
-    after CONNECT_SECONDS_MAX.
+    The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
+    defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
+    on failure, at the latest after CONNECT_SECONDS_MAX.
     """
     transport, stream = await _connect(
         address,
@@ -413,7 +412,7 @@ async def dial(
 
 
 async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
-    """Whom the certificate at an address names, if ``dial`` would take it. Raises StreamBroken."""
+    """Return the names in the verified certificate at `address`. Raise StreamBroken on failure."""
     transport, _ = await _connect(address, asyncio.Protocol, tls, server_name)
     names = names_in(transport.get_extra_info("peercert"))
     transport.abort()
@@ -421,7 +420,7 @@ async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
 
 
 async def speaks_tls(address: str) -> bool:
-    """Whether whoever is at an address agrees on TLS, whatever its certificate."""
+    """Return whether `address` completes a TLS handshake, without verifying its certificate."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -438,7 +437,7 @@ async def speaks_tls(address: str) -> bool:
 async def _connect(
     address: str, make: Callable[[], AnyProtocol], tls: Tls | None, server_name: str
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """A connection to ``host:port``, on which TLS is agreed, if wanted. Raises StreamBroken."""
+    """Connect to ``host:port``, with TLS if configured. Raise StreamBroken on failure."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     security: dict[str, Any] = {}
@@ -464,7 +463,7 @@ async def _connect(
 async def _reach(
     host: str, port: int, make: Callable[[], AnyProtocol], security: dict[str, Any]
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """A connection to a host: to whichever of its addresses answers first. Raises OSError."""
+    """Connect to the first address of `host` that responds. Raise OSError on failure."""
     loop = asyncio.get_running_loop()
     if is_literal(host):
         return await loop.create_connection(make, host, port, **security)
@@ -476,7 +475,7 @@ async def _reach(
 
 
 def _clause(error: OSError) -> str:
-    """What the system reports, in the words of people.
+    """Describe a connection error in one clause.
 
     >>> _clause(ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ..."))
     'connection refused'

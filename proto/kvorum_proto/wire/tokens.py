@@ -1,23 +1,23 @@
-"""Where a key belongs: its token, and the tokens of each partition.
+"""Map keys to tokens, and tokens to partitions.
 
-Each partition owns an unbroken range of tokens. How many there are is fixed when a cluster is made,
-so no key ever changes its partition. Clients send a request where these functions say, and groups
-refuse what they say belongs elsewhere, so both must find the same for ever. The vectors that every
-client library has to reproduce are in ``docs/operate/partitions.md``.
+Each partition owns a contiguous token range. The partition count is fixed when the cluster is
+created, so a key never moves to another partition. Clients route requests with these functions and
+groups use them to reject misrouted keys, so their results must never change. Test vectors for
+client libraries are in ``docs/operate/partitions.md``.
 """
 
 from dataclasses import dataclass
 from hashlib import blake2b
 
 TOKENS = 1 << 64
-"""Tokens are numbers below this one."""
+"""The exclusive upper bound of tokens."""
 
 
 def tag_of(key: bytes) -> bytes:
-    """The part of a key that decides its place.
+    """Return the part of `key` that determines its partition.
 
-    It is what stands between the first ``{`` and the next ``}`` when that is not empty, else the
-    whole key: keys that share a tag share a partition, so that one txn can hold them.
+    This is the text between the first ``{`` and the next ``}`` if it is not empty, and otherwise
+    the whole key. Keys with the same tag share a partition, so one txn can cover them.
 
     >>> tag_of(b"user/{42}/name"), tag_of(b"plain"), tag_of(b"{}empty"), tag_of(b"a{b{c}d}")
     (b'42', b'plain', b'{}empty', b'b{c')
@@ -32,9 +32,7 @@ def tag_of(key: bytes) -> bytes:
 
 
 def token_of(key: bytes) -> int:
-    """Where a key lies among the tokens.
-
-    It is the BLAKE2b hash of the key's tag, 64 bits, read as a big-endian number.
+    """Return the key's token: the 64-bit BLAKE2b hash of its tag, as a big-endian integer.
 
     >>> hex(token_of(b"greeting"))
     '0xd8041d017525074d'
@@ -44,15 +42,14 @@ def token_of(key: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class TokenRange:
-    """The tokens of one partition, both ends included."""
+    """The inclusive token range of one partition."""
 
     first: int
     last: int
 
     @classmethod
     def of_partition(cls, number: int, partitions: int) -> "TokenRange":
-        """The share of a partition, counted from 0. All are equal but for the last, which also has
-        what is left over.
+        """Return the range of the zero-based partition `number`. The last includes the remainder.
 
         >>> [TokenRange.of_partition(number, 3).first >> 60 for number in range(3)]
         [0, 5, 10]
@@ -63,14 +60,12 @@ class TokenRange:
         return cls(number * width, last)
 
     def holds(self, key: bytes) -> bool:
-        """Whether a key belongs here."""
+        """Return whether the key's token is in this range."""
         return self.first <= token_of(key) <= self.last
 
 
 def partition_of(key: bytes, partitions: int) -> int:
-    """The partition whose range holds a key, counted from 0.
-
-    With one partition there is nothing to hash.
+    """Return the zero-based number of the partition that contains `key`.
 
     >>> [TokenRange.of_partition(partition_of(key, 3), 3).holds(key) for key in (b"a", b"b", b"d")]
     [True, True, True]

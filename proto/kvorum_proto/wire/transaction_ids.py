@@ -17,7 +17,7 @@ def ticket_of(number: bytes) -> bytes:
 
 
 def text_of(identity: TransactionId) -> str:
-    """A transaction's id for people and logs.
+    """Format a transaction ID for messages and logs.
 
     >>> text_of(TransactionId(number=bytes(range(16)), primary=3, not_after=1700))
     '000102030405060708090a0b0c0d0e0f-3-1700'
