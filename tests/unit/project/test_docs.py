@@ -22,7 +22,9 @@ from kvorum_server.transport.call_guard import TAKES, Anybody
 from kvorum_server.types import Configuration
 
 ROOT = Path(__file__).resolve().parents[3]
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+DOCUMENTS = sorted(
+    [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/**/README.md")]
+)
 
 TOPS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
 
