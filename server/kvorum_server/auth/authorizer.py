@@ -65,7 +65,7 @@ class Authorizer:
 
     def signature(self, submission: Submission) -> int:
         """Return the user number to log with a command."""
-        # Only its owner can revoke a lease. A user who may write all keys may revoke any lease, so
+        # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
             return 0

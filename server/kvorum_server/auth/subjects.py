@@ -1,7 +1,7 @@
 """Maps a key or range to the key or range on which permissions are checked.
 
 Ordinary keys map to themselves. A recipe key, ``00 kind 00 {name} 00 ...``, maps to the recipe's
-name, so a user who may write ``team-a/`` may acquire the lock ``team-a/nightly``. Any other key
+name, so write permission on ``team-a/`` covers the lock ``team-a/nightly``. Any other key
 that starts with a zero byte requires permission on all keys.
 """
 

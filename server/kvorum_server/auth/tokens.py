@@ -18,7 +18,7 @@ _FORMAT = 1
 _SIGNATURE_BYTES = 32
 
 RESCUE_NUMBER = 0
-"""The number of the rescue user, who has all permissions and is not in the user table.
+"""The number of the rescue user. It has all permissions and is not in the user table.
 
 Creating its token requires a node's disk, which gives full access to the cluster anyway.
 """
