@@ -1,4 +1,4 @@
-"""Users and roles: what commands do to them, and what the catalog refuses."""
+"""Commands that change users and roles, their validation, and tokens."""
 
 import pytest
 
@@ -25,7 +25,7 @@ PASSWORD = PasswordHash(salt=b"s" * 16, hash=b"h" * 32, cost=1 << 15, block_size
 
 
 class Cluster:
-    """Accounts that change by commands, as in the log."""
+    """An account table that is changed by commands, as by log entries."""
 
     def __init__(self) -> None:
         self.accounts = AccountTable()
@@ -43,12 +43,12 @@ class Cluster:
         with pytest.raises(CatalogRejection, match=reason):
             self.do(**command)
         after = (self.accounts.users, self.accounts.roles, self.accounts.state)
-        assert before == after, "a refusal changes nothing"
+        assert before == after, "a rejected command changes nothing"
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """One where ann may change users, and bob may read below a/."""
+    """Return accounts in which ann may manage users and bob may read the prefix a/."""
     cluster = Cluster()
     cluster.do(add_role=AddRole(name="admin"))
     cluster.do(change_role=ChangeRole(name="admin", capabilities_granted=["users"]))
@@ -60,7 +60,7 @@ def cluster() -> Cluster:
     return cluster
 
 
-def test_users_have_numbers_that_nobody_else_ever_has(cluster: Cluster) -> None:
+def test_user_numbers_are_never_reused(cluster: Cluster) -> None:
     cluster.do(remove_user=RemoveUser(name="bob"))
     cluster.do(add_user=AddUser(name="bob"))
     assert [user.number for user in cluster.accounts.users.values()] == [1, 3]
@@ -96,7 +96,7 @@ def test_backup_without_any_user_keeps_revocations() -> None:
     assert list(AccountTable.from_backup(saved).revoked_certificates) == ["01"]
 
 
-def test_a_command_may_come_twice(cluster: Cluster) -> None:
+def test_repeated_command_is_idempotent(cluster: Cluster) -> None:
     cluster.do(add_user=AddUser(name="bob", roles=["reader"]))
     cluster.do(add_role=AddRole(name="reader"))
     assert cluster.accounts.roles["reader"].grants
@@ -104,12 +104,12 @@ def test_a_command_may_come_twice(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("name", ["", " ann", "a:b", "a\nb", "x" * 65])
-def test_names_fit_into_headers_and_lines(cluster: Cluster, name: str) -> None:
+def test_invalid_names_are_rejected(cluster: Cluster, name: str) -> None:
     cluster.refuse("no name of a user", add_user=AddUser(name=name))
     cluster.refuse("no name of a role", add_role=AddRole(name=name))
 
 
-def test_somebody_may_always_change_users(cluster: Cluster) -> None:
+def test_last_user_administrator_cannot_be_removed(cluster: Cluster) -> None:
     cluster.do(set_auth=SetAuth(enabled=True))
     reason = "nobody would be left"
     cluster.refuse(reason, remove_user=RemoveUser(name="ann"))
@@ -120,13 +120,13 @@ def test_somebody_may_always_change_users(cluster: Cluster) -> None:
     assert cluster.accounts.users["bob"].roles == ["admin", "reader"]
 
 
-def test_rights_do_not_count_before_somebody_may_change_them() -> None:
+def test_enabling_auth_requires_user_administrator() -> None:
     cluster = Cluster()
     cluster.do(add_user=AddUser(name="ann"))
     cluster.refuse("nobody could change users", set_auth=SetAuth(enabled=True))
 
 
-def test_grants_of_a_range_add_up_and_can_be_taken_away(cluster: Cluster) -> None:
+def test_grants_on_one_range_merge_and_can_be_revoked(cluster: Cluster) -> None:
     both = Grant(key=b"a/", range_end=b"a0", read=True, write=True)
     reading = Grant(key=b"a/", range_end=b"a0", read=True)
     writing = Grant(key=b"a/", range_end=b"a0", write=True)
@@ -146,22 +146,22 @@ def test_grants_of_a_range_add_up_and_can_be_taken_away(cluster: Cluster) -> Non
         (Grant(key=b"b", range_end=b"a", read=True), "ends before it begins"),
     ],
 )
-def test_a_grant_permits_something(cluster: Cluster, grant: Grant, reason: str) -> None:
+def test_empty_grant_is_rejected(cluster: Cluster, grant: Grant, reason: str) -> None:
     cluster.refuse(reason, change_role=ChangeRole(name="reader", granted=[grant]))
 
 
-def test_capabilities_are_those_that_there_are(cluster: Cluster) -> None:
+def test_unknown_capability_is_rejected(cluster: Cluster) -> None:
     granted = ChangeRole(name="reader", capabilities_granted=["root"])
     cluster.refuse("'root' is no capability; there are members", change_role=granted)
 
 
-def test_a_role_that_is_gone_is_nobodys(cluster: Cluster) -> None:
+def test_removed_role_is_removed_from_users(cluster: Cluster) -> None:
     cluster.do(remove_role=RemoveRole(name="reader"))
     assert not cluster.accounts.users["bob"].roles
 
 
 @pytest.mark.parametrize("cost", [0, 1 << 10, 1 << 18, (1 << 15) + 1])
-def test_a_hash_is_neither_weak_nor_dear(cluster: Cluster, cost: int) -> None:
+def test_invalid_scrypt_cost_is_rejected(cluster: Cluster, cost: int) -> None:
     password = PasswordHash()
     password.CopyFrom(PASSWORD)
     password.cost = cost
@@ -169,9 +169,9 @@ def test_a_hash_is_neither_weak_nor_dear(cluster: Cluster, cost: int) -> None:
     cluster.refuse("the cost of a password", set_password=changed)
 
 
-def test_a_password_is_known_by_its_hash_alone() -> None:
+def test_password_is_normalized_and_salted() -> None:
     known = hash_password("caf\u00e9")
-    assert is_password("cafe\u0301", known)  # as another keyboard writes it
+    assert is_password("cafe\u0301", known)  # decomposed Unicode form
     assert not is_password("cafe", known)
     assert hash_password("caf\u00e9") != known
 
@@ -181,13 +181,13 @@ def test_a_password_is_known_by_its_hash_alone() -> None:
 
 @pytest.fixture
 def guarded(cluster: Cluster) -> Cluster:
-    """The same cluster, where rights count."""
+    """Return the same accounts with auth enabled."""
     cluster.do(set_token_key=SetTokenKey(key=b"k" * 32))
     cluster.do(set_auth=SetAuth(enabled=True))
     return cluster
 
 
-def test_a_token_tells_who_has_logged_in(guarded: Cluster) -> None:
+def test_token_identifies_user_until_expiry(guarded: Cluster) -> None:
     identity = Identity(1, "ann", 5)
     token = make_token(guarded.accounts, identity, end=1000)
     assert read_token(guarded.accounts, token, 999) == identity
@@ -195,7 +195,7 @@ def test_a_token_tells_who_has_logged_in(guarded: Cluster) -> None:
         read_token(guarded.accounts, token, 1000)
 
 
-def test_a_token_ends_with_its_user(guarded: Cluster) -> None:
+def test_token_of_removed_user_is_rejected(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(2, "bob"), end=1000)
     guarded.do(remove_user=RemoveUser(name="bob"))
     guarded.do(add_user=AddUser(name="bob"))
@@ -203,7 +203,7 @@ def test_a_token_ends_with_its_user(guarded: Cluster) -> None:
         read_token(guarded.accounts, token, 1)
 
 
-def test_a_token_ends_when_rights_cease_to_count(guarded: Cluster) -> None:
+def test_disabling_auth_invalidates_tokens(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(1, "ann"), end=1000)
     guarded.do(set_auth=SetAuth(enabled=False))
     guarded.do(set_auth=SetAuth(enabled=True))
@@ -215,14 +215,14 @@ def test_a_token_ends_when_rights_cease_to_count(guarded: Cluster) -> None:
 
 
 @pytest.mark.parametrize("token", ["", "x", "é", "A" * 76, "AQ" * 38, "\x00"])
-def test_garbage_is_no_token(guarded: Cluster, token: str) -> None:
+def test_malformed_token_is_rejected(guarded: Cluster, token: str) -> None:
     with pytest.raises(TokenRefused):
         read_token(guarded.accounts, token, 1)
 
 
-def test_every_bit_of_a_token_counts(guarded: Cluster) -> None:
+def test_modified_token_is_rejected(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(1, "ann"), end=1000)
-    for place in range(len(token) - 1):  # the last character has bits to spare
+    for place in range(len(token) - 1):  # the last character has unused bits
         other = "A" if token[place] != "A" else "B"
         with pytest.raises(TokenRefused):
             read_token(guarded.accounts, token[:place] + other + token[place + 1 :], 1)

@@ -1,4 +1,4 @@
-"""The audit log: what belongs into it, and what a slow disk and rotation do to it."""
+"""The audit log: which actions are recorded, rotation, and slow disks."""
 
 import json
 import os
@@ -39,18 +39,20 @@ def audited(auditor: Auditor, submission: wire.Submission, group: int = 1) -> bo
         (wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000)), False),
     ],
 )
-def test_writes_below_a_prefix_are_noted(submission: wire.Submission, is_noted: bool) -> None:
+def test_writes_under_audited_prefix_are_logged(
+    submission: wire.Submission, is_noted: bool
+) -> None:
     assert audited(Auditor([b"money/"], is_on=True), submission) is is_noted
 
 
-def test_a_write_deep_in_a_txn_is_noted() -> None:
+def test_write_in_nested_txn_is_logged() -> None:
     inner = wire.Txn(failure=[wire.Operation(put=wire.Put(key=b"money/1", value=b"9"))])
     outer = wire.Submission(txn=wire.Txn(success=[wire.Operation(txn=inner)]))
     assert list(written(outer)) == [(b"money/1", b"")]
     assert audited(Auditor([b"money/"], is_on=True), outer)
 
 
-def test_every_command_for_the_catalog_is_noted_with_its_outcome() -> None:
+def test_catalog_commands_are_logged_with_outcome() -> None:
     auditor = Auditor([], is_on=True)
     removal = wire.Submission(remove_user=wire.RemoveUser(name="x"), principal=3)
     auditor.answered(7, 0, [removal, removal], [DONE, REFUSED])
@@ -64,14 +66,14 @@ def test_every_command_for_the_catalog_is_noted_with_its_outcome() -> None:
     assert (refused.outcome, refused.reason) == ("refused", "no user is named 'x'")
 
 
-def test_nothing_secret_is_noted() -> None:
+def test_secrets_are_not_logged() -> None:
     password = wire.PasswordHash(salt=b"salty", hash=b"hashed")
     add = wire.Submission(add_user=wire.AddUser(name="ann", password=password))
     assert described(add) == ("add_user", {"name": "ann"})
     assert "secret" not in str(described(put(b"a", b"secret")))
 
 
-def test_refusals_are_noted_up_to_a_limit() -> None:
+def test_denials_are_logged_up_to_limit() -> None:
     auditor = Auditor([], is_on=True)
     error = wire.Error(code=wire.PERMISSION_DENIED, message="no")
     for _ in range(ACTS_MAX + 5):
@@ -86,7 +88,7 @@ def writing(*keys: bytes) -> list[wire.Operation]:
 
 
 def noted(submission: wire.Submission, result: wire.Result) -> list[dict[str, object]]:
-    """What the lines are about that a command leaves when money/ is audited."""
+    """Return the details of the records that a command produces when money/ is audited."""
     auditor = Auditor([b"money/"], is_on=True)
     auditor.answered(7, 1, [submission], [result.SerializeToString()])
     return [act.about for act in auditor.take()]
@@ -99,13 +101,13 @@ def ran(*results: wire.Result, succeeded: bool) -> wire.Result:
 WROTE = wire.Result(put=wire.PutResult(revision=2))
 
 
-def test_a_cas_that_failed_is_not_noted() -> None:
+def test_failed_cas_is_not_logged() -> None:
     cas = wire.Submission(txn=wire.Txn(success=writing(b"money/1")))
     assert noted(cas, ran(succeeded=False)) == []
     assert noted(cas, ran(WROTE, succeeded=True)) == [{"keys": ["money/1"]}]
 
 
-def test_only_the_branches_that_ran_are_named() -> None:
+def test_only_executed_branches_are_logged() -> None:
     inner = wire.Txn(success=writing(b"money/1"), failure=writing(b"money/2"))
     outer = wire.Txn(success=[wire.Operation(txn=inner)], failure=writing(b"money/3"))
     txn = wire.Submission(txn=outer)
@@ -130,7 +132,7 @@ def decided(outcome: wire.TransactionOutcome) -> wire.Result:
     return wire.Result(decide=wire.DecideResult(outcome=outcome))
 
 
-def test_the_steps_of_a_transaction_name_it_as_its_client_does() -> None:
+def test_transaction_steps_are_logged_with_client_visible_id() -> None:
     part = wire.TransactionPart(writes=writing(b"money/1"))
     prepare = wire.Submission(prepare=wire.Prepare(transaction=TRANSACTION, part=part))
     about = {"transaction": text_of(TRANSACTION), "keys": ["money/1"]}
@@ -139,7 +141,7 @@ def test_the_steps_of_a_transaction_name_it_as_its_client_does() -> None:
     assert noted(commit, decided(wire.COMMITTED)) == [about | {"decision": "committed"}]
 
 
-def test_an_abort_is_noted_when_others_have_prepared() -> None:
+def test_abort_with_participants_is_logged() -> None:
     decide = wire.Submission(decide=wire.Decide(transaction=TRANSACTION, participants=[1]))
     assert noted(decide, decided(wire.ABORTED)) == [
         {"transaction": text_of(TRANSACTION), "decision": "aborted", "keys": []}
@@ -149,7 +151,7 @@ def test_an_abort_is_noted_when_others_have_prepared() -> None:
     assert noted(alone, decided(wire.ABORTED)) == []
 
 
-def test_recipes_are_noted_by_their_names() -> None:
+def test_recipes_are_logged_by_name() -> None:
     (about,) = noted(put(b"\x00queue\x00{money/q}\x00job"), WROTE)
     assert about["recipes"] == ["queue money/q"]
     lock = wire.Txn(success=writing(b"\x00lock\x00{money/l}\x001", b"\x00lock\x00{money/l}\x002"))
@@ -166,14 +168,14 @@ def test_recipes_are_noted_by_their_names() -> None:
         (b"\x00odd", b"", False),
     ],
 )
-def test_a_range_is_noted_if_it_may_hold_an_audited_recipe(
+def test_range_that_may_contain_audited_recipe_is_logged(
     key: bytes, end: bytes, is_noted: bool
 ) -> None:
     deletion = wire.Submission(delete_range=wire.DeleteRange(key=key, range_end=end))
     assert audited(Auditor([b"money/"], is_on=True), deletion) is is_noted
 
 
-def test_a_compaction_is_noted_without_any_prefix() -> None:
+def test_compaction_is_logged_without_audited_prefix() -> None:
     auditor = Auditor([], is_on=True)
     compact = wire.Submission(compact=wire.Compact(revision=5))
     auditor.answered(7, 2, [put(b"a"), compact], [DONE, DONE])
@@ -188,7 +190,7 @@ def lines_of(path: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_a_line_says_who_what_where_and_when(tmp_path: Path) -> None:
+def test_line_has_user_action_address_and_time(tmp_path: Path) -> None:
     log = AuditLog(tmp_path / "audit.log", "n1", pytest.fail)
     log.write(user="ann", address="10.0.0.7:5", act="put", about={"key": "ü\n"}, outcome="done")
     log.close()
@@ -205,7 +207,7 @@ def test_a_line_says_who_what_where_and_when(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "audit.log").stat().st_mode) == 0o600
 
 
-def test_a_renamed_file_is_followed_by_a_new_one(tmp_path: Path) -> None:
+def test_rotated_file_is_reopened(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     log = AuditLog(path, "n1", pytest.fail)
     log.write(user="ann", address="", act="first", about={}, outcome="done")
@@ -218,8 +220,8 @@ def test_a_renamed_file_is_followed_by_a_new_one(tmp_path: Path) -> None:
     assert [line["act"] for line in lines_of(path)] == ["second"]
 
 
-def test_a_slow_disk_holds_up_nobody(tmp_path: Path) -> None:
-    """The file is a pipe that nobody reads for a while."""
+def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
+    """The file is a pipe that initially has no active reader."""
     path = tmp_path / "audit.log"
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -247,6 +249,6 @@ def test_a_slow_disk_holds_up_nobody(tmp_path: Path) -> None:
     assert sum(one["about"]["lines"] for one in acts if one["act"] == "lost") == log.lost
 
 
-def test_a_place_that_cannot_be_written_is_refused_at_once(tmp_path: Path) -> None:
+def test_unwritable_path_is_rejected_immediately(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="cannot write the audit log"):
         AuditLog(tmp_path / "missing" / "audit.log", "n1", pytest.fail)

@@ -1,4 +1,4 @@
-"""What roles allow, case by case and against a model that enumerates keys."""
+"""Permission checks, case by case and against a model that enumerates keys."""
 
 from collections.abc import Iterable
 from itertools import product
@@ -47,7 +47,7 @@ LEASE_KEYS = {1: [b"a"], 2: [b"a", b"secret"]}
 
 
 def rights(read: str = "", write: str = "", *capabilities: str) -> Permissions:
-    """Rights to single keys, each a letter."""
+    """Return permissions for single-letter keys."""
     grants = [Grant(key=key.encode(), read=True) for key in read]
     grants += [Grant(key=key.encode(), write=True) for key in write]
     return Permissions.of([Role(grants=grants, capabilities=capabilities)])
@@ -74,10 +74,10 @@ def txn(*operations: Operation) -> Submission:
     return Submission(txn=Txn(success=operations))
 
 
-# --- Rights ---
+# --- Permissions ---
 
 
-def test_grants_that_touch_are_one() -> None:
+def test_adjacent_grants_are_merged() -> None:
     grants = [
         Grant(key=b"c", range_end=b"f", read=True),
         Grant(key=b"a", range_end=b"c", read=True),
@@ -119,7 +119,7 @@ def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
         ("{a}{b}", b"{a}{b}"),
     ],
 )
-def test_a_recipe_is_judged_by_the_name_it_was_given(name: str, subject: bytes) -> None:
+def test_recipe_is_authorized_by_its_name(name: str, subject: bytes) -> None:
     prefix = recipe_prefix("read_write_lock", name)
     assert subject_of(prefix + b"0001", b"") == (subject, b"")
     assert subject_of(prefix, prefix_end(prefix)) == (subject, b"")
@@ -139,18 +139,16 @@ def test_a_recipe_is_judged_by_the_name_it_was_given(name: str, subject: bytes) 
         (b"", b""),
     ],
 )
-def test_what_is_no_single_recipe_needs_the_right_to_everything(
-    key: bytes, range_end: bytes
-) -> None:
+def test_range_beyond_one_recipe_requires_access_to_all_keys(key: bytes, range_end: bytes) -> None:
     assert subject_of(key, range_end) == EVERYTHING
     assert ALL.may_read(key, range_end)
     assert not rights(read="ab").may_read(key, range_end)
 
 
-# --- Ways around rights ---
+# --- Indirect access ---
 
 
-def test_a_txn_in_a_txn_is_judged_to_the_bottom() -> None:
+def test_nested_txn_is_authorized_recursively() -> None:
     inner = Txn(failure=[Operation(put=Put(key=b"secret"))])
     outer = txn(Operation(txn=Txn(failure=[Operation(txn=inner)])))
     assert "write the key 'secret'" in missing(rights("a", "a"), outer)
@@ -168,12 +166,12 @@ def test_a_txn_in_a_txn_is_judged_to_the_bottom() -> None:
         Operation(increment=Increment(key=b"a", by=0)),
     ],
 )
-def test_a_write_that_answers_a_value_needs_the_right_to_read(operation: Operation) -> None:
+def test_write_returning_value_requires_read_permission(operation: Operation) -> None:
     assert "may read" in missing(rights(write="a"), txn(operation))
     assert not missing(rights("a", "a"), txn(operation))
 
 
-def test_a_txn_names_no_key_that_it_could_not_delete_any_more() -> None:
+def test_non_atomic_range_delete_in_txn_requires_read_permission() -> None:
     whose = rights(write="a")
     several = DeleteRange(key=b"a", range_end=b"a\x00")
     assert not missing(whose, Submission(delete_range=several))
@@ -182,14 +180,14 @@ def test_a_txn_names_no_key_that_it_could_not_delete_any_more() -> None:
     assert not missing(whose, txn(Operation(delete_range=several)))
 
 
-def test_a_watch_to_the_end_needs_more_than_its_first_key() -> None:
+def test_open_ended_watch_requires_permission_for_whole_range() -> None:
     whose = rights(read="a")
     assert not judge_watch(whose, WatchCreate(key=b"a"))
     assert judge_watch(whose, WatchCreate(key=b"a", range_end=TO_THE_END))
     assert judge_watch(whose, WatchCreate(key=b"a", range_end=b"b"))
 
 
-def test_a_lease_tells_no_key_that_its_reader_may_not_know() -> None:
+def test_lease_query_does_not_reveal_unreadable_keys() -> None:
     whose = rights(read="a")
     assert not judge_query(whose, Query(lease=LeaseQuery(lease=1, limit=9)), lease_keys)
     refusal = judge_query(whose, Query(lease=LeaseQuery(lease=2, limit=9)), lease_keys)
@@ -198,7 +196,7 @@ def test_a_lease_tells_no_key_that_its_reader_may_not_know() -> None:
     assert not judge_query(whose, Query(lease=LeaseQuery(lease=2)), lease_keys)
 
 
-def test_a_revoke_needs_the_right_to_write_all_keys_of_the_lease() -> None:
+def test_lease_revoke_requires_write_permission_for_all_its_keys() -> None:
     for revoke in (
         Submission(lease_revoke=LeaseRevoke(lease=2)),
         txn(Operation(lease_revoke=LeaseRevoke(lease=2))),
@@ -227,7 +225,7 @@ def test_members_and_maintenance_need_their_capability() -> None:
     assert not missing(ALL, everything)
 
 
-# --- No arm is forgotten ---
+# --- Every oneof field has a rule ---
 
 OF_NODES = {
     *("confirm", "drop", "finish", "settle", "forget", "skip_revisions", "lease_expire"),
@@ -238,7 +236,7 @@ FOR_ALL_KNOWN = {
     *("lease_keep_alive", "lease_revoke", "txn"),
     *("lease", "reserve", "validate"),
 }
-"""Those that ask for nothing as long as they name no keys."""
+"""Requests that need no permission unless they name keys."""
 
 
 def arms(message: type[Submission | Operation | Query], oneof: str) -> list[str]:
@@ -246,41 +244,41 @@ def arms(message: type[Submission | Operation | Query], oneof: str) -> list[str]
 
 
 @pytest.mark.parametrize("arm", arms(Submission, "command"))
-def test_each_command_is_decided(arm: str) -> None:
+def test_each_command_has_permission_rule(arm: str) -> None:
     submission = Submission()
     getattr(submission, arm).SetInParent()
 
-    def judge(whose: Permissions) -> str:
+    def authorize(whose: Permissions) -> str:
         if arm in CATALOG_COMMANDS:
             return judge_catalog_command(whose, submission)
         return missing(whose, submission)
 
-    assert "is not allowed here" not in judge(ALL), (
-        "decide in auth/permission_checks.py who may give it"
+    assert "is not allowed here" not in authorize(ALL), (
+        "add a rule for this command to auth/permission_checks.py"
     )
-    assert bool(judge(ALL)) == (arm in OF_NODES)
-    assert bool(judge(NOTHING)) == (arm not in FOR_ALL_KNOWN)
+    assert bool(authorize(ALL)) == (arm in OF_NODES)
+    assert bool(authorize(NOTHING)) == (arm not in FOR_ALL_KNOWN)
 
 
 @pytest.mark.parametrize("arm", arms(Operation, "operation"))
-def test_each_operation_of_a_txn_is_decided(arm: str) -> None:
+def test_each_txn_operation_has_permission_rule(arm: str) -> None:
     operation = Operation()
     getattr(operation, arm).SetInParent()
-    assert not missing(ALL, txn(operation)), "decide in auth/permission_checks.py who may do it"
+    assert not missing(ALL, txn(operation)), "add a rule to auth/permission_checks.py"
     assert bool(missing(NOTHING, txn(operation))) == (arm not in FOR_ALL_KNOWN)
 
 
 @pytest.mark.parametrize("arm", arms(Query, "query"))
-def test_each_query_is_decided(arm: str) -> None:
+def test_each_query_has_permission_rule(arm: str) -> None:
     query = Query()
     getattr(query, arm).SetInParent()
     assert not judge_query(ALL, query, lease_keys), (
-        "decide in auth/permission_checks.py who may ask it"
+        "add a rule for this query to auth/permission_checks.py"
     )
     assert bool(judge_query(NOTHING, query, lease_keys)) == (arm not in FOR_ALL_KNOWN)
 
 
-def test_what_has_no_arm_or_is_elsewhere_is_refused() -> None:
+def test_empty_or_misrouted_request_is_rejected() -> None:
     add = Submission()
     add.add_member.name = "n4"
     part = TransactionPart(writes=[Operation(lease_revoke=LeaseRevoke(lease=1))])
@@ -307,7 +305,7 @@ RECIPES = [prefix + rest for prefix in PREFIXES for rest in (b"", b"1")]
 BETWEEN = [b"\x00", b"\x00lock\x00", *(prefix[:-1] + b"\x01" for prefix in PREFIXES)]
 BEYOND = b"\xff"
 KEYS = sorted({*PLAIN, *RECIPES, *BETWEEN, BEYOND})
-"""Bounds of all ranges are among them, so a range without any of them holds nothing."""
+"""Includes every range bound, so a range that contains none of these keys is empty."""
 
 plain_keys = st.sampled_from(PLAIN)
 all_keys = st.sampled_from([*PLAIN, *RECIPES])
@@ -318,7 +316,7 @@ ranges = st.tuples(
 
 
 def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
-    """What a range may hold; the key it names, in any case."""
+    """Return the keys in a range, always including `key`."""
     return {key} | {
         other
         for other in KEYS
@@ -327,7 +325,7 @@ def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
 
 
 def names_in(key: bytes, range_end: bytes) -> set[bytes]:
-    """The same as users name it."""
+    """Like `keys_in`, but return recipes by their user-visible names."""
     found = keys_in(key, range_end)
     recipes = {
         next((name for prefix, name in PREFIXES.items() if other.startswith(prefix)), b"")
@@ -346,7 +344,7 @@ def keys_of_recipes(keys: set[bytes]) -> set[bytes]:
 
 
 class Model:
-    """Every single key that a user may read or write."""
+    """The explicit sets of keys that a user may read and write."""
 
     def __init__(self, grants: list[Grant]) -> None:
         self.may: dict[str, set[bytes]] = {"read": set(), "write": set()}
@@ -424,9 +422,7 @@ steps: st.SearchStrategy[Step] = st.recursive(
 
 
 @given(st.lists(st.lists(grants, max_size=3), max_size=3), steps)
-def test_verdicts_are_those_of_a_model_that_looks_at_each_key(
-    roles: list[list[Grant]], step: Step
-) -> None:
+def test_command_authorization_matches_model(roles: list[list[Grant]], step: Step) -> None:
     whose = Permissions.of([Role(grants=role) for role in roles])
     model = Model([grant for role in roles for grant in role])
     operation, needs = step
@@ -434,7 +430,7 @@ def test_verdicts_are_those_of_a_model_that_looks_at_each_key(
 
 
 @given(st.lists(grants, max_size=4), ranges)
-def test_questions_and_watches_are_judged_by_the_same_model(
+def test_query_and_watch_authorization_matches_model(
     granted: list[Grant], keys: tuple[bytes, bytes]
 ) -> None:
     whose, allowed = (
@@ -457,7 +453,7 @@ def test_questions_and_watches_are_judged_by_the_same_model(
 def test_a_sequential_put_needs_all_keys_that_it_may_write(
     granted: list[Grant], key: bytes
 ) -> None:
-    """Between two bounds of the grants all keys are alike: one of each kind will do."""
+    """Keys between two grant bounds are equivalent, so one key per interval is enough."""
     first, last = key + b"0" * 16, key + b"f" * 16
     bounds = {bound for one in granted for bound in (one.key, one.range_end, one.key + b"\x00")}
     kinds = {first, last, *(bound for bound in bounds if first <= bound <= last)}

@@ -1,6 +1,6 @@
-"""What every voter asks before it helps somebody to lead, whatever the protocol.
+"""Voting rules shared by both protocols.
 
-Whom it helps, and what its vote says, is in ``test_raft.py`` and ``test_paxos.py``.
+Protocol-specific rules are in ``test_raft.py`` and ``test_paxos.py``.
 """
 
 import random
@@ -46,7 +46,7 @@ def voter(elections: Elections, configuration: Configuration = THREE) -> Consens
 
 
 def answers_to(agreement: ConsensusCore, source: ReplicaId, request: VoteRequest) -> list[object]:
-    """What the voter tells ``source``, now and when its promise is durable."""
+    """Return the voter's messages to `source`, including those sent after the write."""
     agreement.step(source, request)
     ready = agreement.ready()
     return [
@@ -66,31 +66,31 @@ def test_a_voter_has_one_vote_in_a_term(elections: Elections) -> None:
     (again,) = answers_to(agreement, 2, request)
     assert isinstance(first, VoteResponse)
     assert first.granted
-    assert first == again, "an answer may have been lost"
+    assert first == again, "the first response may have been lost"
     assert second == VoteResponse(term, False)
 
 
 @both
-def test_a_voter_is_loyal_to_a_leader_that_lives(elections: Elections) -> None:
+def test_voter_with_live_leader_ignores_vote_request(elections: Elections) -> None:
     agreement = voter(elections)
     term = elections.next_term(0, 2)
     agreement.step(2, HeartbeatRequest(term, 0))
     agreement.ready()
     later = elections.next_term(term, 3)
     assert answers_to(agreement, 3, VoteRequest(later, 0, 0)) == []
-    assert agreement.term == term, "nobody is disturbed"
+    assert agreement.term == term, "the term must not change"
 
 
 @both
-def test_a_replica_that_was_never_told_anything_helps_nobody(elections: Elections) -> None:
-    """It may be the ghost of one that has forgotten what it promised."""
+def test_empty_replica_rejects_vote_request(elections: Elections) -> None:
+    """The replica may have lost its data, including an earlier vote."""
     term = elections.next_term(0, 2)
     (answer,) = answers_to(voter(elections, NOBODY), 2, VoteRequest(term, 0, 0))
     assert answer == VoteResponse(term, False)
 
 
 @both
-def test_an_old_leader_hears_the_present_term(elections: Elections) -> None:
+def test_stale_leader_receives_current_term(elections: Elections) -> None:
     agreement = voter(elections)
     old = elections.next_term(0, 2)
     present = elections.next_term(old, 3)
@@ -102,7 +102,7 @@ def test_an_old_leader_hears_the_present_term(elections: Elections) -> None:
 
 
 @both
-def test_the_only_voter_waits_for_nobody(elections: Elections) -> None:
+def test_single_voter_campaigns_immediately(elections: Elections) -> None:
     alone, one_of_three = voter(elections, Configuration.initial((11,))), voter(elections)
     alone.tick()
     one_of_three.tick()

@@ -1,6 +1,6 @@
-"""A leader by itself: what it sends, what it counts, when it gives up.
+"""A leader in isolation: messages, commit counting and stepping down.
 
-How it works with its followers is told by the scripts in ``tests/scripts/consensus``.
+The scripts in ``tests/scripts/consensus`` cover the interaction with followers.
 """
 
 import random
@@ -37,7 +37,7 @@ THREE = Configuration.initial((11, 12, 13))
 
 
 def drain(raft: ConsensusCore) -> Ready:
-    """Everything that a replica has to say; its own promises come true, as after an fsync."""
+    """Collect all output of a replica, treating its writes as immediately durable."""
     total = Ready()
     while raft.has_ready():
         ready = raft.ready()
@@ -58,14 +58,14 @@ def drain(raft: ConsensusCore) -> Ready:
 
 
 def role_of(raft: ConsensusCore) -> Role:
-    """Read anew each time: a step may change it."""
+    """Return the current role; a call avoids type narrowing across steps."""
     return raft.role
 
 
 def a_leader(
     configuration: Configuration = THREE, *, config: Config = CONFIG
 ) -> tuple[ConsensusCore, Ready]:
-    """Replica 1, just elected in term 1 with the votes of everybody; and what it said then."""
+    """Return replica 1, unanimously elected in term 1, and its first output."""
     raft = ConsensusCore(
         elections=Raft(),
         replica=1,
@@ -88,17 +88,17 @@ def a_leader(
     return raft, said
 
 
-def test_a_new_leader_begins_with_a_no_op() -> None:
+def test_new_leader_appends_no_op() -> None:
     _, said = a_leader()
     no_op = Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")
     request = AppendRequest(1, 0, 0, (no_op,), 0)
     assert said.messages == [(2, request), (3, request)]
 
 
-def test_followers_at_the_same_place_share_one_request() -> None:
+def test_followers_at_same_index_share_one_request() -> None:
     _, said = a_leader()
     (_, to_second), (_, to_third) = said.messages
-    assert to_second is to_third, "so that it is encoded once"
+    assert to_second is to_third, "a shared request is encoded once"
 
 
 def test_the_leader_counts_itself_once_its_write_is_durable() -> None:
@@ -116,8 +116,8 @@ def test_the_leader_counts_itself_once_its_write_is_durable() -> None:
     assert raft.status().commit == 2
 
 
-def test_who_leads_no_longer_sends_no_snapshot() -> None:
-    """One turn may bring both: that a follower needs one, and a later term."""
+def test_deposed_leader_sends_no_snapshot() -> None:
+    """A snapshot request and a higher term can arrive in the same turn."""
     raft, _ = a_leader()
     raft.step(2, AppendResponse(1, True, matched_index=1))
     drain(raft)
@@ -133,19 +133,19 @@ def test_who_leads_no_longer_sends_no_snapshot() -> None:
     assert raft.ready().snapshot_targets == []
 
 
-def test_an_acknowledgement_of_more_than_was_sent_is_a_bug() -> None:
+def test_acknowledgement_beyond_sent_index_asserts() -> None:
     raft, _ = a_leader()
     with pytest.raises(AssertionError, match="more than was sent"):
         raft.step(2, AppendResponse(1, True, matched_index=2))
 
 
-def test_a_request_of_the_own_term_is_a_bug() -> None:
+def test_second_leader_in_same_term_asserts() -> None:
     raft, _ = a_leader()
     with pytest.raises(AssertionError, match="two leaders"):
         raft.step(2, HeartbeatRequest(1, 0))
 
 
-def test_strangers_are_not_heard() -> None:
+def test_responses_from_non_members_are_ignored() -> None:
     raft, _ = a_leader()
     raft.step(9, AppendResponse(1, True, matched_index=1))
     raft.step(9, HeartbeatResponse(1))
@@ -153,14 +153,14 @@ def test_strangers_are_not_heard() -> None:
 
 
 def asked(raft: ConsensusCore) -> dict[int, ReadRound]:
-    """Whom a leader asks whether it still leads, and in which round."""
+    """Return the read round of the heartbeat sent to each follower."""
     sent = drain(raft).messages
     return {
         target: message.round for target, message in sent if isinstance(message, HeartbeatRequest)
     }
 
 
-def test_reads_are_confirmed_by_who_was_quickest_and_at_the_next_tick_by_anybody() -> None:
+def test_read_round_uses_fastest_follower_then_all_at_next_tick() -> None:
     raft, _ = a_leader()
     for follower in (2, 3):
         raft.step(follower, AppendResponse(1, True, matched_index=1))
@@ -170,7 +170,7 @@ def test_reads_are_confirmed_by_who_was_quickest_and_at_the_next_tick_by_anybody
         drain(raft)
     assert raft.read(1)
     rounds = asked(raft)
-    assert set(rounds) == {2, 3}, "nobody knows yet"
+    assert set(rounds) == {2, 3}, "the fastest follower is not known yet"
     raft.step(3, HeartbeatResponse(1, rounds[3], 1))
     assert drain(raft).reads == [ReadReady(1, 1)]
     assert raft.read(2)
@@ -178,36 +178,36 @@ def test_reads_are_confirmed_by_who_was_quickest_and_at_the_next_tick_by_anybody
     raft.connection_lost(3)
     raft.tick()
     rounds = asked(raft)
-    assert 2 in rounds, "the other one is slow, or gone"
+    assert 2 in rounds, "replica 3 is slow or down"
     raft.step(2, HeartbeatResponse(1, rounds[2], 1))
     assert drain(raft).reads == [ReadReady(2, 1)]
     assert raft.read(3)
     assert set(asked(raft)) >= {2}
 
 
-def test_a_later_term_ends_the_leadership_but_a_mere_candidate_does_not() -> None:
+def test_leader_steps_down_on_higher_term_but_not_on_vote_request() -> None:
     raft, _ = a_leader()
     raft.step(2, VoteRequest(7, 9, 6))
-    assert role_of(raft) is Role.LEADER, "a leader is loyal to itself"
+    assert role_of(raft) is Role.LEADER, "a live leader ignores vote requests"
     raft.step(2, HeartbeatResponse(7))
     assert (role_of(raft), raft.term) == (Role.FOLLOWER, 7)
 
 
-def test_a_heartbeat_never_promises_a_commit_that_the_follower_does_not_hold() -> None:
+def test_heartbeat_commit_index_never_exceeds_follower_log() -> None:
     raft, _ = a_leader()
     raft.step(2, AppendResponse(1, True, matched_index=1))
     drain(raft)
     raft.tick()
-    assert drain(raft).messages == [(2, HeartbeatRequest(1, 1))], "news for n2, none for n3"
+    assert drain(raft).messages == [(2, HeartbeatRequest(1, 1))], "only n2 has a new commit index"
     raft.tick()
     assert drain(raft).messages == [(2, HeartbeatRequest(1, 1)), (3, HeartbeatRequest(1, 0))]
 
 
-def test_followers_are_vouched_for_again_when_their_clocks_have_begun_anew() -> None:
+def test_heartbeat_echo_follows_follower_clock_reset() -> None:
     raft, _ = a_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
-    for clock in (900_000, 5):  # before and after their machines were started again
+    for clock in (900_000, 5):  # before and after the followers reboot
         echoes = {}
         for _ in range(4 * raft.config.heartbeat_ticks):
             raft.tick()
@@ -218,7 +218,7 @@ def test_followers_are_vouched_for_again_when_their_clocks_have_begun_anew() -> 
         assert echoes == {2: clock, 3: clock}
 
 
-def test_a_commit_is_told_without_a_question_to_who_has_said_how_it_is() -> None:
+def test_responsive_follower_gets_commit_notice_without_heartbeat() -> None:
     raft, _ = a_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
@@ -227,10 +227,10 @@ def test_a_commit_is_told_without_a_question_to_who_has_said_how_it_is() -> None
     raft.tick()
     assert drain(raft).messages == [(2, Committed(1, 1)), (3, HeartbeatRequest(1, 1))]
     raft.tick()
-    assert (2, HeartbeatRequest(1, 1)) in drain(raft).messages, "it may have been lost"
+    assert (2, HeartbeatRequest(1, 1)) in drain(raft).messages, "the notice may have been lost"
 
 
-def test_who_is_watched_is_told_at_once_what_is_committed_unless_entries_are_under_way() -> None:
+def test_watched_follower_gets_commit_notice_when_nothing_is_in_flight() -> None:
     raft, _ = a_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
@@ -242,15 +242,15 @@ def test_who_is_watched_is_told_at_once_what_is_committed_unless_entries_are_und
     drain(raft)
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=first.index))
-    assert not drain(raft).messages, "the answer to the second one is on its way"
+    assert not drain(raft).messages, "the second entry is still in flight"
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=second.index))
-    assert drain(raft).messages == [(2, Committed(1, second.index))], "nobody waits at n3"
-    assert not raft.has_ready(), "once is enough"
+    assert drain(raft).messages == [(2, Committed(1, second.index))], "n3 has no watches"
+    assert not raft.has_ready(), "the notice is sent once"
 
 
-def test_what_waits_for_commit_never_makes_a_log_overlong() -> None:
-    """No log could be cut any more, and a follower whose log is overlong takes nothing in."""
+def test_uncommitted_entries_never_make_log_overlong() -> None:
+    """Otherwise no log could be compacted, and followers would stop accepting entries."""
     roomy = replace(CONFIG, log_inflight_bytes_max=1 << 20, log_bytes_max=1000)
     raft, _ = a_leader(config=roomy)
     while isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, b"x" * 100), Entry):
@@ -258,7 +258,7 @@ def test_what_waits_for_commit_never_makes_a_log_overlong() -> None:
     assert not raft.log_is_overlong
 
 
-def test_what_waits_for_commit_is_limited_in_bytes() -> None:
+def test_uncommitted_bytes_are_limited() -> None:
     raft, _ = a_leader()
     big = b"x" * (300 - ENTRY_OVERHEAD_BYTES)
     assert isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, big), Entry)
@@ -269,14 +269,14 @@ def test_what_waits_for_commit_is_limited_in_bytes() -> None:
     drain(raft)
 
 
-def test_log_time_never_falls() -> None:
+def test_log_time_never_decreases() -> None:
     raft, _ = a_leader()
     raft.propose(EntryKind.COMMANDS, 50, 1, b"")
     with pytest.raises(AssertionError, match="log time"):
         raft.propose(EntryKind.COMMANDS, 49, 1, b"")
 
 
-def test_a_leader_counts_the_silence_of_its_followers_in_ticks() -> None:
+def test_leader_without_responses_steps_down_after_timeout() -> None:
     raft, _ = a_leader()
     for _ in range(CONFIG.election_ticks_max - 1):
         raft.tick()
@@ -286,7 +286,7 @@ def test_a_leader_counts_the_silence_of_its_followers_in_ticks() -> None:
     assert raft.leader is None
 
 
-def test_a_group_of_one_never_doubts_itself() -> None:
+def test_single_voter_leader_never_steps_down() -> None:
     raft, _ = a_leader(Configuration.initial((11,)))
     assert raft.status().commit == 1
     for _ in range(3 * CONFIG.election_ticks_max):
@@ -303,13 +303,13 @@ def test_full_disks_are_known_to_the_leader() -> None:
     assert raft.status().full_replicas == {1}
 
 
-def test_who_leaves_requests_unanswered_does_not_stand_in_for_a_full_disk() -> None:
-    """It is heard, and takes nothing in: its log may be as long as it may get."""
+def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
+    """The follower responds to heartbeats only, for example because its log is at the limit."""
     raft, _ = a_leader()
     raft.step(3, HeartbeatResponse(1, disk_full=True))
-    assert raft.quorum_has_room(), "a new leader assumes that the other one takes entries"
+    assert raft.quorum_has_room(), "a new leader assumes that replica 2 accepts entries"
     for _ in range(LOST_PROBES_MAX):
         raft.ready()
         assert raft.quorum_has_room()
         raft.step(2, HeartbeatResponse(1))
-    assert not raft.quorum_has_room(), "the one with the full disk is needed"
+    assert not raft.quorum_has_room(), "the quorum needs the replica with the full disk"

@@ -1,4 +1,4 @@
-"""The log in memory: conflicts, durability per write, cuts, snapshots, configurations."""
+"""The in-memory log: conflicts, durability, compaction, snapshots and configurations."""
 
 import pytest
 
@@ -22,24 +22,24 @@ def terms(log: Log) -> list[int | None]:
     return [log.term_of(index) for index in range(log.first_index, log.last_index + 1)]
 
 
-def test_entries_given_at_birth_are_durable() -> None:
+def test_initial_entries_are_durable() -> None:
     log = log_of(1, 1, 2)
     assert (log.last_index, log.last_term, log.last_stamp) == (3, 2, 30)
     assert log.durable == log.written == 3
     assert log.take_unwritten() == []
 
 
-def test_a_gap_is_a_bug() -> None:
+def test_index_gap_asserts() -> None:
     with pytest.raises(AssertionError, match="contiguous"):
         log_of(1).append(entry(3, 1))
 
 
-def test_a_falling_term_is_a_bug() -> None:
+def test_decreasing_term_asserts() -> None:
     with pytest.raises(AssertionError, match="terms must not decrease"):
         log_of(2).append(entry(2, 1))
 
 
-def test_merge_keeps_what_is_held_and_adds_what_is_new() -> None:
+def test_merge_keeps_existing_entries_and_appends_new_ones() -> None:
     log = log_of(1, 1, 2)
     log.merge([entry(2, 1), entry(3, 2), entry(4, 2)], commit=0)
     assert terms(log) == [1, 1, 2, 2]
@@ -52,7 +52,7 @@ def test_merge_of_an_old_prefix_does_not_truncate() -> None:
     assert log.last_index == 3
 
 
-def test_a_conflict_takes_everything_after_it_along() -> None:
+def test_conflict_truncates_later_entries() -> None:
     log = log_of(1, 1, 1, 1)
     log.merge([entry(2, 1), entry(3, 2)], commit=2)
     assert terms(log) == [1, 1, 2]
@@ -60,7 +60,7 @@ def test_a_conflict_takes_everything_after_it_along() -> None:
     log.check_invariants()
 
 
-def test_a_conflict_with_a_committed_entry_is_a_bug() -> None:
+def test_conflict_with_committed_entry_asserts() -> None:
     with pytest.raises(AssertionError, match="committed entry"):
         log_of(1, 1, 1).merge([entry(2, 2)], commit=2)
 
@@ -86,10 +86,10 @@ def test_confirming_a_write_confirms_those_before_it() -> None:
         log.take_unwritten()
     assert log.confirm(3, 1)
     assert log.durable == 3
-    assert not log.confirm(1, 1), "that is no news"
+    assert not log.confirm(1, 1), "entry 1 was already durable"
 
 
-def test_a_replaced_write_confirms_what_is_left_of_it() -> None:
+def test_partly_replaced_write_confirms_remaining_entries() -> None:
     log = log_of()
     log.append(entry(1, 1))
     log.append(entry(2, 1))
@@ -97,18 +97,18 @@ def test_a_replaced_write_confirms_what_is_left_of_it() -> None:
     log.merge([entry(2, 2)], commit=0)
     log.take_unwritten()
     assert log.confirm(2, 1)
-    assert log.durable == 1, "entry 2 is another one by now"
+    assert log.durable == 1, "entry 2 has been replaced"
     assert log.confirm(2, 2)
     assert log.durable == 2
 
 
-def test_an_entry_that_was_replaced_and_put_back_is_not_durable_by_its_first_write() -> None:
+def test_restored_entry_is_not_confirmed_by_its_first_write() -> None:
     log = log_of(1)
     log.append(entry(2, 1))
     log.take_unwritten()
     log.merge([entry(2, 2)], commit=0)
     log.take_unwritten()
-    # The leader of a third term has the entry of term 1 and puts it back.
+    # The leader of a third term restores the entry of term 1.
     log.merge([entry(2, 1)], commit=0)
     log.take_unwritten()
     assert not log.confirm(2, 1)
@@ -149,36 +149,38 @@ def test_a_slice_holds_at_least_one_entry_and_respects_the_limit() -> None:
     assert log.bytes == 3 * size
 
 
-def test_a_cut_keeps_the_place_where_it_was_made() -> None:
+def test_compaction_keeps_start_position() -> None:
     log = log_of(1, 1, 2, 2)
     log.cut(3)
     assert (log.first_index, log.start_index, log.start_term, log.start_stamp) == (4, 3, 2, 30)
     assert log.term_of(3) == 2
     assert log.term_of(2) is None
     log.cut(1)
-    assert log.start_index == 3, "an older cut changes nothing"
+    assert log.start_index == 3, "compacting to an earlier index changes nothing"
     assert log.start() == SnapshotMeta(3, 2, 30, FIRST)
     log.check_invariants()
 
 
-def test_only_durable_entries_are_cut() -> None:
+def test_only_durable_entries_are_compacted() -> None:
     log = log_of(1)
     log.append(entry(2, 1))
     with pytest.raises(AssertionError, match="durable"):
         log.cut(2)
 
 
-def test_a_snapshot_that_the_log_agrees_with_keeps_what_follows() -> None:
+def test_matching_snapshot_keeps_later_entries() -> None:
     log = log_of(1, 1, 2, 2)
     log.install(SnapshotMeta(3, 2, 30, SECOND))
     assert terms(log) == [2]
     assert log.durable == 3
-    assert log.take_unwritten() == [entry(4, 2)], "the same write drops the old log and repeats it"
+    assert log.take_unwritten() == [entry(4, 2)], (
+        "the write that drops the old log rewrites entry 4"
+    )
     assert log.configuration == SECOND
     log.check_invariants()
 
 
-def test_a_snapshot_that_the_log_contradicts_leaves_nothing() -> None:
+def test_conflicting_snapshot_discards_log() -> None:
     log = log_of(1, 1, 1, 1, 1)
     log.install(SnapshotMeta(3, 2, 30, SECOND))
     assert (log.start_index, log.start_term, log.last_index, log.durable) == (3, 2, 3, 3)
@@ -186,7 +188,7 @@ def test_a_snapshot_that_the_log_contradicts_leaves_nothing() -> None:
     log.check_invariants()
 
 
-def test_a_write_from_before_a_snapshot_confirms_nothing_behind_it() -> None:
+def test_write_before_snapshot_confirms_no_later_entry() -> None:
     log = log_of(1)
     for index in (2, 3, 4):
         log.append(entry(index, 1))
@@ -209,7 +211,7 @@ def test_a_configuration_is_in_force_from_its_append_until_it_is_truncated() -> 
     assert (log.configuration, log.configuration_index) == (FIRST, 0)
 
 
-def test_a_cut_keeps_the_configuration_in_force_there() -> None:
+def test_compaction_keeps_configuration_at_start_index() -> None:
     log = log_of(1)
     log.append(Entry(2, 1, EntryKind.CONFIGURATION, 20, 1, SECOND.encode()))
     log.append(entry(3, 1))

@@ -1,6 +1,6 @@
-"""Elections of Multi-Paxos by themselves: who owns a term, whom a voter helps, what a vote says.
+"""Multi-Paxos elections in isolation: term ownership, promises and log recovery.
 
-How replicas work together is told by the scripts ``paxos_*.txt`` in ``tests/scripts/consensus``.
+The ``paxos_*.txt`` scripts in ``tests/scripts/consensus`` cover the interaction of replicas.
 """
 
 import random
@@ -53,7 +53,7 @@ def replica(
 
 
 def drain(agreement: ConsensusCore) -> Ready:
-    """Everything that a replica has to say now; what it writes is durable at once."""
+    """Collect all output of a replica, treating its writes as immediately durable."""
     total = Ready()
     while agreement.has_ready():
         ready = agreement.ready()
@@ -71,7 +71,7 @@ def drain(agreement: ConsensusCore) -> Ready:
 
 
 def elected(*terms: int, end: tuple[int, int]) -> ConsensusCore:
-    """Replica 1 with a log, and a vote of replica 2, whose log ends at ``end`` (index, term)."""
+    """Return replica 1 after a vote from replica 2, whose log ends at `end` (index, term)."""
     agreement = replica(*terms)
     while agreement.role is Role.FOLLOWER:
         agreement.tick()
@@ -94,7 +94,7 @@ def test_every_term_belongs_to_one_replica() -> None:
             assert mine % REPLICAS_MAX == owner
 
 
-def test_a_promise_tells_where_the_log_ends() -> None:
+def test_promise_reports_last_log_position() -> None:
     agreement = replica(1, 1)
     agreement.step(2, VoteRequest(2, 0, 0))
     ready = drain(agreement)
@@ -103,14 +103,14 @@ def test_a_promise_tells_where_the_log_ends() -> None:
     assert ready.hard_state == HardState(2, 2, 0)
 
 
-def test_who_promised_a_lower_term_promises_a_higher_one() -> None:
+def test_voter_promises_higher_term_after_lower_one() -> None:
     agreement = replica()
     agreement.step(2, VoteRequest(2, 0, 0))
     agreement.step(3, VoteRequest(3, 0, 0))
     assert drain(agreement).messages_after_append == [(3, VoteResponse(3, True))]
 
 
-def test_nobody_helps_a_candidate_that_lacks_what_was_cut() -> None:
+def test_candidate_missing_compacted_entries_is_rejected() -> None:
     agreement = replica(1, 1, 1, hard_state=HardState(1, 0, commit=3))
     drain(agreement)
     agreement.applied(3)
@@ -123,35 +123,35 @@ def test_nobody_helps_a_candidate_that_lacks_what_was_cut() -> None:
         PreVoteResponse(1, False),
         PreVoteResponse(2, True),
         PreVoteResponse(2, True),
-    ], "the last one lacks nothing, whatever it knows to be committed"
+    ], "the last candidate has all entries, regardless of its commit index"
 
 
-def test_who_lacks_nothing_leads_at_once() -> None:
+def test_candidate_with_complete_log_leads_immediately() -> None:
     agreement = elected(1, 1, end=(2, 1))
     assert agreement.role is Role.LEADER
 
 
-def test_who_lacks_something_leads_when_it_is_durable() -> None:
+def test_candidate_leads_once_recovered_entries_are_durable() -> None:
     agreement = elected(1, 1, end=(3, 2))
     assert isinstance(agreement.state, LogRecovery)
     assert drain(agreement).messages == [(2, LogRequest(agreement.term, 2, 1))]
     entries = (Entry(2, 2, EntryKind.COMMANDS, 0, 1, b""), Entry(3, 2, EntryKind.NO_OP, 0, 1, b""))
     agreement.step(2, LogResponse(agreement.term, 1, 1, entries, 2))
-    assert agreement.role is Role.CANDIDATE, "what it has taken over is not durable"
+    assert agreement.role is Role.CANDIDATE, "the recovered entries are not durable yet"
     assert agreement.status().commit == 2
     drain(agreement)
     assert agreement.status().role is Role.LEADER
     assert agreement.last == (4, agreement.term)
 
 
-def test_a_successor_gives_up_when_the_voter_has_cut_what_it_lacks() -> None:
+def test_candidate_gives_up_when_voter_compacted_needed_entries() -> None:
     agreement = elected(1, end=(9, 2))
     agreement.step(2, LogResponse(agreement.term, 7, 2, (), 9))
     assert agreement.role is Role.FOLLOWER
 
 
-def test_a_voter_that_has_cut_its_log_since_it_voted_is_not_asked_without_a_pause() -> None:
-    """Its log begins at a place of a later term than ours has there: no answer will be another."""
+def test_log_request_to_compacted_voter_is_retried_after_delay() -> None:
+    """The voter's log starts in a later term than ours, so a retry gets the same response."""
     agreement = elected(1, 1, 2, end=(6, 3))
     drain(agreement)
     answer = LogResponse(agreement.term, 3, 3, (), 4)
@@ -163,6 +163,6 @@ def test_a_voter_that_has_cut_its_log_since_it_voted_is_not_asked_without_a_paus
     assert [type(message) for _, message in drain(agreement).messages] == [LogRequest]
 
 
-def test_a_replica_id_beyond_the_last_owner_is_a_bug() -> None:
+def test_replica_id_out_of_range_asserts() -> None:
     with pytest.raises(AssertionError, match="does not fit"):
         Paxos().next_term(1, REPLICAS_MAX)

@@ -1,4 +1,4 @@
-"""What a leader knows of a follower: the three states, and answers that come late or twice."""
+"""Follower progress: the three states, and late or duplicate responses."""
 
 from kvorum_server.consensus.progress import Progress, ProgressState
 
@@ -16,7 +16,7 @@ def test_one_probe_at_a_time() -> None:
     assert progress.may_send(8)
     progress.sent(9)
     assert not progress.may_send(8)
-    assert progress.next_index == 6, "a probe is a guess: nothing is taken for granted"
+    assert progress.next_index == 6, "a probe must not advance next_index"
 
 
 def test_an_accepted_probe_opens_the_pipeline() -> None:
@@ -30,7 +30,7 @@ def test_an_accepted_probe_opens_the_pipeline() -> None:
     )
 
 
-def test_an_accepted_probe_without_news_opens_the_pipeline_too() -> None:
+def test_accepted_probe_without_progress_opens_pipeline() -> None:
     progress = replicating(5)
     progress.become_probe(6)
     progress.sent(5)
@@ -38,7 +38,7 @@ def test_an_accepted_probe_without_news_opens_the_pipeline_too() -> None:
     assert progress.state is ProgressState.REPLICATE
 
 
-def test_the_window_limits_what_is_on_the_way() -> None:
+def test_window_limits_appends_in_flight() -> None:
     progress = replicating(5)
     progress.sent(6)
     progress.sent(7)
@@ -48,16 +48,16 @@ def test_the_window_limits_what_is_on_the_way() -> None:
     assert list(progress.inflight) == [7]
 
 
-def test_matched_never_falls() -> None:
+def test_matched_index_never_decreases() -> None:
     progress = replicating(5)
     progress.sent(8)
     progress.accepted(8, 0)
-    assert not progress.accepted(6, 0), "an old answer is no news"
+    assert not progress.accepted(6, 0), "a stale response is not progress"
     assert progress.matched == 8
     assert progress.next_index == 9
 
 
-def test_a_refusal_goes_back_to_where_the_logs_may_agree() -> None:
+def test_rejection_moves_next_index_to_hint() -> None:
     progress = Progress(next_index=11, heard_at=0)
     progress.sent(11)
     progress.refused(10, agreement=4)
@@ -65,21 +65,21 @@ def test_a_refusal_goes_back_to_where_the_logs_may_agree() -> None:
     assert progress.may_send(8)
 
 
-def test_every_refusal_goes_back_by_one_at_least() -> None:
+def test_rejection_lowers_next_index_by_at_least_one() -> None:
     progress = Progress(next_index=11, heard_at=0)
     progress.sent(11)
     progress.refused(10, agreement=10)
     assert progress.next_index == 10
 
 
-def test_a_refusal_never_goes_behind_what_is_matched() -> None:
+def test_rejection_never_moves_below_matched_index() -> None:
     progress = replicating(5)
     progress.sent(9)
     progress.refused(9, agreement=2)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 6)
 
 
-def test_old_refusals_change_nothing() -> None:
+def test_stale_rejections_are_ignored() -> None:
     progress = replicating(5)
     progress.refused(5, agreement=1)
     assert progress.state is ProgressState.REPLICATE
@@ -96,14 +96,14 @@ def test_nothing_is_sent_during_a_snapshot() -> None:
     assert progress.state is ProgressState.SNAPSHOT
 
 
-def test_an_acknowledged_snapshot_leads_back_to_the_log() -> None:
+def test_acknowledged_snapshot_resumes_replication() -> None:
     progress = replicating(5)
     progress.become_snapshot()
     assert progress.accepted(30, log_start=20)
     assert (progress.state, progress.next_index) == (ProgressState.REPLICATE, 31)
 
 
-def test_a_snapshot_that_is_too_old_by_now_does_not() -> None:
+def test_outdated_snapshot_does_not_resume_replication() -> None:
     progress = replicating(5)
     progress.become_snapshot()
     assert progress.accepted(15, log_start=20)

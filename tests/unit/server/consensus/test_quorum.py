@@ -1,4 +1,4 @@
-"""Quorums, checked against their definition by counting."""
+"""Quorums, checked against their definition by enumeration."""
 
 from itertools import combinations
 
@@ -38,7 +38,7 @@ def test_any_two_quorums_share_a_replica(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7])
-def test_whatever_write_quorum_is_chosen_every_election_meets_every_write(size: int) -> None:
+def test_election_and_write_quorums_always_intersect(size: int) -> None:
     everybody = range(1, size + 1)
     subsets = [
         set(chosen) for count in range(size + 1) for chosen in combinations(everybody, count)
@@ -55,8 +55,8 @@ def test_whatever_write_quorum_is_chosen_every_election_meets_every_write(size: 
 
 
 @pytest.mark.parametrize("chosen", [0, 2, 4])
-def test_quorums_meet_while_voters_change(chosen: int) -> None:
-    """Each step from five voters to three others, by a joint configuration, and back."""
+def test_quorums_intersect_during_membership_change(chosen: int) -> None:
+    """Check each step from five voters to three through a joint configuration, and back."""
     old = voters(1, 2, 3, 4, 5, write_quorum=chosen)
     joint = voters(5, 6, 7, outgoing=(1, 2, 3, 4, 5), write_quorum=chosen)
     new = voters(5, 6, 7, write_quorum=chosen)
@@ -67,7 +67,7 @@ def test_quorums_meet_while_voters_change(chosen: int) -> None:
         assert all(one & other for one in writes for other in elections)
 
 
-def test_a_joint_write_quorum_counts_each_half_by_itself() -> None:
+def test_joint_write_quorum_counts_each_half_separately() -> None:
     joint = voters(3, 4, 5, 6, 7, outgoing=(1, 2, 3), write_quorum=2)
     assert has_quorum(joint, {2, 3, 4})
     assert not has_quorum(joint, {3, 4, 5, 6, 7})
@@ -80,7 +80,7 @@ def test_two_majorities_overlap_whatever_the_write_quorum_is() -> None:
     assert has_majority(voters(1, 2, 3, 4, 5, write_quorum=4), {1, 2, 3})
 
 
-def test_who_can_write_may_be_too_few_to_elect_and_the_other_way_round() -> None:
+def test_write_quorum_and_election_quorum_can_differ() -> None:
     two, four = (voters(1, 2, 3, 4, 5, write_quorum=chosen) for chosen in (2, 4))
     for configuration in (two, four):
         assert [can_serve(configuration, range(size)) for size in (4, 5)] == [False, True]
@@ -88,14 +88,14 @@ def test_who_can_write_may_be_too_few_to_elect_and_the_other_way_round() -> None
     assert can_elect(four, {1, 2})
 
 
-def test_a_change_of_members_must_not_cost_what_the_group_had() -> None:
+def test_membership_change_must_not_reduce_availability() -> None:
     five = voters(1, 2, 3, 4, 5, write_quorum=2)
     assert keeps_serving(five, voters(1, 2, 3, 4, 6, write_quorum=2), {1, 2, 3, 4, 5})
     assert not keeps_serving(five, voters(1, 2, 3, 6, 7, write_quorum=2), {1, 2, 3, 4, 5}), (
-        "it writes, and nobody could be elected any more"
+        "the group could write but could not elect a leader"
     )
     assert keeps_serving(five, voters(1, 2, 3, 6, 5, write_quorum=2), {1, 2, 3, 6}), (
-        "nobody could be elected before, and this is the way out"
+        "no election was possible before the change either"
     )
     assert not keeps_serving(five, voters(1, 4, 5, write_quorum=2), {1, 2, 3})
 
@@ -108,7 +108,7 @@ def test_a_joint_quorum_needs_both_halves() -> None:
     assert has_quorum(joint, {1, 2, 4, 5})
 
 
-def test_nobody_is_no_quorum_of_nobody() -> None:
+def test_empty_configuration_has_no_quorum() -> None:
     assert not has_quorum(voters(), set())
     assert quorum_index(voters(), {1: 9}) == 0
 
@@ -136,7 +136,7 @@ def test_learners_do_not_count() -> None:
     assert quorum_index(configuration, {1: 5, 4: 5, 5: 5}) == 0
 
 
-def test_an_election_is_open_until_it_is_won_or_hopeless() -> None:
+def test_election_is_open_until_won_or_lost() -> None:
     configuration = voters(1, 2, 3, 4)
     tally = Tally()
     tally.record(1, True)
@@ -148,7 +148,7 @@ def test_an_election_is_open_until_it_is_won_or_hopeless() -> None:
     assert tally.outcome(configuration) is ElectionOutcome.LOST
 
 
-def test_the_first_answer_counts() -> None:
+def test_only_first_vote_of_replica_counts() -> None:
     configuration = voters(1, 2, 3)
     tally = Tally()
     tally.record(1, True)

@@ -1,6 +1,6 @@
-"""One replica by itself: what it says to a message, and what it must not say before an fsync.
+"""One Raft replica in isolation: its responses, and which of them must wait for fsync.
 
-How replicas work together is told by the scripts in ``tests/scripts/consensus``.
+The scripts in ``tests/scripts/consensus`` cover the interaction of replicas.
 """
 
 import random
@@ -61,29 +61,29 @@ def replica(
 
 
 def drain(raft: ConsensusCore) -> Ready:
-    """Everything that a replica has to say now, in one Ready."""
+    """Collect all pending output of a replica in one Ready."""
     total = Ready()
     while raft.has_ready():
         ready = raft.ready()
-        assert ready != Ready(), "has_ready promised something"
+        assert ready != Ready(), "has_ready() was true but there is no output"
         total.hard_state = ready.hard_state or total.hard_state
         total.entries += ready.entries
         total.messages += ready.messages
         total.messages_after_append += ready.messages_after_append
         total.committed += ready.committed
     raft.check_invariants()
-    assert raft.ready() == Ready(), "what is drained is empty"
+    assert raft.ready() == Ready(), "no output remains after draining"
     return total
 
 
-def test_a_new_replica_has_nothing_to_say() -> None:
+def test_new_replica_has_no_output() -> None:
     raft = replica()
     assert not raft.has_ready()
     assert raft.role is Role.FOLLOWER
     assert (raft.term, raft.leader, raft.last) == (0, None, (0, 0))
 
 
-def test_a_vote_is_a_promise() -> None:
+def test_granted_vote_is_sent_after_write() -> None:
     raft = replica()
     raft.step(2, VoteRequest(1, 0, 0))
     ready = drain(raft)
@@ -92,7 +92,7 @@ def test_a_vote_is_a_promise() -> None:
     assert ready.messages_after_append == [(2, VoteResponse(1, True))]
 
 
-def test_a_refusal_promises_nothing() -> None:
+def test_rejected_vote_needs_no_write() -> None:
     raft = replica(1, hard_state=HardState(1, 3))
     raft.step(2, VoteRequest(1, 1, 1))
     ready = drain(raft)
@@ -101,8 +101,8 @@ def test_a_refusal_promises_nothing() -> None:
     assert ready.hard_state is None
 
 
-def test_a_promise_ends_with_its_term() -> None:
-    """What a leader of the next term replaces in the same turn was never written here."""
+def test_pending_response_is_dropped_on_term_change() -> None:
+    """An entry that a later leader replaces in the same turn is never written."""
     raft = replica(1, 1)
     old = Entry(3, 1, EntryKind.COMMANDS, 0, 1, b"old")
     raft.step(2, AppendRequest(1, 2, 1, (old,), 0))
@@ -128,7 +128,7 @@ def test_a_pre_vote_changes_nothing() -> None:
     assert (raft.term, raft.status().vote) == (1, 3)
 
 
-def test_an_empty_replica_votes_for_nobody() -> None:
+def test_empty_replica_grants_no_vote() -> None:
     raft = replica(number=4, configuration=NOBODY)
     assert raft.role is Role.LEARNER
     raft.step(1, PreVoteRequest(1, 5, 1))
@@ -139,7 +139,7 @@ def test_an_empty_replica_votes_for_nobody() -> None:
     assert ready.messages_after_append == []
 
 
-def test_an_acceptance_is_a_promise() -> None:
+def test_append_is_acknowledged_after_write() -> None:
     raft = replica()
     entries = tuple(log_of(1, 1))
     raft.step(2, AppendRequest(1, 0, 0, entries, 1))
@@ -147,12 +147,12 @@ def test_an_acceptance_is_a_promise() -> None:
     assert ready.messages == []
     assert ready.entries == list(entries)
     assert ready.messages_after_append == [(2, AppendResponse(1, True, matched_index=2))]
-    assert ready.committed == [], "entry 1 is committed, and not durable here"
+    assert ready.committed == [], "entry 1 is committed but not yet durable here"
     raft.appended(2, 1)
     assert drain(raft).committed == [entries[0]]
 
 
-def test_a_refused_append_leaves_at_once_with_a_hint() -> None:
+def test_append_rejection_is_sent_immediately_with_hint() -> None:
     raft = replica(1, 1, hard_state=HardState(2, 0))
     raft.step(2, AppendRequest(2, 7, 2, (), 0))
     ready = drain(raft)
@@ -160,43 +160,43 @@ def test_a_refused_append_leaves_at_once_with_a_hint() -> None:
     assert ready.messages == [(2, refusal)]
 
 
-def test_an_old_leader_is_told_the_term() -> None:
+def test_stale_leader_receives_current_term() -> None:
     raft = replica(hard_state=HardState(5, 0))
     raft.step(2, HeartbeatRequest(4, 0))
     assert drain(raft).messages == [(2, HeartbeatResponse(5))]
 
 
-def test_two_leaders_in_one_term_are_a_bug() -> None:
+def test_two_leaders_in_one_term_assert() -> None:
     raft = replica()
     raft.step(2, HeartbeatRequest(1, 0))
     with pytest.raises(AssertionError, match="two leaders"):
         raft.step(3, HeartbeatRequest(1, 0))
 
 
-def test_the_commit_index_alone_is_not_worth_a_write() -> None:
+def test_commit_index_change_alone_causes_no_write() -> None:
     raft = replica(1, 1, hard_state=HardState(1, 2))
     raft.step(2, HeartbeatRequest(1, 2))
     ready = drain(raft)
     assert [entry.index for entry in ready.committed] == [1, 2]
     assert ready.hard_state is None
-    # It travels with the next write.
+    # The commit index is stored with the next write.
     raft.step(2, AppendRequest(1, 2, 1, (Entry(3, 1, EntryKind.COMMANDS, 0, 1, b""),), 2))
     assert drain(raft).hard_state == HardState(1, 2, 2)
 
 
-def test_what_was_applied_is_committed_after_a_restart() -> None:
+def test_applied_entries_are_committed_after_restart() -> None:
     raft = replica(1, 1, 1, hard_state=HardState(1, 2, commit=1), applied=2)
     status = raft.status()
     assert (status.commit, status.applied) == (2, 2)
     assert drain(raft).committed == []
 
 
-def test_what_is_committed_and_not_applied_is_delivered_after_a_restart() -> None:
+def test_committed_unapplied_entries_are_delivered_after_restart() -> None:
     raft = replica(1, 1, 1, hard_state=HardState(1, 2, commit=3), applied=1)
     assert [entry.index for entry in drain(raft).committed] == [2, 3]
 
 
-def test_entries_whose_hard_state_was_torn_off_begin_their_term_without_a_vote() -> None:
+def test_entries_with_torn_hard_state_set_term_without_vote() -> None:
     raft = replica(1, 2, hard_state=HardState(1, 3))
     assert raft.term == 2
     assert drain(raft).hard_state == HardState(2, 0, 0)
@@ -212,12 +212,12 @@ def test_proposals_and_reads_need_a_leader() -> None:
     assert not raft.has_ready()
 
 
-def test_a_configuration_is_never_proposed_as_something_else() -> None:
+def test_configuration_entry_via_propose_asserts() -> None:
     with pytest.raises(AssertionError, match="reconfigure"):
         replica().propose(EntryKind.CONFIGURATION, 0, 1, b"")
 
 
-def test_an_installed_snapshot_is_acknowledged_behind_its_write() -> None:
+def test_installed_snapshot_is_acknowledged_after_write() -> None:
     raft = replica(1)
     raft.step(2, HeartbeatRequest(3, 0))
     drain(raft)
@@ -226,10 +226,12 @@ def test_an_installed_snapshot_is_acknowledged_behind_its_write() -> None:
     assert ready.hard_state == HardState(3, 0, 9)
     assert ready.messages_after_append == [(2, AppendResponse(3, True, matched_index=9))]
     assert (raft.last, raft.status().applied) == ((9, 2), 9)
-    assert not raft.install(SnapshotMeta(9, 2, 0, THREE)), "not later than what is committed"
+    assert not raft.install(SnapshotMeta(9, 2, 0, THREE)), (
+        "the snapshot is not newer than the commit index"
+    )
 
 
-def test_only_what_is_applied_is_cut() -> None:
+def test_only_applied_entries_are_compacted() -> None:
     raft = replica(1, 1, hard_state=HardState(1, 0, commit=2))
     drain(raft)
     with pytest.raises(AssertionError, match="unapplied"):
@@ -239,36 +241,36 @@ def test_only_what_is_applied_is_cut() -> None:
     assert raft.log_bytes == 0
 
 
-def test_a_state_is_not_as_fresh_as_its_leader_vouches_before_it_is_applied() -> None:
+def test_freshness_advances_only_after_entries_are_applied() -> None:
     raft = replica(1, 1)
     raft.at(50)
     raft.step(2, HeartbeatRequest(1, 2))
     drain(raft)
     raft.at(100)
     raft.step(2, HeartbeatRequest(1, 2, echo=50))
-    assert raft.status().fresh_at == 0, "what was committed at 50 is not applied"
+    assert raft.status().fresh_at == 0, "the entries committed at 50 are not applied"
     drain(raft)
     raft.applied(1)
-    assert raft.status().fresh_at == 0, "not all of it"
+    assert raft.status().fresh_at == 0, "entry 2 is not applied"
     raft.applied(2)
     assert raft.status().fresh_at == 50
 
 
-def test_an_echo_from_before_a_restart_is_not_believed() -> None:
+def test_echo_from_before_restart_is_ignored() -> None:
     raft = replica()
     raft.at(50)
     raft.step(2, HeartbeatRequest(1, 0, echo=40))
     raft.at(100)
     raft.step(2, HeartbeatRequest(1, 0, echo=40))
-    assert raft.status().fresh_at == 0, "our first answer to this leader left at 50"
+    assert raft.status().fresh_at == 0, "the first response to this leader was sent at 50"
     raft.step(2, HeartbeatRequest(1, 0, echo=5_000))
-    assert raft.status().fresh_at == 0, "nothing was sent in the future"
+    assert raft.status().fresh_at == 0, "an echo from the future is invalid"
     raft.step(2, HeartbeatRequest(1, 0, echo=50))
     assert raft.status().fresh_at == 50
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_election_timeouts_lie_between_their_limits(seed: int) -> None:
+def test_election_timeouts_are_within_limits(seed: int) -> None:
     raft = ConsensusCore(
         elections=Raft(),
         replica=1,

@@ -1,4 +1,4 @@
-"""Read-index rounds: who shares one, what confirms it, and what dies with the leadership."""
+"""ReadIndex rounds: batching, confirmation and loss of leadership."""
 
 from kvorum_server.consensus.reads import ReadRounds
 from kvorum_server.consensus.ready import ReadReady
@@ -28,10 +28,10 @@ def test_reads_that_come_later_wait_for_the_next_round() -> None:
     assert reads.confirmed(THREE) == [ReadReady(7, 20)]
     assert reads.start(25, 1) != first
     reads.acknowledge(3, first)
-    assert reads.confirmed(THREE) == [], "an answer to the first round"
+    assert reads.confirmed(THREE) == [], "the response belongs to the first round"
 
 
-def test_answers_of_another_boot_or_without_a_round_confirm_nothing() -> None:
+def test_responses_from_other_boot_or_without_round_are_ignored() -> None:
     reads = ReadRounds(boot=5)
     reads.queue(7)
     reads.start(20, 1)
@@ -40,14 +40,14 @@ def test_answers_of_another_boot_or_without_a_round_confirm_nothing() -> None:
     assert reads.confirmed(THREE) == []
 
 
-def test_a_group_of_one_confirms_at_once() -> None:
+def test_single_voter_confirms_immediately() -> None:
     reads = ReadRounds(boot=1)
     reads.queue(7)
     reads.start(3, 1)
     assert reads.confirmed(Configuration.initial((11,))) == [ReadReady(7, 3)]
 
 
-def test_a_lost_leadership_refuses_everything_and_reuses_no_number() -> None:
+def test_lost_leadership_rejects_reads_and_reuses_no_round() -> None:
     reads = ReadRounds(boot=1)
     reads.queue(7)
     first = reads.start(3, 1)

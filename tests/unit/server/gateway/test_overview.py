@@ -1,4 +1,4 @@
-"""What the dashboard is told of a cluster and its keys."""
+"""The cluster overview and key listing that the dashboard receives."""
 
 from dataclasses import replace
 
@@ -33,7 +33,7 @@ def test_the_overview_has_nodes_partitions_and_problems() -> None:
     assert (lost["to"], lost["leader"], lost["nodes"]) == (1, "", [])
 
 
-def test_transactions_in_doubt_are_told_or_that_nobody_knows() -> None:
+def test_in_doubt_transactions_are_listed_or_unknown() -> None:
     status = ClusterStatus((node(1),), ())
     assert overview_of(status, None)["transactions"] is None
     one = TransactionInfo("ab", "pending", 3.0, 1, (1, 2), 4, 5.0)
@@ -41,13 +41,13 @@ def test_transactions_in_doubt_are_told_or_that_nobody_knows() -> None:
     assert (told["id"], told["partitions"], told["locks"]) == ("ab", (1, 2), 4)
 
 
-def test_a_long_value_is_cut_and_says_how_long_it_is() -> None:
+def test_long_value_is_truncated_and_reports_size() -> None:
     shown = item_as_text(Item(b"\xff", b"x" * 10_000, 1, 2, 3))
     assert shown["key"] == "\\xff"
     assert len(shown["value"]) == TEXT_LENGTH_MAX
     assert shown["bytes"] == 10_000
 
 
-def test_a_cluster_that_nobody_knows_has_nothing_to_show() -> None:
+def test_unreachable_cluster_has_empty_overview() -> None:
     found = overview_of(ClusterStatus((), (("h1:7400", "silent"),)), None)
     assert (found["cluster"], found["nodes"], found["partitions"]) == ("", [], [])

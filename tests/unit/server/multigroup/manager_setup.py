@@ -1,8 +1,8 @@
-"""Hosts without a shell of their own: the test is the shell, and decides what happens when.
+"""Test harness that drives replica managers without an event loop.
 
-A :class:`Machine` has a simulated disk and engine and does nothing by itself: writes wait until
-``sync``, flushes until ``flush``, messages until somebody delivers them. :class:`Trio` is three of
-them in one cluster, with a network that the test holds in its hands.
+A :class:`Machine` has a simulated disk and engine. Its writes stay pending until ``sync``, its
+flushes until ``flush``, and its messages until the test delivers them. :class:`Trio` is a cluster
+of machines whose network the test controls.
 """
 
 from collections.abc import Callable, Sequence
@@ -46,7 +46,7 @@ CONFIG = Config(segment_bytes=64 * 1024, checkpoint_entries=1 << 30)
 def bootstrap_record(
     identities: Sequence[NodeId], config: Config = CONFIG, partitions: int = 1, replicas: int = 0
 ) -> Bootstrap:
-    """A cluster of nodes n1, n2... with these identities; replicas 0 = of everything on each."""
+    """Return a record for nodes n1, n2, ...; `replicas=0` replicates to every node."""
     names = [f"n{number}" for number, _ in enumerate(identities, 1)]
     return make_bootstrap(
         cluster_id=b"c" * 16,
@@ -93,18 +93,18 @@ class Machine:
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
-        """What was answered; moments are numbers of turns."""
+        """Served requests; their times are turn numbers."""
         self.state_lost = False
         self.start()
 
     def start_without_state(self) -> None:
-        """A process starts on what the disk holds; the rows are known to be lost."""
+        """Restart from the disk, with the state marked as lost."""
         self.state_lost = True
         self.start()
         self.state_lost = False
 
     def start(self) -> None:
-        """A process starts on what the disk and the engine hold."""
+        """Start a new replica manager from the disk and the engine."""
         self.wal, self.recovered = WriteAheadLog.open(
             self.disk, segment_bytes=self.config.segment_bytes, new_identity=lambda: self.identity
         )
@@ -122,14 +122,14 @@ class Machine:
         self.log_records: list[Record] = []
 
     def crash(self) -> None:
-        """The power fails; what was not synced and flushed may be gone."""
+        """Simulate a power failure, which may lose unsynced and unflushed data."""
         self.disk.crash()
         self.engine.crash()
 
     # --- Turns ---
 
     def turn(self, *events: Event) -> Effects:
-        """One turn; its effects wait for the test."""
+        """Run one turn and queue its effects for the test."""
         effects = self.turn_host(events)
         for target, envelopes in effects.messages.items():
             self.sent.extend((target, envelope) for envelope in envelopes)
@@ -146,12 +146,12 @@ class Machine:
         return effects
 
     def turn_host(self, events: Sequence[Event]) -> Effects:
-        """The turn itself, and nothing around it."""
+        """Run one turn without handling its effects."""
         self.turns += 1
         return self.manager.turn(self.now, events, float(self.turns))
 
     def sync(self) -> Effects:
-        """The writes that wait become durable, in one sync."""
+        """Make all pending writes durable in one sync."""
         assert self.writes
         writes, self.writes = self.writes, []
         for write in writes:
@@ -161,13 +161,13 @@ class Machine:
         return self.turn(Appended(writes[-1].number))
 
     def flush(self) -> Effects:
-        """The oldest flush under way is done."""
+        """Complete the oldest pending flush."""
         number, reach = self.flushes.pop(0)
         self.engine.finish_flush(reach)
         return self.turn(Flushed(number))
 
     def settle(self) -> None:
-        """Syncs, flushes and takes turns until this node has nothing left to do by itself."""
+        """Sync, flush and run turns until the node has no local work left."""
         again = False
         while self.writes or self.flushes or again:
             if self.writes:
@@ -178,7 +178,7 @@ class Machine:
                 again = self.turn().again
 
     def tick(self, count: int = 1) -> None:
-        """So many ticks, a turn each; everything local is done in between."""
+        """Run `count` ticks, completing all local work after each."""
         for _ in range(count):
             self.now += self.config.tick_ms
             again = self.turn(Ticked(self.free_bytes, volume_bytes=self.volume_bytes)).again
@@ -189,7 +189,7 @@ class Machine:
     # --- Requests ---
 
     def request(self, count: int = 1) -> tuple[int, ...]:
-        """Fresh ids of so many requests."""
+        """Return `count` new request IDs."""
         first = self.last_request + 1
         self.last_request += count
         return tuple(range(first, self.last_request + 1))
@@ -197,24 +197,24 @@ class Machine:
     def propose(
         self, *submissions: wire.Submission, connection: int = CLIENT, urgent: bool = False
     ) -> tuple[int, ...]:
-        """Commands of a client in a turn of their own; their ids."""
+        """Submit commands in one turn and return their request IDs."""
         ids = self.request(len(submissions))
         self.turn(Proposed(connection, GROUP, ids, encoded(*submissions), urgent))
         return ids
 
     def ask(self, *queries: wire.Query, connection: int = CLIENT) -> tuple[int, ...]:
-        """Queries of a client in a turn of their own; their ids."""
+        """Submit queries in one turn and return their request IDs."""
         ids = self.request(len(queries))
         self.turn(Asked(connection, GROUP, ids, queries))
         return ids
 
     def error(self, request: int) -> wire.Error:
-        """Why a request was refused."""
+        """Return the error of a rejected request."""
         result = self.answers[request]
         assert result.HasField("error"), result
         return result.error
 
-    # --- Looking ---
+    # --- Inspection ---
 
     @property
     def replica(self) -> Replica:
@@ -222,11 +222,11 @@ class Machine:
         return self.manager.replicas[GROUP]
 
     def is_leader(self, group: GroupId = GROUP) -> bool:
-        """Whether it leads a group."""
+        """Return whether this node leads `group`."""
         return self.manager.replicas[group].is_leader
 
     def value(self, key: bytes) -> bytes | None:
-        """What a stale read finds here; None when there is no such key."""
+        """Return the value from a local stale read, or None if the key does not exist."""
         (request,) = self.ask(get(key, stale=True))
         item = self.answers[request].get
         return item.item.value if item.HasField("item") else None
@@ -236,7 +236,7 @@ AnyMachine = TypeVar("AnyMachine", bound=Machine)
 
 
 def lead_alone(machine: AnyMachine) -> AnyMachine:
-    """Makes a fresh machine a cluster of one node that leads its groups."""
+    """Bootstrap a new machine as a single-node cluster and wait for its election."""
     machine.turn(Bootstrapped(bootstrap_record([machine.identity], machine.config)))
     machine.settle()
     machine.tick(machine.config.election_ticks_max + 1)
@@ -245,16 +245,16 @@ def lead_alone(machine: AnyMachine) -> AnyMachine:
 
 
 def alone(config: Config = CONFIG) -> Machine:
-    """A cluster of one node that leads its groups."""
+    """Return a single-node cluster that leads its groups."""
     return lead_alone(Machine(11, config))
 
 
 Sent = tuple[Machine, NodeId, Envelope]
-"""Who sends, to whom, what."""
+"""Sender, recipient and message."""
 
 
 class Trio:
-    """Three nodes. ``fate`` says what becomes of the messages that are on their way at once."""
+    """A cluster, by default of three nodes. ``fate`` filters each batch of messages in flight."""
 
     def __init__(
         self,
@@ -279,7 +279,7 @@ class Trio:
         return next(machine for machine in self.machines if machine.identity == identity)
 
     def add(self, identity: NodeId) -> Machine:
-        """A machine more, connected to all others; it has no cluster yet."""
+        """Add a connected machine that has not joined the cluster yet."""
         machine = Machine(identity, self.machines[0].config)
         self.machines.append(machine)
         for other in self.machines:
@@ -289,7 +289,7 @@ class Trio:
         return machine
 
     def deliver(self) -> bool:
-        """Everything that is on its way arrives, once; whether anything was."""
+        """Deliver the messages in flight and return whether there were any."""
         sent: list[Sent] = [
             (machine, target, envelope)
             for machine in self.machines
@@ -303,7 +303,7 @@ class Trio:
         return bool(sent)
 
     def settle(self) -> None:
-        """Until nobody has anything left to say or to write."""
+        """Run until no messages or writes are pending."""
         busy = True
         while busy:
             for machine in self.machines:
@@ -311,7 +311,7 @@ class Trio:
             busy = self.deliver() or any(machine.writes for machine in self.machines)
 
     def tick(self, count: int = 1) -> None:
-        """So many ticks of all nodes that are not cut off."""
+        """Run `count` ticks on every node that is not cut off."""
         for _ in range(count):
             for machine in self.machines:
                 if machine.identity not in self.cut_off:
@@ -319,7 +319,7 @@ class Trio:
             self.settle()
 
     def elect(self, leader: Machine) -> None:
-        """The leases of other leaders run out first; then this one campaigns."""
+        """Expire the leases of other leaders, then elect `leader`."""
         config = leader.config
         for machine in self.machines:
             if machine is not leader and machine.identity not in self.cut_off:
@@ -335,7 +335,7 @@ class Trio:
 
 
 def trio(config: Config = CONFIG, count: int = 3) -> Trio:
-    """Three nodes, or so many; the first one leads."""
+    """Return a cluster of `count` nodes, led by the first."""
     cluster = Trio(config, count)
     cluster.elect(cluster.machines[0])
     cluster.tick(2)

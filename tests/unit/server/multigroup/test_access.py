@@ -1,4 +1,4 @@
-"""Rights on a node: what is refused at admission, to queries and to watches, and from when on."""
+"""Authorization of commands, queries and watches on a node."""
 
 import dataclasses
 
@@ -32,13 +32,11 @@ BELOW_A = wire.Grant(key=b"a/", range_end=b"a0", read=True, write=True)
 
 
 class Guarded:
-    """A node whose users are ann, who may do everything, bob, who has what lies below ``a/``, and
-    cat, who may do nothing.
-    """
+    """A node with three users: ann has all permissions, bob the prefix ``a/``, and cat none."""
 
     def __init__(self, config: Config = GUARDED) -> None:
         self.machine = alone(config)
-        self.machine.tick(10)  # it says by itself which level it supports
+        self.machine.tick(10)  # the node reports its supported feature level
         self.change(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
         self.change(add_role=wire.AddRole(name="admin"))
         everything = wire.Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
@@ -52,7 +50,7 @@ class Guarded:
         self.change(set_auth=wire.SetAuth(enabled=True))
 
     def change(self, who: Identity | None = ANN, **command: object) -> wire.Error:
-        """A command for the catalog."""
+        """Submit a command to the catalog and return its error."""
         return self.do(wire.Submission(**command), who, CATALOG_GROUP)  # type: ignore[arg-type]
 
     def change_role(self, name: str, **changes: object) -> None:
@@ -72,7 +70,7 @@ class Guarded:
     def do(
         self, submission: wire.Submission, who: Identity | None, group: int = GROUP
     ) -> wire.Error:
-        """Why a command was refused; empty when it was done."""
+        """Submit a command and return its error, which is empty on success."""
         return self.answer(submission, who, group).error
 
     def ask(self, query: wire.Query, who: Identity | None, group: int = GROUP) -> wire.Error:
@@ -88,14 +86,14 @@ def node() -> Guarded:
     return Guarded()
 
 
-def test_nobody_is_asked_before_rights_count() -> None:
+def test_disabled_auth_requires_no_credentials() -> None:
     machine = alone()
     (request,) = machine.propose(put(b"x"))
     machine.settle()
     assert machine.answers[request].put.revision
 
 
-def test_a_command_takes_the_right_to_it(node: Guarded) -> None:
+def test_command_requires_permission(node: Guarded) -> None:
     assert not node.do(put(b"a/x"), BOB).code
     refusal = node.do(put(b"b/x"), BOB)
     assert refusal.code == wire.PERMISSION_DENIED
@@ -105,13 +103,13 @@ def test_a_command_takes_the_right_to_it(node: Guarded) -> None:
 
 
 @pytest.mark.parametrize("stale", [False, True])
-def test_so_does_a_query_from_whatever_replica(node: Guarded, stale: bool) -> None:
+def test_query_requires_permission_at_any_consistency(node: Guarded, stale: bool) -> None:
     assert not node.ask(get(b"a/x", stale=stale), BOB).code
     assert node.ask(get(b"b/x", stale=stale), BOB).code == wire.PERMISSION_DENIED
     assert node.ask(get(b"a/x", stale=stale), None).code == wire.UNAUTHENTICATED
 
 
-def test_members_and_users_are_changed_by_who_may(node: Guarded) -> None:
+def test_member_and_user_changes_require_capability(node: Guarded) -> None:
     removal = {"remove_user": wire.RemoveUser(name="cat")}
     assert node.change(BOB, **removal).code == wire.PERMISSION_DENIED
     assert node.change(None, **removal).code == wire.UNAUTHENTICATED
@@ -123,14 +121,14 @@ def test_members_and_users_are_changed_by_who_may(node: Guarded) -> None:
     assert not node.change(ANN, **removal).code
 
 
-def test_who_is_refused_the_status_hears_what_else_permits_it(node: Guarded) -> None:
+def test_denied_status_request_lists_sufficient_capabilities(node: Guarded) -> None:
     refusal = node.machine.manager.access.refuse(BOB, "status")
     assert refusal is not None
     assert refusal.message.endswith("the capability status (members and backup include it)")
 
 
-def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None:
-    """A start of all nodes goes on from there, and so does a token that is made from a disk."""
+def test_idle_catalog_persists_time_for_token_expiry() -> None:
+    """A full restart and offline token creation both resume from the persisted time."""
     machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
     catalog, access = machine.manager.replicas[CATALOG_GROUP], machine.manager.access
     machine.tick(5)
@@ -145,18 +143,18 @@ def test_the_time_by_which_tokens_end_is_in_the_log_of_a_quiet_catalog() -> None
     assert "expired" in refusal.message
 
 
-def test_a_catalog_without_users_stays_quiet() -> None:
+def test_catalog_without_users_writes_no_timestamps() -> None:
     machine = alone(dataclasses.replace(GUARDED, tick_ms=1000))
     machine.tick(20)
     catalog = machine.manager.replicas[CATALOG_GROUP]
     assert catalog.machine.maintenance(catalog.log_time + 10 * STAMP_MS) == []
 
 
-def test_nobody_but_a_node_says_what_signs_tokens(node: Guarded) -> None:
+def test_client_cannot_set_token_key(node: Guarded) -> None:
     assert node.change(set_token_key=wire.SetTokenKey(key=b"k" * 32)).code
 
 
-def test_a_user_that_comes_again_is_another_one(node: Guarded) -> None:
+def test_recreated_user_has_new_identity(node: Guarded) -> None:
     node.change(remove_user=wire.RemoveUser(name="bob"))
     assert node.do(put(b"a/x"), BOB).code == wire.UNAUTHENTICATED
     node.change(add_user=wire.AddUser(name="bob", roles=["team-a"]))
@@ -164,15 +162,15 @@ def test_a_user_that_comes_again_is_another_one(node: Guarded) -> None:
     assert not node.do(put(b"a/x"), Identity(4, "bob")).code
 
 
-def test_a_new_password_ends_what_the_old_one_has_opened(node: Guarded) -> None:
+def test_password_change_invalidates_password_logins(node: Guarded) -> None:
     by_password = Identity(2, "bob", node.machine.manager.access.user("bob").password_version)  # type: ignore[union-attr]
     assert not node.do(put(b"a/x"), by_password).code
     node.change(set_password=wire.SetPassword(name="bob"))
     assert node.do(put(b"a/x"), by_password).code == wire.UNAUTHENTICATED
-    assert not node.do(put(b"a/x"), BOB).code, "a certificate goes on"
+    assert not node.do(put(b"a/x"), BOB).code, "certificate logins stay valid"
 
 
-def test_rights_do_not_count_without_tls() -> None:
+def test_enabling_auth_without_tls_is_rejected() -> None:
     machine = alone()
     (request,) = machine.request()
     enable = wire.Submission(set_auth=wire.SetAuth(enabled=True))
@@ -188,7 +186,7 @@ def raised() -> wire.Submission:
     return wire.Submission(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
 
 
-def test_rights_do_not_count_while_a_node_would_not_hear_of_them() -> None:
+def test_enabling_auth_with_unreachable_node_is_rejected() -> None:
     cluster = Trio(GUARDED)
     leader, _, away = cluster.machines
     cluster.elect(leader)
@@ -229,14 +227,14 @@ def watch(node: Guarded, number: int, key: bytes, range_end: bytes, who: Identit
     node.ended = [end for watched in effects.watched for end in watched.ended]  # type: ignore[attr-defined]
 
 
-def test_a_watch_takes_the_right_to_all_that_it_sees(node: Guarded) -> None:
+def test_watch_requires_read_permission_for_whole_range(node: Guarded) -> None:
     watch(node, 1, b"a/x", b"\x00", BOB)
     assert [(number, error.code) for number, error in node.ended] == [(1, wire.PERMISSION_DENIED)]  # type: ignore[attr-defined]
     watch(node, 2, b"a/", b"a0", BOB)
     assert not node.ended  # type: ignore[attr-defined]
 
 
-def test_a_watch_ends_when_its_right_is_taken_away(node: Guarded) -> None:
+def test_watch_ends_when_permission_is_revoked(node: Guarded) -> None:
     watch(node, 1, b"a/", b"a0", BOB)
     ended: list[tuple[int, wire.Error]] = []
     machine, turn_host = node.machine, node.machine.turn_host
@@ -253,7 +251,7 @@ def test_a_watch_ends_when_its_right_is_taken_away(node: Guarded) -> None:
     assert [(number, error.code) for number, error in ended] == [(1, wire.PERMISSION_DENIED)]
 
 
-# --- Sessions, leases and request ids belong to somebody ---
+# --- Ownership of sessions, leases and request IDs ---
 
 
 def open_session(node: Guarded, who: Identity) -> int:
@@ -261,7 +259,7 @@ def open_session(node: Guarded, who: Identity) -> int:
     return opened.session_open.session
 
 
-def test_a_session_answers_its_owner_alone(node: Guarded) -> None:
+def test_session_is_usable_by_owner_only(node: Guarded) -> None:
     session = open_session(node, ANN)
     command = put(b"a/x")
     command.put.previous = True
@@ -270,11 +268,13 @@ def test_a_session_answers_its_owner_alone(node: Guarded) -> None:
     assert node.do(command, BOB).code == wire.SESSION_EXPIRED
     closing = wire.Submission(session_close=wire.SessionClose(session=session))
     assert not node.do(closing, BOB).code
-    assert node.answer(command, ANN).HasField("put"), "nobody else has closed it"
+    assert node.answer(command, ANN).HasField("put"), (
+        "another user must not be able to close the session"
+    )
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_what_was_begun_before_rights_counted_is_the_first_user_s(restarted: bool) -> None:
+def test_state_created_before_auth_belongs_to_first_user(restarted: bool) -> None:
     harness = Harness()
     harness.level = USERS_LEVEL
     session = harness.open_session()
@@ -294,7 +294,7 @@ def test_what_was_begun_before_rights_counted_is_the_first_user_s(restarted: boo
             command.principal = user
         after = [harness.do(command) for command in commands]
         if user == ANN.number:
-            assert after == before, "what was sent again is answered again"
+            assert after == before, "a retry gets the same response"
         else:
             assert after[0].error.code == wire.SESSION_EXPIRED
             assert list(after[2].lease_keep_alive.ttl_ms) == [0]
@@ -302,14 +302,14 @@ def test_what_was_begun_before_rights_counted_is_the_first_user_s(restarted: boo
             harness.restart()
 
 
-def test_a_name_that_a_client_gives_itself_counts_for_nothing(node: Guarded) -> None:
+def test_client_supplied_principal_is_ignored(node: Guarded) -> None:
     session = open_session(node, ANN)
     command = put(b"a/x")
     command.session, command.sequence, command.principal = session, 1, ANN.number
     assert node.do(command, BOB).code == wire.SESSION_EXPIRED
 
 
-def test_a_lease_obeys_its_owner(node: Guarded) -> None:
+def test_lease_is_usable_by_owner_only(node: Guarded) -> None:
     lease = node.answer(
         wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), ANN
     ).lease_grant.lease
@@ -324,7 +324,7 @@ def test_a_lease_obeys_its_owner(node: Guarded) -> None:
     assert not node.do(revoke, ANN).code
 
 
-def test_a_lease_does_not_outlast_the_right_to_its_keys(node: Guarded) -> None:
+def test_lease_is_not_renewed_without_permission_for_its_keys(node: Guarded) -> None:
     leases = [
         node.answer(
             wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), BOB
@@ -340,41 +340,45 @@ def test_a_lease_does_not_outlast_the_right_to_its_keys(node: Guarded) -> None:
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0, 60_000]
 
 
-def test_who_may_write_nothing_begins_no_lease(node: Guarded) -> None:
+def test_lease_grant_requires_some_write_permission(node: Guarded) -> None:
     assert node.do(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000)), CAT).code
 
 
-def test_who_may_write_everything_ends_the_lease_of_somebody_else(node: Guarded) -> None:
+def test_user_with_full_write_access_can_revoke_any_lease(node: Guarded) -> None:
     granted = node.answer(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)), BOB)
     lease = granted.lease_grant.lease
     revoke = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=lease))
     assert not node.do(revoke, ANN).code
 
 
-def test_a_request_id_is_known_after_rights_have_ceased_to_count(node: Guarded) -> None:
+def test_request_id_is_deduplicated_after_auth_is_disabled(node: Guarded) -> None:
     command = put(b"a/x")
     command.request.id, command.request.digest = b"once", b"d" * 16
     first = node.answer(command, BOB).put.revision
     assert not node.change(set_auth=wire.SetAuth(enabled=False)).code
     assert node.answer(command, None).put.revision == first
     command.request.digest = b"e" * 16
-    assert node.answer(command, None).put.revision == first + 1, "of somebody else"
+    assert node.answer(command, None).put.revision == first + 1, (
+        "a different digest is a different request"
+    )
 
 
-def test_a_request_id_is_known_to_its_user(node: Guarded) -> None:
+def test_request_ids_are_scoped_per_user(node: Guarded) -> None:
     command = put(b"a/x")
     command.request.id, command.request.digest = b"once", b"d" * 16
     first = node.answer(command, ANN).put.revision
     assert node.answer(command, ANN).put.revision == first
     assert node.answer(command, BOB).put.revision > first
     command.request.id += encoded_owner(ANN.number)
-    assert node.answer(command, BOB).put.revision > first + 1, "no id leads to another user's"
+    assert node.answer(command, BOB).put.revision > first + 1, (
+        "IDs of different users must not collide"
+    )
 
 
-# --- Without the leader of the catalog ---
+# --- Without a catalog leader ---
 
 
-def test_a_node_that_hears_nothing_refuses_rather_than_trusts(node: Guarded) -> None:
+def test_node_with_stale_catalog_rejects_requests(node: Guarded) -> None:
     access, machine = node.machine.manager.access, node.machine
     later = machine.now + BLIND_MS
     catalog = machine.manager.replicas.pop(CATALOG_GROUP)
@@ -385,11 +389,11 @@ def test_a_node_that_hears_nothing_refuses_rather_than_trusts(node: Guarded) -> 
     refusal = access.refuse(ANN, "members")
     assert refusal is not None
     assert refusal.code == wire.UNAVAILABLE
-    assert access.refuse(ANN, "status") is None, "somebody has to see what is wrong"
+    assert access.refuse(ANN, "status") is None, "status must stay available for diagnosis"
     assert access.refuse(BOB, "status") is not None
 
 
-def test_a_node_that_has_lost_its_copy_of_the_catalog_lets_nobody_in(node: Guarded) -> None:
+def test_node_with_lost_catalog_state_rejects_all_users(node: Guarded) -> None:
     node.machine.manager.replicas[CATALOG_GROUP].consensus.lose_state()
     for who in (None, CAT, ANN):
         assert node.do(put(b"a/x"), who).code == wire.UNAVAILABLE

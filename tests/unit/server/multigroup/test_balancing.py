@@ -1,4 +1,4 @@
-"""Partitions and their leaders spread over hosts as these come, go, drain and die."""
+"""Rebalancing of partitions and leaders when nodes join, leave, drain or fail."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -45,7 +45,7 @@ QUICK = replace(CONFIG, preferred_leader_wait_ms=200, node_absence_ms_max=3000)
 
 
 class Spread(Trio):
-    """Four nodes that share four partitions, or more."""
+    """Four nodes that share the partitions, by default four."""
 
     def __init__(self, partitions: int = PARTITIONS, replicas: int = REPLICAS) -> None:
         super().__init__(QUICK, 4, partitions=partitions, replicas=replicas)
@@ -59,7 +59,7 @@ class Spread(Trio):
         return led[0] if len(led) == 1 else None
 
     def catalog(self) -> wire.MembersResult:
-        """What the leader of the catalog has applied."""
+        """Return the members as applied by the catalog leader."""
         leader = self.leader(CATALOG_GROUP)
         assert leader is not None
         assert leader.manager.directory.catalog is not None
@@ -67,8 +67,8 @@ class Spread(Trio):
         assert isinstance(answer, wire.Result)
         return answer.members
 
-    def tell(self, submission: wire.Submission) -> None:
-        """An operator's command to the catalog, which takes it."""
+    def submit(self, submission: wire.Submission) -> None:
+        """Submit a catalog command and assert that it succeeds."""
         leader = self.leader(CATALOG_GROUP)
         assert leader is not None
         (request,) = leader.request()
@@ -77,7 +77,7 @@ class Spread(Trio):
         assert leader.answers[request].HasField("done"), leader.answers[request]
 
     def holders(self) -> dict[GroupId, set[NodeId | None]]:
-        """Who votes in each partition, as its leader has applied it."""
+        """Return the voters of each stable partition, as applied by its leader."""
         found: dict[GroupId, set[NodeId | None]] = {}
         for group in self.partitions:
             leader = self.leader(group)
@@ -87,14 +87,14 @@ class Spread(Trio):
         return found
 
     def loads(self) -> dict[NodeId | None, int]:
-        """How many partitions each node holds; empty while any of them changes."""
+        """Return the partition count per node, or an empty dict during any change."""
         holders = self.holders()
         if len(holders) < len(self.partitions):
             return {}
         return dict(Counter(identity for voters in holders.values() for identity in voters))
 
     def is_led_as_preferred(self) -> bool:
-        """Whether each partition is led by the node of its first seat."""
+        """Return whether each partition is led by the node in its first seat."""
         return self.leader(CATALOG_GROUP) is not None and all(
             (leader := self.leader(placement.group)) is not None
             and leader.identity == placement.seats[0].identity
@@ -103,7 +103,7 @@ class Spread(Trio):
         )
 
     def until(self, reached: Callable[[], bool]) -> int:
-        """Ticks until it is so; how many that took."""
+        """Tick until `reached()` is true and return the number of ticks."""
         for ticks in range(PATIENCE_TICKS):
             if reached():
                 return ticks
@@ -111,14 +111,14 @@ class Spread(Trio):
         raise AssertionError((self.loads(), self.catalog()))
 
     def lose(self, machine: Machine) -> None:
-        """A node is cut off from the others."""
+        """Disconnect `machine` from the other nodes."""
         self.cut_off = {machine.identity}
         for other in self.up():
             other.turn(PeerDisconnected(machine.identity))
             machine.turn(PeerDisconnected(other.identity))
 
     def find(self, machine: Machine) -> None:
-        """It is back."""
+        """Reconnect `machine`."""
         self.cut_off = set()
         for other in self.up():
             if other is not machine:
@@ -133,7 +133,7 @@ def settled() -> Spread:
     return cluster
 
 
-def test_the_nodes_of_the_first_seats_come_to_lead_one_each_and_stay() -> None:
+def test_preferred_leaders_are_spread_evenly_and_stable() -> None:
     cluster = settled()
     leaders = [cluster.leader(group) for group in cluster.partitions]
     assert len({leader.identity for leader in leaders if leader is not None}) == PARTITIONS
@@ -147,7 +147,7 @@ def test_the_nodes_of_the_first_seats_come_to_lead_one_each_and_stay() -> None:
     ]
 
 
-def test_a_node_hands_over_one_group_after_the_other() -> None:
+def test_node_transfers_leadership_one_group_at_a_time() -> None:
     cluster = Spread(12)
     cluster.until(lambda: all(map(cluster.leader, cluster.partitions)))
     handed_over: dict[NodeId, list[int]] = {}
@@ -167,7 +167,7 @@ def test_a_node_hands_over_one_group_after_the_other() -> None:
 
 def test_a_node_that_joins_gets_its_share() -> None:
     cluster = settled()
-    cluster.tell(wire.Submission(add_member=wire.AddMember(name="n5", address="n5:7400")))
+    cluster.submit(wire.Submission(add_member=wire.AddMember(name="n5", address="n5:7400")))
     machine = cluster.add(55)
     leader = cluster.leader(CATALOG_GROUP)
     assert leader is not None
@@ -179,14 +179,14 @@ def test_a_node_that_joins_gets_its_share() -> None:
     assert sorted(cluster.loads().values()) == [2, 2, 2, 3, 3]
 
 
-def test_a_node_without_disk_space_gets_nothing_and_keeps_what_it_has() -> None:
+def test_full_node_gets_no_new_partitions_and_keeps_existing_ones() -> None:
     cluster = settled()
     fourth = cluster.named(44)
-    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4")))
     cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
     fourth.free_bytes = 0
     cluster.tick(50)
-    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
+    cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
     cluster.tick(200)
     assert cluster.loads() == {11: 4, 22: 4, 33: 4}
     fourth.free_bytes = PLENTY
@@ -196,17 +196,17 @@ def test_a_node_without_disk_space_gets_nothing_and_keeps_what_it_has() -> None:
     assert cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3}
 
 
-def test_a_member_that_drains_holds_nothing_and_stays() -> None:
+def test_drained_member_stays_without_partitions() -> None:
     cluster = settled()
-    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4")))
     cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
     fourth = cluster.named(44)
     cluster.until(lambda: set(fourth.manager.replicas) == {CATALOG_GROUP})
-    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
+    cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
     cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
 
 
-def test_a_preferred_leader_that_does_not_take_over_is_asked_less_and_less_often() -> None:
+def test_failed_transfer_to_preferred_leader_backs_off() -> None:
     cluster = settled()
     preferred = cluster.leader(1)
     assert preferred is not None
@@ -222,7 +222,7 @@ def test_a_preferred_leader_that_does_not_take_over_is_asked_less_and_less_often
 
     cluster.fate = without_the_lead
     cluster.tick(600)
-    # With every heartbeat as long as the hand-over lasts; then there is a pause.
+    # TimeoutNow is resent with every heartbeat during a transfer; a pause follows.
     heartbeat_ms = QUICK.heartbeat_ticks * QUICK.tick_ms
     pauses = [later - one for one, later in pairwise(asked) if later - one > heartbeat_ms]
     assert len(pauses) >= 4
@@ -231,8 +231,8 @@ def test_a_preferred_leader_that_does_not_take_over_is_asked_less_and_less_often
     cluster.until(cluster.is_led_as_preferred)
 
 
-def test_nobody_hands_over_by_an_old_copy_of_the_catalog() -> None:
-    """While the catalog is away, two nodes may disagree for long on who of them should lead."""
+def test_stale_catalog_does_not_trigger_leader_transfer() -> None:
+    """Without catalog updates, two nodes can disagree on the preferred leader for a long time."""
     cluster = settled()
     catalog = cluster.leader(CATALOG_GROUP)
     placement = next(
@@ -250,16 +250,16 @@ def test_nobody_hands_over_by_an_old_copy_of_the_catalog() -> None:
         one for one in sent if (one[1], one[2].group) != (successor.identity, CATALOG_GROUP)
     ]
     seats.sort(key=lambda seat: seat.identity != successor.identity)
-    cluster.tell(wire.Submission(place_group=wire.PlaceGroup(group=group, seats=seats)))
+    cluster.submit(wire.Submission(place_group=wire.PlaceGroup(group=group, seats=seats)))
     cluster.until(lambda: cluster.leader(group) is successor)
     for _ in range(10 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms):
         cluster.tick()
         assert cluster.leader(group) is successor
 
 
-def test_status_says_why_a_member_cannot_be_emptied() -> None:
+def test_status_reports_why_member_cannot_be_drained() -> None:
     cluster = settled()
-    cluster.tell(wire.Submission(drain_member=wire.DrainMember(name="n4")))
+    cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4")))
     cluster.lose(cluster.named(33))
     cluster.until(
         lambda: (
@@ -270,9 +270,9 @@ def test_status_says_why_a_member_cannot_be_emptied() -> None:
     )
 
 
-def test_a_member_that_is_removed_is_emptied_first_by_itself() -> None:
+def test_removed_member_is_drained_automatically() -> None:
     cluster = settled()
-    cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name="n1")))
+    cluster.submit(wire.Submission(remove_member=wire.RemoveMember(name="n1")))
     cluster.until(lambda: cluster.named(11).manager.was_removed)
     assert cluster.loads() == {22: 4, 33: 4, 44: 4}
 
@@ -285,12 +285,12 @@ def test_a_member_with_the_only_replica_of_a_partition_can_be_removed() -> None:
     catalog = leader.manager.replicas[CATALOG_GROUP].consensus
     cluster.until(lambda: catalog.with_state().issuperset(catalog.configuration.replicas()))
     name = leader.manager.directory.name_of(leader.identity)
-    cluster.tell(wire.Submission(remove_member=wire.RemoveMember(name=name)))
+    cluster.submit(wire.Submission(remove_member=wire.RemoveMember(name=name)))
     cluster.until(lambda: leader.manager.was_removed)
     assert sorted(cluster.loads().values()) == [1, 1, 2]
 
 
-def test_what_a_lost_node_held_moves_and_comes_back_with_it() -> None:
+def test_partitions_of_absent_node_move_away_and_back() -> None:
     cluster = settled()
     lost = cluster.named(44)
     cluster.lose(lost)
@@ -301,7 +301,7 @@ def test_what_a_lost_node_held_moves_and_comes_back_with_it() -> None:
     cluster.until(cluster.is_led_as_preferred)
 
 
-def test_a_node_says_what_it_was_started_with() -> None:
+def test_restarted_node_reports_zone_and_weight() -> None:
     cluster = settled()
     moved = cluster.named(22)
     moved.config = replace(QUICK, zone="rack 7", weight=2)
@@ -316,7 +316,7 @@ def test_a_node_says_what_it_was_started_with() -> None:
     )
 
 
-def test_who_leads_the_only_partition_leads_the_catalog_too() -> None:
+def test_leader_of_only_partition_also_leads_catalog() -> None:
     cluster = Trio(QUICK)
     first, second, _ = cluster.machines
     cluster.elect(first)
@@ -325,7 +325,7 @@ def test_who_leads_the_only_partition_leads_the_catalog_too() -> None:
     first.turn(TransferAsked(GROUP, second.identity))
     cluster.settle()
     assert second.is_leader(GROUP)
-    assert first.is_leader(CATALOG_GROUP), "it waits to see whether that lasts"
+    assert first.is_leader(CATALOG_GROUP), "the catalog waits until the new leader is stable"
     cluster.tick(2 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms)
     assert second.is_leader(GROUP)
     assert second.is_leader(CATALOG_GROUP)

@@ -1,4 +1,4 @@
-"""What a node holds in memory has an end, also when its disk or its engine cannot keep up."""
+"""Memory use stays bounded when the disk or the storage engine falls behind."""
 
 import dataclasses
 import itertools
@@ -24,13 +24,13 @@ SHORT = dataclasses.replace(CONFIG, log_bytes_max=2000, checkpoint_bytes=1 << 20
 
 
 def behind(machine: Machine) -> None:
-    """The engine of a node has fallen behind."""
+    """Report that the engine of `machine` has fallen behind."""
     machine.now += CONFIG.tick_ms
     machine.turn(Ticked(PLENTY, engine_is_behind=True))
 
 
 def fill(cluster: Trio, leader: Machine, count: int, slow: Machine) -> int:
-    """Puts of 100 bytes under the noses of a node that applies nothing; how many were answered."""
+    """Put `count` values while `slow` applies nothing; return the number of successes."""
     requests: list[int] = []
     for number in range(count):
         requests += leader.propose(put(b"%d" % number, b"v" * 100))
@@ -42,7 +42,7 @@ def fill(cluster: Trio, leader: Machine, count: int, slow: Machine) -> int:
     )
 
 
-def test_a_follower_whose_engine_is_behind_applies_nothing_and_costs_no_turns() -> None:
+def test_follower_with_slow_engine_stops_applying_without_spinning() -> None:
     cluster = trio()
     leader, slow, _ = cluster.machines
     applied = slow.replica.applied
@@ -54,7 +54,7 @@ def test_a_follower_whose_engine_is_behind_applies_nothing_and_costs_no_turns() 
     assert slow.value(b"2") == b"v" * 100
 
 
-def test_a_leader_whose_engine_is_behind_still_answers_what_it_admitted() -> None:
+def test_leader_with_slow_engine_completes_admitted_commands() -> None:
     machine = alone()
     behind(machine)
     (request,) = machine.propose(put(b"k"))
@@ -62,17 +62,19 @@ def test_a_leader_whose_engine_is_behind_still_answers_what_it_admitted() -> Non
     assert machine.answers[request].HasField("put")
 
 
-def test_a_follower_that_does_not_apply_takes_no_more_entries_at_some_point() -> None:
+def test_follower_that_does_not_apply_stops_accepting_entries() -> None:
     cluster = trio(SHORT)
     leader, slow, _ = cluster.machines
     assert fill(cluster, leader, 100, slow) == 100, "the others are a quorum"
     assert slow.replica.consensus.log_bytes < 3 * SHORT.log_bytes_max
-    assert leader.replica.consensus.log_bytes < 3 * SHORT.log_bytes_max, "it makes checkpoints"
+    assert leader.replica.consensus.log_bytes < 3 * SHORT.log_bytes_max, (
+        "the leader makes checkpoints"
+    )
     cluster.tick(20)
-    assert slow.value(b"99") == b"v" * 100, "and gets the rest when it has caught up"
+    assert slow.value(b"99") == b"v" * 100, "the follower catches up later"
 
 
-def test_a_follower_with_too_long_a_log_drops_entries_and_not_heartbeats() -> None:
+def test_follower_with_overlong_log_drops_entries() -> None:
     tiny = Config(segment_bytes=64 * 1024, log_bytes_max=1)
     cluster = trio(tiny)
     leader, follower, _ = cluster.machines
@@ -94,13 +96,13 @@ def test_a_follower_with_too_long_a_log_drops_entries_and_not_heartbeats() -> No
     assert not [answer for answer in answers if answer.matched_index > last]
 
 
-def test_a_leader_whose_log_cannot_be_cut_is_busy() -> None:
+def test_leader_that_cannot_compact_log_returns_busy() -> None:
     machine = alone(SHORT)
     refused = 0
     for number in range(60):
         (request,) = machine.propose(put(b"%d" % number, b"v" * 100))
         if machine.writes:
-            machine.sync()  # and never a flush: no checkpoint becomes durable
+            machine.sync()  # no flush, so no checkpoint becomes durable
         if machine.answers[request].HasField("error"):
             assert machine.error(request).code == BUSY
             refused += 1
@@ -112,7 +114,7 @@ def test_a_leader_whose_log_cannot_be_cut_is_busy() -> None:
     assert machine.answers[request].HasField("put")
 
 
-def test_the_groups_of_a_node_share_what_a_turn_may_do() -> None:
+def test_groups_share_apply_budget_of_turn() -> None:
     config = dataclasses.replace(CONFIG, apply_commands_max=2)
     machine = Machine(22, config)
     bootstrap = bootstrap_record([11, 22], config)
@@ -137,6 +139,6 @@ def test_the_groups_of_a_node_share_what_a_turn_may_do() -> None:
         applied.append([machine.manager.replicas[group].applied[0] for group in groups])
     steps = [sum(after) - sum(before) for before, after in itertools.pairwise(applied)]
     assert max(steps) <= 2
-    assert max(applied[4]) - min(applied[4]) <= 4, "nobody waits until another one is done"
+    assert max(applied[4]) - min(applied[4]) <= 4, "no group waits for another to finish"
     assert [machine.manager.replicas[group].applied[0] for group in groups] == [6, 6, 6]
     assert machine.manager.replicas[GROUP].applied[0] == 6

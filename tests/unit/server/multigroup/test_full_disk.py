@@ -1,4 +1,4 @@
-"""Disks that run full and get room again: what goes on, who leads, and that nobody has to help."""
+"""Full disks: which operations continue, leader transfer, and automatic recovery."""
 
 import dataclasses
 
@@ -29,7 +29,7 @@ RESERVED = dataclasses.replace(CONFIG, disk_reserve_bytes=1000)
 
 
 def writes(cluster: Trio, leader: Machine, key: bytes) -> bool:
-    """Whether a put goes through; if not, because there is no room."""
+    """Return whether a put succeeds; a failure must be DISK_FULL."""
     (request,) = leader.propose(put(key))
     cluster.tick(2)
     if leader.answers[request].HasField("put"):
@@ -40,7 +40,7 @@ def writes(cluster: Trio, leader: Machine, key: bytes) -> bool:
 
 
 def entries_to(cluster: Trio, target: Machine) -> list[AppendRequest]:
-    """Appends with entries that are on their way to a node."""
+    """Return the non-empty appends in flight to `target`."""
     return [
         envelope.message
         for machine in cluster.machines
@@ -52,7 +52,7 @@ def entries_to(cluster: Trio, target: Machine) -> list[AppendRequest]:
     ]
 
 
-def test_a_log_that_cannot_prepare_room_is_full_even_without_a_reserve() -> None:
+def test_disk_without_free_bytes_is_full_even_without_reserve() -> None:
     machine = alone(dataclasses.replace(CONFIG, disk_reserve_bytes=0))
     machine.free_bytes = 0
     machine.tick()
@@ -65,7 +65,7 @@ def test_a_log_that_cannot_prepare_room_is_full_even_without_a_reserve() -> None
     assert machine.answers[request].HasField("put")
 
 
-def test_a_replica_without_room_gets_no_entries_until_it_has_some() -> None:
+def test_full_replica_gets_no_entries_until_space_is_free() -> None:
     cluster = trio(RESERVED)
     leader, full, other = cluster.machines
     full.free_bytes = 0
@@ -84,7 +84,7 @@ def test_a_replica_without_room_gets_no_entries_until_it_has_some() -> None:
     assert full.value(b"19") == b"v"
 
 
-def test_one_full_and_one_dead_of_three_leave_reads_and_deletes() -> None:
+def test_one_full_and_one_dead_node_allow_reads_and_deletes() -> None:
     cluster = trio(RESERVED)
     leader, full, dead = cluster.machines
     assert writes(cluster, leader, b"k")
@@ -96,14 +96,14 @@ def test_one_full_and_one_dead_of_three_leave_reads_and_deletes() -> None:
     assert not writes(cluster, leader, b"more")
     (freed,) = leader.propose(delete(b"k"))
     cluster.tick(4)
-    assert leader.answers[freed].delete.deleted, "the full replica takes what frees space"
+    assert leader.answers[freed].delete.deleted, "the full replica accepts deletes"
     assert full.value(b"k") is None
     cluster.cut_off = set()
     cluster.tick(6)
-    assert writes(cluster, leader, b"more"), "with the third one back there is room"
+    assert writes(cluster, leader, b"more"), "with the third node back, a quorum has space"
 
 
-def test_a_put_that_waits_for_a_dead_replica_is_taken_by_the_full_one_in_the_end() -> None:
+def test_full_replica_eventually_accepts_put_pending_on_dead_one() -> None:
     cluster = trio(RESERVED)
     leader, full, dead = cluster.machines
     full.free_bytes = 0
@@ -113,10 +113,10 @@ def test_a_put_that_waits_for_a_dead_replica_is_taken_by_the_full_one_in_the_end
     cluster.tick(4)
     assert request not in leader.answers
     cluster.tick(RESERVED.election_ticks_max)
-    assert leader.answers[request].HasField("put"), "better some of the reserve than no answer"
+    assert leader.answers[request].HasField("put"), "the reserve is used to complete the put"
 
 
-def test_everybody_full_frees_space_and_recovers_alone() -> None:
+def test_all_disks_full_allows_deletes_and_recovers_automatically() -> None:
     cluster = trio(RESERVED)
     assert writes(cluster, cluster.machines[0], b"k")
     for machine in cluster.machines:
@@ -125,7 +125,7 @@ def test_everybody_full_frees_space_and_recovers_alone() -> None:
     (leader,) = (machine for machine in cluster.machines if machine.is_leader())
     term = leader.replica.consensus.term
     cluster.tick(100)
-    assert leader.replica.consensus.term == term, "nobody is better off than the leader"
+    assert leader.replica.consensus.term == term, "no other node has more space"
     assert not writes(cluster, leader, b"more")
     session = Submission(session_open=wire.SessionOpen())
     freeing = leader.propose(session, delete(b"k"), Submission(compact=Compact(revision=2)))
@@ -135,22 +135,22 @@ def test_everybody_full_frees_space_and_recovers_alone() -> None:
     for machine in cluster.machines:
         machine.free_bytes = 1999
     cluster.tick(4)
-    assert not writes(cluster, leader, b"more"), "not before there is twice the reserve"
+    assert not writes(cluster, leader, b"more"), "writes resume at twice the reserve"
     for machine in cluster.machines:
         machine.free_bytes = 2000
     cluster.tick(4)
     assert writes(cluster, leader, b"more")
 
 
-def test_what_is_deleted_on_a_full_disk_is_saved_within_a_second() -> None:
-    """Until a checkpoint holds the deletion, neither log nor state get any smaller."""
+def test_delete_on_full_disk_is_checkpointed_within_a_second() -> None:
+    """Neither the log nor the state shrinks until a checkpoint includes the deletion."""
     machine = alone(dataclasses.replace(RESERVED, checkpoint_age_ms=10**9))
     machine.propose(put(b"k"))
     machine.settle()
     ticks = FULL_DISK_MS // RESERVED.tick_ms
     machine.tick(2 * ticks)
     assert machine.manager.replicas[GROUP].checkpoint_index == 0, (
-        "not yet, with a disk that has room"
+        "no early checkpoint while the disk has space"
     )
     machine.free_bytes = 999
     (request,) = machine.propose(delete(b"k"))
@@ -161,7 +161,7 @@ def test_what_is_deleted_on_a_full_disk_is_saved_within_a_second() -> None:
     assert machine.manager.replicas[GROUP].checkpoint_index >= applied
 
 
-def test_the_status_says_what_is_full_until_it_is_not() -> None:
+def test_disk_full_alarms_are_raised_and_cleared() -> None:
     cluster = trio(RESERVED)
     leader, *followers = cluster.machines
     assert alarms(leader.manager, joins=False) == []
@@ -180,7 +180,7 @@ def test_the_status_says_what_is_full_until_it_is_not() -> None:
 
 
 @pytest.mark.parametrize("roomy", [1, 2])
-def test_a_full_leader_hands_over_to_who_has_room(roomy: int) -> None:
+def test_full_leader_transfers_to_node_with_space(roomy: int) -> None:
     cluster = trio(RESERVED)
     for machine in cluster.machines:
         machine.free_bytes = PLENTY if machine is cluster.machines[roomy] else 0
@@ -199,7 +199,7 @@ def test_the_members_can_be_changed_on_a_full_disk() -> None:
     assert machine.answers[request].error.code != DISK_FULL
 
 
-def test_a_node_without_room_takes_no_snapshot_before_it_has_some() -> None:
+def test_full_node_accepts_no_snapshot_until_space_is_free() -> None:
     cluster = trio(dataclasses.replace(RESERVED, checkpoint_entries=5, log_tail_entries=0))
     leader, behind, _ = cluster.machines
     cluster.cut_off = {behind.identity}
@@ -218,7 +218,7 @@ def test_a_node_without_room_takes_no_snapshot_before_it_has_some() -> None:
     cluster.fate = count
     cluster.tick(40)
     assert behind.value(b"29") is None
-    assert chunks < 40, "it is not asked to take one all the time"
+    assert chunks < 40, "the snapshot must not be resent on every tick"
     behind.free_bytes = PLENTY
     cluster.tick(RESERVED.snapshot_timeout_ticks + 20)
     assert behind.value(b"29") == b"v"

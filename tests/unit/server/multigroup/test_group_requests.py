@@ -1,4 +1,4 @@
-"""What nodes ask of each other's groups; the test carries the messages."""
+"""Requests between groups on different nodes; the test delivers the messages."""
 
 from dataclasses import replace
 
@@ -25,7 +25,7 @@ PRIMARY, OTHER = 1, 2
 
 
 def two_leaders(log_inflight_bytes_max: int = CONFIG.log_inflight_bytes_max) -> Trio:
-    """Two partitions on three nodes; each is led by another one."""
+    """Return three nodes with two partitions that have different leaders."""
     config = Config(
         segment_bytes=CONFIG.segment_bytes, log_inflight_bytes_max=log_inflight_bytes_max
     )
@@ -46,8 +46,8 @@ def leader_of(cluster: Trio, group: GroupId) -> Machine:
     return leader
 
 
-def tell(cluster: Trio, group: GroupId, submission: wire.Submission) -> wire.Result:
-    """A client's command, and its answer."""
+def submit(cluster: Trio, group: GroupId, submission: wire.Submission) -> wire.Result:
+    """Submit a client command and return its result."""
     leader = leader_of(cluster, group)
     (request,) = leader.request()
     leader.turn(Proposed(CLIENT, group, (request,), encoded(submission)))
@@ -56,8 +56,8 @@ def tell(cluster: Trio, group: GroupId, submission: wire.Submission) -> wire.Res
 
 
 def transfer(cluster: Trio) -> wire.TransactionId:
-    """A transaction that is prepared in the other group."""
-    session = tell(cluster, OTHER, wire.Submission(session_open=wire.SessionOpen()))
+    """Prepare a transaction in the other group and return its ID."""
+    session = submit(cluster, OTHER, wire.Submission(session_open=wire.SessionOpen()))
     identity = wire.TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
     prepare = wire.Submission(
         session=session.session_open.session,
@@ -67,26 +67,26 @@ def transfer(cluster: Trio) -> wire.TransactionId:
             part=wire.TransactionPart(writes=[wire.Operation(put=wire.Put(key=b"b", value=b"2"))]),
         ),
     )
-    assert tell(cluster, OTHER, prepare).HasField("done")
+    assert submit(cluster, OTHER, prepare).HasField("done")
     return identity
 
 
 def commit(cluster: Trio, identity: wire.TransactionId) -> None:
     decide = wire.Decide(transaction=identity, commit=True, participants=[OTHER])
-    result = tell(cluster, PRIMARY, wire.Submission(decide=decide))
+    result = submit(cluster, PRIMARY, wire.Submission(decide=decide))
     assert result.decide.outcome == wire.COMMITTED
 
 
 def other_value(cluster: Trio) -> bytes | None:
-    """What the other group has under the key; None while nobody may read it."""
+    """Return the value in the other group, or None while the key is locked."""
     leader = leader_of(cluster, OTHER)
     result = leader.manager.replicas[OTHER].machine.read(wire.Query(get=wire.Get(key=b"b")))
     assert isinstance(result, wire.Result)
     return result.get.item.value if result.HasField("get") else None
 
 
-def test_whoever_has_decided_sees_to_the_others() -> None:
-    """A lock that nobody has met may wait a tick for company in the log, and so may the books."""
+def test_primary_finishes_participants_after_commit() -> None:
+    """An uncontended unlock may wait one tick to be batched, and so may the cleanup."""
     cluster = two_leaders()
     commit(cluster, transfer(cluster))
     cluster.tick()
@@ -98,7 +98,7 @@ def test_whoever_has_decided_sees_to_the_others() -> None:
 
 
 @pytest.mark.parametrize("lost", [GroupCall, GroupAnswer])
-def test_what_is_lost_is_asked_again(lost: type) -> None:
+def test_lost_call_or_response_is_retried(lost: type) -> None:
     cluster = two_leaders()
     identity = transfer(cluster)
 
@@ -118,8 +118,8 @@ def test_what_is_lost_is_asked_again(lost: type) -> None:
     )
 
 
-def test_a_leader_with_too_much_to_do_is_asked_again_at_the_next_tick() -> None:
-    """Somebody may be waiting for the lock."""
+def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
+    """A client may be waiting for the lock."""
     cluster = two_leaders()
     identity = transfer(cluster)
     nodes = {machine.identity: machine for machine in cluster.machines}
@@ -138,15 +138,15 @@ def test_a_leader_with_too_much_to_do_is_asked_again_at_the_next_tick() -> None:
 
     cluster.fate = refuse
     commit(cluster, identity)
-    assert refused == [cluster.machines[1].identity], "nobody else can do it"
+    assert refused == [cluster.machines[1].identity], "only the leader can handle the call"
     assert other_value(cluster) is None
     cluster.fate = lambda sent: sent
     cluster.tick(2)
     assert other_value(cluster) == b"2"
 
 
-def test_what_was_found_out_waits_for_room_in_the_log() -> None:
-    """Found out anew for as long as a log is full, it would fill the logs of the others."""
+def test_call_result_is_kept_until_log_has_capacity() -> None:
+    """Repeating the call while this log is full would fill the logs of the other groups."""
     cluster = two_leaders(log_inflight_bytes_max=1)
     identity = transfer(cluster)
     lost: tuple[GroupId, type] = (OTHER, GroupCall)
@@ -175,7 +175,7 @@ def test_what_was_found_out_waits_for_room_in_the_log() -> None:
     assert finishes == 1
 
 
-def test_a_new_leader_goes_on_with_what_was_decided() -> None:
+def test_new_leader_finishes_decided_transaction() -> None:
     cluster = two_leaders()
     identity = transfer(cluster)
     cluster.fate = lambda sent: [one for one in sent if not isinstance(one[2].message, GroupCall)]
@@ -188,14 +188,14 @@ def test_a_new_leader_goes_on_with_what_was_decided() -> None:
     assert other_value(cluster) == b"2"
 
 
-def test_locks_of_a_dead_client_go_when_its_time_is_over() -> None:
+def test_locks_of_dead_client_are_released_after_deadline() -> None:
     cluster = two_leaders()
     transfer(cluster)
     cluster.tick(CONFIG.transaction_patience_ms // CONFIG.tick_ms + RETRY_TICKS_MIN)
     assert other_value(cluster) is None
     log_time = leader_of(cluster, PRIMARY).manager.replicas[PRIMARY].log_time
     cluster.tick((5000 - log_time) // CONFIG.tick_ms + 2 * RETRY_TICKS_MIN)
-    tell(cluster, OTHER, put(b"b", b"free"))
+    submit(cluster, OTHER, put(b"b", b"free"))
     assert other_value(cluster) == b"free"
 
 
@@ -203,5 +203,5 @@ def test_no_client_may_finish_a_transaction() -> None:
     cluster = two_leaders()
     identity = transfer(cluster)
     finish = wire.Submission(finish=wire.Finish(transaction=identity, committed=True))
-    assert tell(cluster, OTHER, finish).error.code == wire.INVALID_REQUEST
+    assert submit(cluster, OTHER, finish).error.code == wire.INVALID_REQUEST
     assert other_value(cluster) is None

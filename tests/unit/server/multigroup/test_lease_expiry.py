@@ -1,4 +1,4 @@
-"""Leases on a node: its leader ends them in log time, after the keep-alives of the same turn."""
+"""The leader expires leases by log time, after the keep-alives of the same turn."""
 
 import dataclasses
 
@@ -33,13 +33,13 @@ def keep_alive(*leases: int) -> wire.Submission:
 
 
 def remaining(machine: Machine, lease: int) -> int:
-    """What a reader is told, milliseconds."""
+    """Return the remaining time in milliseconds that a lease query reports."""
     query = wire.LeaseQuery(lease=lease)
     (request,) = machine.ask(wire.Query(lease=query, consistency=wire.Query.STALE))
     return machine.answers[request].lease.lease.remaining_ms
 
 
-def test_a_group_without_writes_ends_its_leases() -> None:
+def test_idle_group_expires_leases() -> None:
     machine = alone()
     machine.propose(grant(5), leased(b"a", 5))
     machine.settle()
@@ -50,10 +50,10 @@ def test_a_group_without_writes_ends_its_leases() -> None:
     machine.tick()
     assert machine.value(b"a") is None
     machine.tick(TICKS)
-    assert machine.replica.applied[0] == before + 1, "what is over is proposed once"
+    assert machine.replica.applied[0] == before + 1, "an expiry is proposed once"
 
 
-def test_who_is_renewed_in_the_turn_that_finds_the_lease_due_lives() -> None:
+def test_lease_renewed_in_its_expiry_turn_survives() -> None:
     machine = alone()
     machine.propose(grant(5), grant(6))
     machine.settle()
@@ -68,7 +68,7 @@ def test_who_is_renewed_in_the_turn_that_finds_the_lease_due_lives() -> None:
     assert (remaining(machine, 5), remaining(machine, 6)) == (TTL_MS, 0)
 
 
-def test_a_lease_too_large_for_one_command_goes_in_steps() -> None:
+def test_large_lease_expires_in_steps() -> None:
     machine = alone(Config(segment_bytes=64 * 1024, range_keys_max=2))
     machine.propose(grant(5), *(leased(b"%d" % n, 5) for n in range(5)), put(b"free"))
     machine.settle()
@@ -79,7 +79,7 @@ def test_a_lease_too_large_for_one_command_goes_in_steps() -> None:
     assert machine.value(b"free") == b"v"
 
 
-def test_a_new_leader_goes_on_from_the_last_stamp() -> None:
+def test_new_leader_resumes_from_last_timestamp() -> None:
     cluster = trio()
     first, second, _ = cluster.machines
     first.propose(grant(5), leased(b"a", 5))
@@ -88,12 +88,12 @@ def test_a_new_leader_goes_on_from_the_last_stamp() -> None:
     first.propose(put(b"b"))
     cluster.settle()
     cluster.elect(second)
-    assert remaining(second, 5) <= 2 * CONFIG.tick_ms, "time that was stamped is not given back"
+    assert remaining(second, 5) <= 2 * CONFIG.tick_ms, "logged time must not be lost"
     cluster.tick(3)
     assert second.value(b"a") is None
 
 
-def test_a_snapshot_brings_leases_with_the_time_that_is_left() -> None:
+def test_snapshot_preserves_remaining_lease_time() -> None:
     config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
     cluster = trio(config)
     first, _, third = cluster.machines
@@ -106,12 +106,14 @@ def test_a_snapshot_brings_leases_with_the_time_that_is_left() -> None:
     cluster.tick(60)
     assert "snapshot installed" in {transition.name for transition in third.transitions}
     cluster.elect(third)
-    assert remaining(third, 5) == 10 * TTL_MS - (29 + 60) * CONFIG.tick_ms, "as its leader has said"
+    assert remaining(third, 5) == 10 * TTL_MS - (29 + 60) * CONFIG.tick_ms, (
+        "matches the log time of the previous leader"
+    )
     cluster.tick(10 * TICKS)
     assert first.value(b"a") is None
 
 
-def test_a_full_disk_costs_nobody_a_lease() -> None:
+def test_full_disk_allows_lease_renewal_and_expiry() -> None:
     machine = alone()
     machine.propose(grant(5), leased(b"a", 5))
     machine.settle()
@@ -122,4 +124,4 @@ def test_a_full_disk_costs_nobody_a_lease() -> None:
     assert list(machine.answers[renewed].lease_keep_alive.ttl_ms) == [TTL_MS]
     assert machine.error(refused).code == wire.DISK_FULL
     machine.tick(TICKS)
-    assert machine.value(b"a") is None, "and what is over ends all the same"
+    assert machine.value(b"a") is None, "leases still expire on a full disk"

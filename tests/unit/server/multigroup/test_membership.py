@@ -1,4 +1,4 @@
-"""Members come and go: what hosts make of the catalog, step by step, with the test as the shell."""
+"""Membership changes: how replica managers carry out the catalog's placements."""
 
 import dataclasses
 
@@ -41,8 +41,8 @@ def catalog_leader(cluster: Trio) -> Machine:
     )
 
 
-def tell(cluster: Trio, submission: wire.Submission) -> wire.Result:
-    """An operator's command to the catalog, and what it says."""
+def submit(cluster: Trio, submission: wire.Submission) -> wire.Result:
+    """Submit a catalog command and return its result."""
     machine = catalog_leader(cluster)
     (request,) = machine.request()
     machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(submission)))
@@ -65,7 +65,7 @@ def replace(name: str, new_name: str) -> wire.Submission:
 
 
 def arrive(cluster: Trio, identity: NodeId, name: str) -> Machine:
-    """A fresh machine says hello, is let in, and gets the bootstrap record."""
+    """Add a new machine, let it join, and give it the bootstrap record."""
     machine = cluster.add(identity)
     catalog_leader(cluster).turn(JoinRequested(identity, name, f"{name}:7400", 1))
     cluster.settle()
@@ -85,7 +85,7 @@ def voters(machine: Machine, group: int = GROUP) -> set[NodeId | None]:
 
 
 def tick_until(cluster: Trio, identities: set[int], leader: Machine) -> None:
-    """Ticks until these nodes vote in both groups, as ``leader`` has applied it."""
+    """Tick until `identities` are the voters of both groups, as applied by `leader`."""
     for _ in range(PATIENCE_TICKS):
         cluster.tick()
         known = [configuration(leader, group) for group in (0, GROUP)]
@@ -101,7 +101,7 @@ def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
     first = cluster.machines[0]
     first.propose(put(b"a", b"1"))
     cluster.settle()
-    assert tell(cluster, add("n4")).HasField("done")
+    assert submit(cluster, add("n4")).HasField("done")
     fourth = arrive(cluster, 44, "n4")
     tick_until(cluster, {11, 22, 33, 44}, first)
     assert fourth.manager.replicas[GROUP].replica == 4
@@ -112,7 +112,7 @@ def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
     assert sorted(names) == ["n1", "n2", "n3", "n4"]
 
 
-def test_nobody_gets_in_who_is_not_expected() -> None:
+def test_unexpected_node_cannot_join() -> None:
     cluster = trio()
     arrive(cluster, 44, "n4")
     cluster.tick(3)
@@ -123,20 +123,20 @@ def test_nobody_gets_in_who_is_not_expected() -> None:
 def test_a_learner_votes_only_when_it_is_promoted() -> None:
     cluster = trio()
     first = cluster.machines[0]
-    tell(cluster, add("n4", learner=True))
+    submit(cluster, add("n4", learner=True))
     fourth = arrive(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33}
     assert configuration(first).learners == (4,)
     assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
-    tell(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
+    submit(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
     tick_until(cluster, {11, 22, 33, 44}, first)
 
 
-def test_a_learner_that_does_not_answer_is_not_promoted_and_status_says_why() -> None:
+def test_unresponsive_learner_is_not_promoted_and_status_has_reason() -> None:
     cluster = trio()
     first = cluster.machines[0]
-    tell(cluster, add("n4"))
+    submit(cluster, add("n4"))
     arrive(cluster, 44, "n4")
     cluster.cut_off = {44}
     cluster.tick(3 * REPORT_TICKS)
@@ -147,15 +147,15 @@ def test_a_learner_that_does_not_answer_is_not_promoted_and_status_says_why() ->
     assert first.value(b"a") == b"v"
 
 
-def test_a_learner_that_had_caught_up_and_died_votes_only_when_it_is_back() -> None:
+def test_caught_up_learner_that_died_is_promoted_after_recovery() -> None:
     cluster = trio()
     first = cluster.machines[0]
-    tell(cluster, add("n4", learner=True))
+    submit(cluster, add("n4", learner=True))
     arrive(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     cluster.cut_off = {44}
     cluster.tick(2 * CONFIG.election_ticks_max)
-    tell(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
+    submit(cluster, wire.Submission(promote_member=wire.PromoteMember(name="n4")))
     cluster.tick(3 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33}
     assert first.replica.waiting_for == "n4 must catch up first"
@@ -163,10 +163,10 @@ def test_a_learner_that_had_caught_up_and_died_votes_only_when_it_is_back() -> N
     tick_until(cluster, {11, 22, 33, 44}, first)
 
 
-def test_a_member_that_is_removed_ends_its_replicas_and_never_comes_back() -> None:
+def test_removed_member_stays_removed_after_restart() -> None:
     cluster = trio()
     first, _, third = cluster.machines
-    assert tell(cluster, remove("n3")).HasField("done")
+    assert submit(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
     cluster.tick(PATIENCE_TICKS)
     assert third.manager.was_removed
@@ -180,13 +180,13 @@ def test_a_member_that_is_removed_ends_its_replicas_and_never_comes_back() -> No
     assert first.value(b"a") == b"v"
 
 
-def test_a_learner_that_is_removed_is_told_so() -> None:
+def test_removed_learner_is_notified() -> None:
     cluster = trio()
-    tell(cluster, add("n4", learner=True))
+    submit(cluster, add("n4", learner=True))
     fourth = arrive(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
-    tell(cluster, remove("n4"))
+    submit(cluster, remove("n4"))
     cluster.tick(PATIENCE_TICKS)
     assert fourth.manager.was_removed
 
@@ -196,7 +196,7 @@ def test_the_leader_itself_can_be_removed() -> None:
     first, second, third = cluster.machines
     first.propose(put(b"a", b"1"))
     cluster.settle()
-    tell(cluster, remove("n1"))
+    submit(cluster, remove("n1"))
     for _ in range(PATIENCE_TICKS):
         cluster.tick()
         if first.manager.was_removed:
@@ -209,13 +209,13 @@ def test_the_leader_itself_can_be_removed() -> None:
     assert (leader.value(b"a"), leader.value(b"b")) == (b"1", b"2")
 
 
-def test_no_member_is_removed_without_whom_there_is_no_quorum() -> None:
+def test_removal_that_would_lose_quorum_is_rejected() -> None:
     cluster = trio()
     first = cluster.machines[0]
     first.manager.peers.discard(33)
-    refusal = tell(cluster, remove("n2"))
+    refusal = submit(cluster, remove("n2"))
     assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(refusal)
-    assert tell(cluster, remove("n3")).HasField("done")
+    assert submit(cluster, remove("n3")).HasField("done")
 
 
 def test_a_dead_member_is_replaced_by_a_new_machine_of_the_same_name() -> None:
@@ -223,7 +223,7 @@ def test_a_dead_member_is_replaced_by_a_new_machine_of_the_same_name() -> None:
     first = cluster.machines[0]
     cluster.cut_off = {33}
     first.manager.peers.discard(33)
-    tell(cluster, replace("n3", "n3"))
+    submit(cluster, replace("n3", "n3"))
     arrive(cluster, 44, "n3")
     tick_until(cluster, {11, 22, 44}, first)
     cluster.tick(PATIENCE_TICKS)
@@ -235,7 +235,7 @@ def test_all_machines_are_replaced_one_by_one() -> None:
     cluster.machines[0].propose(put(b"a", b"1"))
     cluster.settle()
     for number, (old, new) in enumerate((("n1", 44), ("n2", 55), ("n3", 66)), 4):
-        tell(cluster, replace(old, f"n{number}"))
+        submit(cluster, replace(old, f"n{number}"))
         machine = arrive(cluster, new, f"n{number}")
         for _ in range(PATIENCE_TICKS):
             cluster.tick()
@@ -253,16 +253,16 @@ def test_all_machines_are_replaced_one_by_one() -> None:
 
 
 def name_replica(machine: Machine, replica: int) -> None:
-    """A leader speaks to a replica on this machine, and dies with the change that has named it."""
+    """Create `replica` on `machine` with a heartbeat from a leader whose change is then lost."""
     machine.turn(Received(11, (Envelope(GROUP, 1, replica, HeartbeatRequest(1, 0)),)))
     machine.settle()
     machine.sent = []
     assert machine.replica.replica == replica
 
 
-def test_a_node_that_knows_a_larger_id_gets_another_one_than_the_next_leader_named() -> None:
+def test_node_with_higher_replica_id_keeps_it_under_next_leader() -> None:
     cluster = trio()
-    tell(cluster, add("n4"))
+    submit(cluster, add("n4"))
     fourth = arrive(cluster, 44, "n4")
     name_replica(fourth, 6)
     tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
@@ -270,7 +270,7 @@ def test_a_node_that_knows_a_larger_id_gets_another_one_than_the_next_leader_nam
     assert fourth.replica.consensus.role is Role.FOLLOWER
 
 
-def test_a_leader_that_was_removed_and_has_come_back_without_knowing_it_leads_no_more() -> None:
+def test_leader_readded_with_new_replica_id_stops_leading() -> None:
     leader = trio().machines[0]
     old = leader.replica
     leader.turn(Received(22, (Envelope(GROUP, 2, 4, HeartbeatRequest(9, 0)),)))
@@ -278,7 +278,7 @@ def test_a_leader_that_was_removed_and_has_come_back_without_knowing_it_leads_no
     assert not old.is_leader
 
 
-def test_a_replica_that_no_leader_knows_ends() -> None:
+def test_replica_unknown_to_any_leader_is_retired() -> None:
     config = dataclasses.replace(CONFIG, election_ticks_min=9, election_ticks_max=12)
     cluster = Trio(config, 4, partitions=2, replicas=3)
     outside = next(machine for machine in cluster.machines if GROUP not in machine.manager.replicas)
@@ -290,9 +290,9 @@ def test_a_replica_that_no_leader_knows_ends() -> None:
     assert GROUP not in outside.manager.replicas
 
 
-def test_a_newcomer_whose_cluster_loses_its_quorum_does_not_take_itself_for_removed() -> None:
+def test_new_node_does_not_assume_removal_after_quorum_loss() -> None:
     cluster = trio()
-    tell(cluster, add("n4"))
+    submit(cluster, add("n4"))
     fourth = cluster.add(44)
     fourth.turn(Bootstrapped(bootstrap_record([11, 22, 33])))
     catalog_leader(cluster).turn(JoinRequested(44, "n4", "n4:7400", 1))
@@ -305,8 +305,8 @@ def test_a_newcomer_whose_cluster_loses_its_quorum_does_not_take_itself_for_remo
     tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
 
 
-def test_nobody_leaves_whose_state_another_voter_waits_for() -> None:
-    """It would be lost with the last one that has it, though a quorum of the voters is there."""
+def test_removing_voter_whose_state_is_needed_is_rejected() -> None:
+    """The state could be lost with its last holder, even though a quorum of voters is up."""
     cluster = trio()
     first, second, third = cluster.machines
     cluster.cut_off = {33}
@@ -316,10 +316,10 @@ def test_nobody_leaves_whose_state_another_voter_waits_for() -> None:
         one for one in sent if not isinstance(one[2].message, SnapshotWanted | SnapshotChunk)
     ]
     cluster.tick(2)
-    refusal = tell(cluster, remove("n2"))
+    refusal = submit(cluster, remove("n2"))
     assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(refusal)
     second.manager.peers.clear()
-    assert tell(cluster, remove("n3")).HasField("done")
+    assert submit(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
 
 
@@ -327,24 +327,24 @@ def test_two_voters_change_in_one_joint_step() -> None:
     cluster = trio()
     first = cluster.machines[0]
     for name, identity in (("n4", 44), ("n5", 55)):
-        tell(cluster, add(name))
+        submit(cluster, add(name))
         arrive(cluster, identity, name)
     tick_until(cluster, {11, 22, 33, 44, 55}, first)
-    tell(cluster, remove("n2"))
-    tell(cluster, remove("n3"))
+    submit(cluster, remove("n2"))
+    submit(cluster, remove("n3"))
     tick_until(cluster, {11, 44, 55}, first)
 
 
-def test_a_node_that_is_dead_and_still_connected_counts_for_nothing() -> None:
-    """Its machine lost power: nobody has closed its connections."""
+def test_dead_node_with_open_connection_counts_as_disconnected() -> None:
+    """After a power failure, the connections of a node are not closed."""
     cluster = trio()
     first = cluster.machines[0]
     cluster.cut_off = {33}
     assert 33 in first.manager.peers
     cluster.tick(first.manager.config.election_ticks_max + 1)
-    refused = tell(cluster, remove("n2"))
+    refused = submit(cluster, remove("n2"))
     assert "group 0 would have no quorum, n3 not connected" in refused.error.message
-    tell(cluster, add("n4"))
+    submit(cluster, add("n4"))
     arrive(cluster, 44, "n4")
     cluster.tick(6 * REPORT_TICKS)
-    assert voters(first) == {11, 22, 33, 44}, "three of four answer"
+    assert voters(first) == {11, 22, 33, 44}, "three of four nodes respond"

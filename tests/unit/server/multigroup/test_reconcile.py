@@ -1,4 +1,4 @@
-"""From the members that a group has to those that it shall have: one safe step after the other."""
+"""Safe steps from the current configuration of a group to its target placement."""
 
 import random
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ def everybody(configuration: Configuration) -> set[int]:
 def steps(
     configuration: Configuration, wanted: Placement, *, caught_up: bool = True
 ) -> Iterator[Configuration]:
-    """All configurations on the way, when everybody is connected."""
+    """Yield each intermediate configuration, with all nodes connected."""
     for _ in range(20):
         learners = set(configuration.learners) if caught_up else set()
         step = next_step(configuration, wanted, learners, everybody(configuration))
@@ -41,11 +41,11 @@ def identities(configuration: Configuration) -> list[int | None]:
     return [configuration.identity_of(voter) for voter in configuration.voters]
 
 
-def test_nothing_is_to_do_when_the_members_are_those_wanted() -> None:
+def test_matching_placement_needs_no_step() -> None:
     assert list(steps(THREE, placement(11, 22, 33, version=0))) == []
 
 
-def test_a_newcomer_is_a_learner_then_a_voter_by_way_of_a_joint_configuration() -> None:
+def test_new_node_becomes_learner_then_voter_via_joint_configuration() -> None:
     learner, joint, final = steps(THREE, placement(11, 22, 33, 44))
     assert (learner.voters, learner.learners) == ((1, 2, 3), (4,))
     assert (joint.voters, joint.outgoing, joint.learners) == ((1, 2, 3, 4), (1, 2, 3), ())
@@ -60,30 +60,30 @@ def test_a_learner_that_lags_is_not_promoted() -> None:
     assert step.waiting == "n4 must catch up first"
 
 
-def test_who_leaves_leaves_by_way_of_a_joint_configuration() -> None:
+def test_voter_is_removed_via_joint_configuration() -> None:
     joint, final = steps(THREE, placement(11, 22))
     assert (joint.voters, joint.outgoing) == ((1, 2), (1, 2, 3))
-    assert everybody(joint) == {1, 2, 3}, "who leaves hears of it as long as it counts"
+    assert everybody(joint) == {1, 2, 3}, "a leaving voter stays a member while it counts"
     assert everybody(final) == {1, 2}
     assert final.has_lost(3)
 
 
-def test_no_step_leaves_a_quorum_that_is_not_there() -> None:
+def test_step_without_connected_quorum_waits() -> None:
     step = next_step(THREE, placement(11, 33), set(), {1, 2}, lambda identity: f"n{identity // 11}")
     assert step.configuration is None
     assert step.waiting == "no quorum would be left without n3"
     assert next_step(THREE, placement(11, 22), set(), {1, 2}).configuration is not None
 
 
-def test_the_write_quorum_outlasts_every_change_of_members() -> None:
+def test_write_quorum_is_preserved_across_membership_changes() -> None:
     five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     for wanted in (placement(11, 22, 33), placement(11, 22, 66, 77, 88, 99), placement(66)):
         for following in steps(five, wanted):
             assert following.write_quorum == 2
 
 
-def test_a_group_that_writes_but_could_elect_nobody_is_brought_out_of_there() -> None:
-    """Two of five are lost for good: the leader has a write quorum, an election takes four."""
+def test_group_without_election_quorum_can_replace_member() -> None:
+    """Two of five nodes are lost permanently: writes still succeed, but an election needs four."""
     five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     wanted = placement(11, 22, 33, 55)
     wanted.seats.append(Seat(identity=66, voter=True, replaces=44))
@@ -94,8 +94,8 @@ def test_a_group_that_writes_but_could_elect_nobody_is_brought_out_of_there() ->
     assert identities(joint) == [11, 22, 33, 55, 66]
 
 
-def test_a_change_that_would_end_all_elections_waits() -> None:
-    """All five are there, two of them would be replaced by nodes that went away again."""
+def test_change_that_would_prevent_elections_waits() -> None:
+    """All five voters are up; two would be replaced by nodes that have disconnected."""
     five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     learners = next_step(five, placement(11, 22, 33, 44, 55, 66, 77), set(), {1, 2, 3, 4, 5})
     assert learners.configuration is not None
@@ -108,7 +108,7 @@ def test_a_change_that_would_end_all_elections_waits() -> None:
     )
 
 
-def test_who_is_replaced_stays_until_the_newcomer_has_caught_up() -> None:
+def test_replaced_voter_stays_until_new_node_has_caught_up() -> None:
     wanted = placement(11, 22)
     wanted.seats.append(Seat(identity=44, voter=True, replaces=33))
     (learner,) = steps(THREE, wanted, caught_up=False)
@@ -118,8 +118,8 @@ def test_who_is_replaced_stays_until_the_newcomer_has_caught_up() -> None:
     assert identities(final) == [11, 22, 44]
 
 
-def test_nobody_goes_while_too_few_would_be_left() -> None:
-    """Not even if nobody replaces it, and of two the one that can be reached stays."""
+def test_voter_stays_while_too_few_would_remain() -> None:
+    """This also applies without a named replacement; a reachable voter is kept in preference."""
     wanted = placement(33, 44, 55)
     learners = next_step(THREE, wanted, set(), {1, 2, 3}, voters_min=3).configuration
     assert learners is not None
@@ -134,36 +134,36 @@ def test_nobody_goes_while_too_few_would_be_left() -> None:
     assert identities(whole) == [33, 44, 55]
 
 
-def test_a_newcomer_waits_as_long_as_the_one_it_replaces_has_a_seat() -> None:
-    """In the catalog, which a node keeps as long as it holds anything else."""
+def test_new_node_stays_learner_while_replaced_node_has_seat() -> None:
+    """This occurs in the catalog group, which a node leaves last."""
     wanted = placement(11, 22, 33)
     wanted.seats.append(Seat(identity=44, voter=True, replaces=33))
     *_, last = steps(THREE, wanted)
     assert (last.voters, last.learners) == ((1, 2, 3), (4,))
 
 
-def test_a_leader_with_an_old_catalog_undoes_nothing() -> None:
+def test_older_placement_is_ignored() -> None:
     *_, last = steps(THREE, placement(11, 22, version=9))
     assert next_step(last, placement(11, 22, 33, version=8), set(), {1, 2}).configuration is None
 
 
-def test_a_joint_configuration_is_left_whatever_the_catalog_says() -> None:
+def test_joint_configuration_is_left_regardless_of_placement() -> None:
     joint, _ = steps(THREE, placement(11, 22, version=9))
     step = next_step(joint, placement(11, 22, 33, version=2), set(), {1, 2})
     assert step.configuration is not None
     assert not step.configuration.is_joint
 
 
-def test_a_placement_that_changes_nothing_here_is_noted_all_the_same() -> None:
+def test_placement_without_changes_updates_version() -> None:
     (noted,) = steps(THREE, placement(11, 22, 33, version=7))
     assert (noted.voters, noted.version) == (THREE.voters, 7)
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_every_walk_ends_where_it_shall_and_two_neighbours_share_a_voter_of_each_quorum(
+def test_random_placements_converge_with_intersecting_quorums(
     seed: int,
 ) -> None:
-    """Random placements in a row: any quorum of a configuration meets any of the next one."""
+    """Every quorum of a configuration intersects every quorum of the next one."""
     generator = random.Random(seed)
     configuration = THREE
     ids = {member.replica for member in THREE.members}
@@ -175,7 +175,7 @@ def test_every_walk_ends_where_it_shall_and_two_neighbours_share_a_voter_of_each
         for following in steps(configuration, wanted):
             assert_quorums_meet(configuration, following)
             new = {member.replica for member in following.members} - everybody(configuration)
-            assert not new & ids, "an id is never used twice"
+            assert not new & ids, "a replica ID is never reused"
             ids |= new
             configuration = following
         assert sorted(identities(configuration), key=str) == sorted(voters, key=str)
@@ -183,7 +183,7 @@ def test_every_walk_ends_where_it_shall_and_two_neighbours_share_a_voter_of_each
 
 
 def assert_quorums_meet(one: Configuration, other: Configuration) -> None:
-    """Some half of one and some half of the other are so much alike that majorities overlap."""
+    """Assert that the majorities of some half of each configuration overlap."""
     halves = [set(half) for half in (one.voters, one.outgoing) if half]
     others = [set(half) for half in (other.voters, other.outgoing) if half]
     assert any(

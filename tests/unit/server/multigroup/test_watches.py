@@ -1,4 +1,4 @@
-"""Watches of one node: how they begin and end, who is told what, and what it costs."""
+"""Watches on one node: creation, event delivery, progress, termination and cost."""
 
 import dataclasses
 
@@ -42,10 +42,10 @@ def write(machine: WatchedMachine, *submissions: wire.Submission) -> None:
     machine.settle()
 
 
-# --- What is told ---
+# --- Event delivery ---
 
 
-def test_a_watch_is_told_what_happens_to_its_keys_and_nothing_else() -> None:
+def test_watch_receives_only_events_for_its_keys() -> None:
     machine = alone()
     machine.watch(1, b"a")
     machine.watch(2, b"a", b"b", previous=True)
@@ -58,7 +58,7 @@ def test_a_watch_is_told_what_happens_to_its_keys_and_nothing_else() -> None:
     assert old == [b"", b"", b"2"]
 
 
-def test_nothing_is_told_before_it_is_committed() -> None:
+def test_events_are_not_sent_before_commit() -> None:
     machine = alone()
     machine.watch(1, b"a")
     machine.propose(put(b"a"))
@@ -67,14 +67,14 @@ def test_nothing_is_told_before_it_is_committed() -> None:
     assert keys(machine.heard(1)) == [b"a"]
 
 
-def test_a_watch_of_the_future_waits_for_it() -> None:
+def test_watch_from_future_revision_waits() -> None:
     machine = alone()
     machine.watch(1, b"a", b"\x00", since=4)
     write(machine, put(b"a"), put(b"b"), put(b"c"), put(b"d"))
     assert keys(machine.heard(1)) == [b"c", b"d"]
 
 
-def test_what_a_turn_compacts_is_told_all_the_same() -> None:
+def test_events_compacted_in_same_turn_are_delivered() -> None:
     machine = alone()
     machine.watch(1, b"a", b"\x00", previous=True)
     write(machine, put(b"a", b"1"), put(b"a", b"2"), delete(b"a"), compact(4))
@@ -85,10 +85,10 @@ def test_what_a_turn_compacts_is_told_all_the_same() -> None:
     assert not machine.ended
 
 
-# --- How watches end ---
+# --- Termination ---
 
 
-def test_a_watch_of_what_was_compacted_is_told_where_history_begins() -> None:
+def test_watch_from_compacted_revision_reports_oldest_revision() -> None:
     machine = alone()
     write(machine, put(b"a"), put(b"a"), put(b"a"), compact(3))
     machine.watch(1, b"a", since=3)
@@ -98,7 +98,7 @@ def test_a_watch_of_what_was_compacted_is_told_where_history_begins() -> None:
     assert [revision for _, revision, _, _ in machine.heard(2)] == [4]
 
 
-def test_a_paused_watch_goes_on_unless_its_past_was_compacted() -> None:
+def test_paused_watch_resumes_unless_compacted() -> None:
     machine = alone()
     machine.watch(1, b"a", connection=1)
     machine.watch(1, b"a", connection=2)
@@ -114,7 +114,7 @@ def test_a_paused_watch_goes_on_unless_its_past_was_compacted() -> None:
     assert machine.ended[2, 1].code == wire.COMPACTED
 
 
-def test_a_watch_that_is_cancelled_or_whose_client_is_gone_is_told_nothing_more() -> None:
+def test_cancelled_or_disconnected_watch_gets_no_events() -> None:
     machine = alone()
     machine.watch(1, b"a")
     machine.watch(2, b"a")
@@ -137,9 +137,7 @@ def test_a_watch_that_is_cancelled_or_whose_client_is_gone_is_told_nothing_more(
         (WatchCreate(group=0, key=b"b"), wire.WRONG_GROUP),
     ],
 )
-def test_a_watch_that_cannot_be_is_refused_with_a_reason(
-    created: WatchCreate, code: wire.ErrorCode
-) -> None:
+def test_invalid_watch_is_rejected_with_reason(created: WatchCreate, code: wire.ErrorCode) -> None:
     machine = alone()
     created.watch = 5
     machine.turn(WatchesAsked(1, (created,)))
@@ -147,7 +145,7 @@ def test_a_watch_that_cannot_be_is_refused_with_a_reason(
     assert machine.ended[1, 5].message
 
 
-def test_watches_have_their_limits() -> None:
+def test_watch_limits_are_enforced() -> None:
     machine = alone(dataclasses.replace(CONFIG, client_watches_max=2, watches_max=3))
     for connection in (1, 2):
         for number in (1, 2, 3):
@@ -165,11 +163,11 @@ def test_watches_have_their_limits() -> None:
 # --- Progress ---
 
 
-def test_a_mark_says_how_far_all_watches_of_a_connection_are() -> None:
+def test_progress_covers_all_watches_of_connection() -> None:
     machine = alone()
     write(machine, put(b"x"), put(b"x"))
     machine.watch(1, b"a")
-    assert machine.marks == [(1, 3)], "a watch that has begun says where"
+    assert machine.marks == [(1, 3)], "a new watch reports its start revision"
     write(machine, put(b"x"))
     machine.turn(WatchesAsked(1, progress=(GROUP,)))
     assert machine.marks[1:] == [(1, 4)]
@@ -181,7 +179,7 @@ def test_a_mark_says_how_far_all_watches_of_a_connection_are() -> None:
     assert machine.marks[2:] == [(1, 5)]
 
 
-def test_who_is_behind_gets_its_mark_when_it_is_not() -> None:
+def test_lagging_watch_gets_progress_after_catching_up() -> None:
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"a")] * 20)
     machine.watch(1, b"a", since=2)
@@ -191,7 +189,7 @@ def test_who_is_behind_gets_its_mark_when_it_is_not() -> None:
     assert len(machine.heard(1)) == 20
 
 
-def test_who_asks_is_answered_however_far_it_is() -> None:
+def test_progress_request_is_answered_while_lagging() -> None:
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
@@ -203,8 +201,8 @@ def test_who_asks_is_answered_however_far_it_is() -> None:
     assert machine.marks[1:] == [(1, 21)]
 
 
-def test_who_begins_now_does_not_learn_from_others_that_are_behind_where_that_was() -> None:
-    """Else its client would go on elsewhere long before it has begun."""
+def test_progress_of_lagging_watch_excludes_newer_watch() -> None:
+    """Otherwise the client could resume the newer watch from a revision before its start."""
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
@@ -217,7 +215,7 @@ def test_who_begins_now_does_not_learn_from_others_that_are_behind_where_that_wa
     assert up_to_date.progress[GROUP] == (21, 2)
 
 
-def test_marks_come_by_themselves_from_time_to_time() -> None:
+def test_progress_is_sent_periodically() -> None:
     machine = alone(dataclasses.replace(CONFIG, watch_progress_interval_ms=1000))
     machine.watch(1, b"a")
     machine.marks.clear()
@@ -225,8 +223,8 @@ def test_marks_come_by_themselves_from_time_to_time() -> None:
     assert machine.marks == [(1, 1)] * 4
 
 
-def test_a_compaction_takes_no_quiet_watch_by_surprise() -> None:
-    """Its client knows before anybody can ask for it that it has had the last event."""
+def test_compaction_sends_progress_to_idle_watch() -> None:
+    """The client must learn that it has all events before it can need to resume."""
     machine = alone()
     machine.watch(1, b"a")
     write(machine, put(b"a"), put(b"x"))
@@ -235,10 +233,10 @@ def test_a_compaction_takes_no_quiet_watch_by_surprise() -> None:
     assert machine.marks == [(1, 3)]
 
 
-# --- Where the state comes from, and where it goes ---
+# --- Snapshots and loss of state ---
 
 
-def test_a_follower_that_gets_a_snapshot_goes_on_with_its_watches() -> None:
+def test_watches_continue_after_snapshot_install() -> None:
     config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
     cluster = Trio(config, make=WatchedMachine)
     leader, slow, _ = cluster.machines
@@ -258,7 +256,7 @@ def test_a_follower_that_gets_a_snapshot_goes_on_with_its_watches() -> None:
     assert slow.told[1, 1][-1].previous.value == b"28"
 
 
-def test_a_replica_that_has_lost_its_state_sends_its_watches_elsewhere() -> None:
+def test_replica_with_lost_state_ends_its_watches() -> None:
     machine = alone()
     machine.watch(1, b"k")
     machine.replica.lose_state(Outbox())
@@ -267,7 +265,7 @@ def test_a_replica_that_has_lost_its_state_sends_its_watches_elsewhere() -> None
     assert [error.code for error in machine.ended.values()] == [wire.TOO_STALE] * 2
 
 
-def test_a_replica_that_is_removed_sends_its_watches_elsewhere() -> None:
+def test_removed_replica_ends_its_watches() -> None:
     machine = alone()
     machine.watch(1, b"k")
     machine.manager._replicas.retire(machine.replica, Outbox())
@@ -275,7 +273,7 @@ def test_a_replica_that_is_removed_sends_its_watches_elsewhere() -> None:
     assert machine.ended[1, 1].code == wire.WRONG_GROUP
 
 
-def test_a_replica_that_is_cut_off_does_not_keep_its_watches_waiting() -> None:
+def test_isolated_replica_ends_its_watches() -> None:
     cluster = Trio(make=WatchedMachine)
     cluster.elect(cluster.machines[0])
     follower = cluster.machines[1]
@@ -289,10 +287,10 @@ def test_a_replica_that_is_cut_off_does_not_keep_its_watches_waiting() -> None:
     assert follower.ended[1, 1].code == wire.TOO_STALE
 
 
-# --- What it costs ---
+# --- Cost ---
 
 
-def test_who_is_up_to_date_reads_nothing() -> None:
+def test_up_to_date_watch_reads_no_rows() -> None:
     machine = alone()
     machine.watch(1, b"k")
     write(machine, put(b"k"))
@@ -301,8 +299,8 @@ def test_who_is_up_to_date_reads_nothing() -> None:
     assert machine.counting_engine.event_rows_read == 0
 
 
-def test_ten_thousand_watches_that_come_back_do_not_read_ten_thousand_times() -> None:
-    """From a thousand places: those who are behind take along whom they meet."""
+def test_resumed_watches_share_history_reads() -> None:
+    """The watches resume from 1,000 revisions and are merged as they catch up."""
     config = dataclasses.replace(CONFIG, entry_commands_max=10)
     machine = alone(config)
     for _ in range(100):
@@ -315,12 +313,12 @@ def test_ten_thousand_watches_that_come_back_do_not_read_ten_thousand_times() ->
     turns = machine.finish()
     assert machine.marks == [(1, 1001)]
     assert machine.counting_engine.event_rows_read < 2000, (
-        "each for itself would need half a million"
+        "separate reads would need half a million rows"
     )
     assert turns < 10
 
 
-def test_no_turn_tells_more_than_its_share_however_many_watch() -> None:
+def test_event_delivery_per_turn_is_bounded() -> None:
     machine = alone()
     created = [
         WatchCreate(watch=number, group=GROUP, key=b"a", range_end=b"\x00")
@@ -333,11 +331,11 @@ def test_no_turn_tells_more_than_its_share_however_many_watch() -> None:
         turns.append(machine.turn())
     most = max(sum(len(told) for one in turn.watched for _, told in one.events) for turn in turns)
     share = WATCHING_PER_TURN * CONFIG.apply_commands_max * EFFORT_BYTES
-    assert 0 < most < share + 2 * 2000 * 1100, "and at most one event more for each half"
+    assert 0 < most < share + 2 * 2000 * 1100, "at most one extra event per half"
     assert {len(told) for told in machine.told.values()} == {100}
 
 
-def test_groups_take_turns_in_telling_their_watches() -> None:
+def test_groups_share_watch_delivery_fairly() -> None:
     machine = WatchedMachine(11, dataclasses.replace(CONFIG, apply_commands_max=1))
     machine.turn(Bootstrapped(bootstrap_record([11], machine.config, partitions=2)))
     machine.settle()
@@ -358,7 +356,7 @@ def test_groups_take_turns_in_telling_their_watches() -> None:
     assert machine.finish() > 9
 
 
-def test_nobody_collects_events_when_nobody_watches() -> None:
+def test_events_are_not_collected_without_watches() -> None:
     machine = alone()
     kv = machine.replica.machine
     assert isinstance(kv, KvMachine)
@@ -370,7 +368,7 @@ def test_nobody_collects_events_when_nobody_watches() -> None:
     assert versions.recent is None
 
 
-def test_the_turn_that_commits_answers_the_client_and_tells_a_follower_that_is_watched() -> None:
+def test_commit_turn_answers_client_and_notifies_watched_follower() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     created = WatchCreate(watch=1, group=GROUP, key=b"k", from_revision=1)
@@ -383,5 +381,5 @@ def test_the_turn_that_commits_answers_the_client_and_tells_a_follower_that_is_w
     (accepted,) = [e for _, e in follower.sent if isinstance(e.message, AppendResponse)]
     leader.sent = []
     leader.turn(Received(follower.identity, (accepted,)))
-    assert leader.answers[request].HasField("put"), "telling others puts nothing off"
+    assert leader.answers[request].HasField("put"), "the notice must not delay the response"
     assert [e.target_replica for _, e in leader.sent if isinstance(e.message, Committed)] == [2]

@@ -1,4 +1,4 @@
-"""What waits for a write leaves when it is durable, in order, and never before."""
+"""Actions that wait for a write are released in order, and only once it is durable."""
 
 from kvorum_server.multigroup.writes import Writes
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
@@ -6,7 +6,7 @@ from kvorum_server.storage.record import ReplicaRetired
 
 
 def outbox(*, records: int, held: int) -> Outbox:
-    """A turn with some records and something held back, marked with ``held`` as its term."""
+    """Return an outbox with `records` records and a held message whose term is `held`."""
     made = Outbox()
     made.records = [ReplicaRetired(1, number + 1) for number in range(records)]
     made.held = [SendAfterSync(1, 1, held, (0, 0), [])] if held else []
@@ -25,13 +25,13 @@ def test_writes_are_numbered_and_confirmed_in_order() -> None:
     assert numbers == [1, 2, 3]
     writes.check_invariants()
     assert [done.held[0].term for done in writes.confirm(2)] == [1, 2]
-    assert writes, "the third is under way"
+    assert writes, "the third write is in flight"
     assert list(writes.confirm(2)) == []
     assert [done.number for done in writes.confirm(3)] == [3]
     assert not writes
 
 
-def test_what_writes_nothing_waits_with_the_newest_write() -> None:
+def test_turn_without_records_waits_for_newest_write() -> None:
     writes = Writes()
     writes.begin(outbox(records=1, held=1))
     writes.begin(outbox(records=1, held=2))

@@ -1,4 +1,4 @@
-"""A node that was told something else than its data directory says does not begin."""
+"""Startup checks: a node does not start if its options conflict with its data directory."""
 
 import dataclasses
 import re
@@ -40,14 +40,14 @@ def told(**options: str | int) -> Config:
         (told(write_quorum=4, consensus="paxos", replicas=5), THREE, "more than the 3 replicas"),
     ],
 )
-def test_a_node_without_a_cluster_must_know_how_it_gets_one(
+def test_first_start_with_invalid_cluster_options_is_rejected(
     config: Config, cluster: InitialCluster | None, reason: str
 ) -> None:
     with pytest.raises(ConfigError, match=reason):
         check_first_start(config, cluster)
 
 
-def test_nothing_is_wrong_with_a_write_quorum_that_can_be() -> None:
+def test_valid_write_quorum_is_accepted() -> None:
     for config in (CONFIG, told(consensus="paxos"), told(consensus="paxos", write_quorum=2)):
         check_first_start(config, THREE)
 
@@ -67,18 +67,23 @@ def test_nothing_is_wrong_with_a_write_quorum_that_can_be() -> None:
             "n1",
             "consensus is raft, but the cluster of data has paxos, which cannot be changed; leave",
         ),
-        (told(write_quorum=2), None, "n1", "write_quorum is 2, but the cluster of data has 3, which"),
+        (
+            told(write_quorum=2),
+            None,
+            "n1",
+            "write_quorum is 2, but the cluster of data has 3, which",
+        ),
         (CONFIG, THREE, "n2", "name is 'n1', but data is the data directory of 'n2'"),
     ],
 )
-def test_what_contradicts_the_certificate_is_refused(
+def test_options_conflicting_with_bootstrap_record_are_rejected(
     config: Config, cluster: InitialCluster | None, own_name: str, reason: str
 ) -> None:
     with pytest.raises(ConfigError, match=re.escape(reason)):
         check_restart(config, cluster, BORN, own_name)
 
 
-def test_what_is_repeated_or_left_out_is_no_contradiction() -> None:
+def test_restart_with_same_or_omitted_options_is_accepted() -> None:
     for config in (CONFIG, told(consensus="paxos"), told(write_quorum=3)):
         for own_name in ("n1", ""):
             check_restart(config, THREE, BORN, own_name)
@@ -94,7 +99,7 @@ def test_what_is_repeated_or_left_out_is_no_contradiction() -> None:
         ("10.0.0.2:7400", "db1:7400", False),
     ],
 )
-def test_who_listens_on_another_host_than_clients_are_sent_to_is_told_so(
+def test_listen_host_different_from_advertised_host_warns(
     listen: str, address: str, is_odd: bool
 ) -> None:
     doubt = address_warning(told(listen=listen), address)

@@ -1,4 +1,4 @@
-"""When a node is ready, and what it says when it is not."""
+"""Readiness checks and their failure reasons."""
 
 from kvorum_server.http.probes import Check, report
 from kvorum_server.node.health import FAILOVERS, Health
@@ -12,21 +12,21 @@ def failing(health: Health) -> list[str]:
     return [check.name for check in health.checks() if check.failure]
 
 
-def test_a_node_is_ready_once_it_has_a_leader_and_through_a_change_of_leaders() -> None:
+def test_node_with_leader_stays_ready_during_failover() -> None:
     cluster = trio()
     second = cluster.machines[1]
     health = Health(second.manager, lambda: False)
-    assert failing(health) == ["leader"], "nobody has looked yet"
+    assert failing(health) == ["leader"], "no check has run yet"
     assert health.look(100.0)
     for replica in second.manager.replicas.values():
-        replica.consensus.leader = 1  # as one without a vote, which never campaigns
+        replica.consensus.leader = 1  # like a learner, which never campaigns
         replica.consensus.elapsed = CONFIG.election_ticks_max + 1
     assert health.look(100.0 + ELECTION_SECONDS)
     assert not health.look(101.0 + GRACE_SECONDS)
     assert failing(health) == ["leader"]
 
 
-def test_a_full_disk_a_lost_state_and_a_stop_are_told() -> None:
+def test_full_disk_lost_state_and_shutdown_fail_readiness() -> None:
     cluster = trio()
     machine = cluster.machines[1]
     health = Health(machine.manager, lambda: False)
@@ -41,7 +41,7 @@ def test_a_full_disk_a_lost_state_and_a_stop_are_told() -> None:
     assert failing(health) == ["state", "running"]
 
 
-def test_a_newcomer_waits_for_its_state() -> None:
+def test_new_replica_without_state_is_not_ready() -> None:
     machine = trio().machines[1]
     health = Health(machine.manager, lambda: False)
     assert health.look(0.0)
@@ -50,13 +50,13 @@ def test_a_newcomer_waits_for_its_state() -> None:
     assert (state.name, state.failure) == ("state", f"group {GROUP} waits for its state")
 
 
-def test_a_node_without_a_cluster_says_what_it_waits_for() -> None:
+def test_node_without_cluster_reports_reason() -> None:
     manager = Machine(1).manager
     assert "other initial nodes" in Health(manager, lambda: False).checks()[0].failure
     assert "let in" in Health(manager, lambda: True).checks()[0].failure
 
 
-def test_programs_get_a_status_and_people_a_reason() -> None:
+def test_report_has_status_code_and_reason() -> None:
     checks = [Check("member"), Check("disk", "is full")]
     assert report("readyz", checks, verbose=False) == (503, "[-] disk: is full\nreadyz failed\n")
     assert report("readyz", checks[:1], verbose=False) == (200, "ok\n")

@@ -1,4 +1,4 @@
-"""When an operator hears that groups are without a leader."""
+"""Log warnings about groups without a leader."""
 
 from kvorum_server.node.leaderless import PATIENCE_TIMEOUTS, REPEAT_SECONDS, LeaderlessGroups
 from kvorum_server.types import CATALOG_GROUP, GroupId
@@ -9,7 +9,7 @@ PATIENCE_SECONDS = PATIENCE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_m
 
 
 class Log:
-    """Notes what an operator would read."""
+    """A logger that records its lines."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -21,7 +21,7 @@ class Log:
 
 
 class Watched:
-    """A follower with two groups, looked at often."""
+    """A follower with two groups that is polled frequently."""
 
     def __init__(self) -> None:
         self.machine = trio().machines[1]
@@ -31,11 +31,11 @@ class Watched:
         self._leaderless = LeaderlessGroups(self.machine.manager, peers, self.log)
 
     def led(self, group: GroupId, *, by: int | None) -> None:
-        """Who leads, as far as the node knows."""
+        """Set the leader of `group` as known to this node."""
         self.machine.manager.replicas[group].consensus.leader = by
 
     def pass_time(self, seconds: float) -> list[str]:
-        """What is said meanwhile."""
+        """Advance the clock and return the lines logged meanwhile."""
         self.log.lines = []
         end = self.now + seconds
         while self.now < end:
@@ -44,14 +44,14 @@ class Watched:
         return self.log.lines
 
 
-def test_a_change_of_leaders_is_no_news() -> None:
+def test_quick_leader_change_is_not_logged() -> None:
     watched = Watched()
     for leader in (None, 3, None, 1):
         watched.led(GROUP, by=leader)
         assert watched.pass_time(PATIENCE_SECONDS / 2) == []
 
 
-def test_groups_without_a_leader_are_told_once_a_minute_and_so_is_their_end() -> None:
+def test_leaderless_groups_are_logged_once_a_minute_and_on_recovery() -> None:
     watched = Watched()
     watched.led(GROUP, by=None)
     (warning,) = watched.pass_time(REPEAT_SECONDS / 2)
@@ -61,12 +61,12 @@ def test_groups_without_a_leader_are_told_once_a_minute_and_so_is_their_end() ->
     (warning,) = watched.pass_time(REPEAT_SECONDS)
     assert f"groups={CATALOG_GROUP}, {GROUP} " in warning
     watched.led(CATALOG_GROUP, by=1)
-    assert watched.pass_time(PATIENCE_SECONDS) == [], "one of two is not enough"
+    assert watched.pass_time(PATIENCE_SECONDS) == [], "one group still has no leader"
     watched.led(GROUP, by=1)
     assert watched.pass_time(PATIENCE_SECONDS) == ["all groups have a leader again"]
 
 
-def test_a_quorum_that_comes_and_goes_fills_no_log() -> None:
+def test_flapping_quorum_does_not_flood_log() -> None:
     watched = Watched()
     told = []
     end = watched.now + REPEAT_SECONDS / 2

@@ -1,4 +1,4 @@
-"""Limits beside each other: what a node starts with when it was told values that cannot work."""
+"""Adjustment of incompatible limits at startup."""
 
 import pytest
 from hypothesis import given
@@ -32,17 +32,17 @@ from kvorum_server.types import (
 NAMES = sorted({bound.option for bound in (*AT_MOST, *AT_LEAST)})
 HUGE = 1 << 62
 LATE = 2**63 - 1
-"""An index, a term and a stamp that take as many bytes as they can."""
+"""An index, term or timestamp with the longest encoding."""
 
 configs = st.fixed_dictionaries({}, optional={name: st.integers(1, 1 << 31) for name in NAMES})
 
 
-def test_the_defaults_work_together() -> None:
+def test_default_limits_need_no_adjustment() -> None:
     assert that_work(Config()) == (Config(), [])
 
 
 @given(configs)
-def test_what_was_changed_once_is_not_changed_again(told: dict[str, int]) -> None:
+def test_adjustment_is_idempotent(told: dict[str, int]) -> None:
     config, notes = that_work(Config(**told))  # type: ignore[arg-type]
     assert that_work(config) == (config, [])
     changed = {
@@ -51,7 +51,7 @@ def test_what_was_changed_once_is_not_changed_again(told: dict[str, int]) -> Non
     assert {note.partition(" is ")[0] for note in notes} == changed
 
 
-def test_each_change_is_told_with_its_reason() -> None:
+def test_each_adjustment_is_reported_with_reason() -> None:
     _, notes = that_work(Config(log_bytes_max=MIB, append_bytes_max=64 * MIB))
     assert notes == [
         "append_bytes_max is 64MiB, 15296KiB is used: more does not fit in a peer frame",
@@ -61,7 +61,7 @@ def test_each_change_is_told_with_its_reason() -> None:
 
 
 def frame_behind_others(message: Message) -> int:
-    """The size of the frame that has to take this message, when much has gathered before it."""
+    """Return the largest frame size when `message` follows an almost full frame."""
     before = Entry(1, 1, EntryKind.COMMANDS, 0, 1, bytes(FRAME_BYTES_MAX - 3 * KIB))
     envelopes = [
         Envelope(1, 1, 2, AppendRequest(1, 0, 0, (before,), 0)),
@@ -85,7 +85,7 @@ def test_the_largest_append_fits_into_a_frame(payload_bytes: int) -> None:
 
 
 def test_the_largest_chunks_fit_into_a_frame() -> None:
-    """Of the smallest rows that there are, or one that holds what an entry adds to a session."""
+    """Cover many minimal rows, and one session row of the maximum size."""
     config, _ = that_work(Config(snapshot_chunk_bytes=HUGE, session_bytes_max=HUGE))
     meta = SnapshotMeta(LATE, LATE, LATE, Configuration.initial((LATE, LATE - 1, LATE - 2)))
     key_bytes = 12
@@ -103,11 +103,11 @@ def test_the_largest_request_fits_into_a_frame() -> None:
     assert ClientFrame(proposals=[proposal]).ByteSize() + FRAME_BYTES_MAX <= MESSAGE_BYTES_MAX
 
 
-# --- Fields of a fixed size ---
+# --- Fixed-size fields ---
 
 
-def told_the_most(*names: str) -> Config:
-    """What a node goes by that was given the largest values that can be written."""
+def config_with_maximum(*names: str) -> Config:
+    """Return the effective configuration when the named options have their largest values."""
     suffixes = {"bytes": "GiB", "ms": "h"}
     flags = [f"{flag_of(name)}={'9' * 18}{suffixes.get(unit_of(name), '')}" for name in names]
     config, _ = that_work(load(flags, {}))
@@ -116,18 +116,18 @@ def told_the_most(*names: str) -> Config:
 
 @pytest.mark.parametrize("name", CLUSTER_SETTINGS)
 def test_every_setting_fits_into_the_bootstrap_record(name: str) -> None:
-    value = getattr(told_the_most(name), name)
+    value = getattr(config_with_maximum(name), name)
     assert Bootstrap(settings={name: value}).settings[name] == value
 
 
 def test_window_and_weight_fit_into_their_messages() -> None:
-    config = told_the_most("session_window", "weight")
+    config = config_with_maximum("session_window", "weight")
     assert SessionOpenResult(window=config.session_window).window == 2**32 - 1
     assert SetMember(weight=config.weight).weight == 2**32 - 1
 
 
-def test_the_end_of_the_longest_lease_fits_into_its_row() -> None:
-    ttl_ms = told_the_most("lease_ttl_ms_min", "lease_ttl_ms_max").lease_ttl_ms_max
+def test_longest_lease_expiry_fits_into_its_row() -> None:
+    ttl_ms = config_with_maximum("lease_ttl_ms_min", "lease_ttl_ms_max").lease_ttl_ms_max
     assert LEASE_ROW.pack(ttl_ms, 2**50 + ttl_ms, False, False)
 
 
@@ -147,5 +147,5 @@ def test_the_election_timeout_fits_into_the_status(tick_ms: int, beat: int, more
 
 
 @pytest.mark.parametrize("name", ["segment_bytes", "memtable_bytes", "block_cache_bytes"])
-def test_the_sizes_of_storage_have_64_bits(name: str) -> None:
-    assert getattr(told_the_most(name), name) < 2**64
+def test_storage_sizes_fit_into_64_bits(name: str) -> None:
+    assert getattr(config_with_maximum(name), name) < 2**64

@@ -13,7 +13,7 @@ SEGMENT_BYTES = 4096
 
 
 class Shell:
-    """A log writer on a simulated disk, whose syncs end when the test says so."""
+    """A log writer on a simulated disk; the test completes its syncs."""
 
     def __init__(self) -> None:
         self.disk = SimulatedDisk(Random(1))
@@ -40,14 +40,14 @@ class Shell:
             self.writer.put(Write(self.last, (NodeIdentity(7, self.boot),)))
 
     def sync(self) -> None:
-        """The sync under way ends."""
+        """Complete the sync in flight."""
         (done,) = self.syncs
         self.syncs.clear()
         self.wal.sync()
         done()
 
 
-def test_writes_that_come_during_a_sync_share_the_next_one() -> None:
+def test_writes_during_sync_share_next_sync() -> None:
     shell = Shell()
     shell.put(4)
     shell.sync()
@@ -57,7 +57,7 @@ def test_writes_that_come_during_a_sync_share_the_next_one() -> None:
     assert not shell.syncs
 
 
-def test_a_full_disk_makes_writes_wait_and_loses_none() -> None:
+def test_full_disk_delays_writes_without_loss() -> None:
     shell = Shell()
     shell.disk.capacity_bytes = 0
     while not shell.full:
@@ -73,7 +73,7 @@ def test_a_full_disk_makes_writes_wait_and_loses_none() -> None:
     assert shell.appended[-1] == shell.last
 
 
-def test_a_silence_is_used_for_a_claim() -> None:
+def test_idle_writer_writes_durability_claim() -> None:
     shell = Shell()
     shell.put()
     shell.sync()
@@ -84,4 +84,4 @@ def test_a_silence_is_used_for_a_claim() -> None:
     shell.sync()
     assert shell.appended == [1]
     shell.writer.tick(2.0)
-    assert not shell.syncs, "there is nothing new to claim"
+    assert not shell.syncs, "no new write needs a claim"

@@ -1,6 +1,4 @@
-"""What a node says on standard error, as the one who reads it gets it: whole lines, whatever ends
-the process and however Python was told to buffer.
-"""
+"""A node writes complete log lines to standard error, regardless of buffering."""
 
 import json
 import os
@@ -21,8 +19,8 @@ structlog.get_logger().info("serving", address="127.0.0.1:7400")
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("log_format", ["json", "console"])
-def test_a_line_and_its_end_are_written_at_once(log_format: str, unbuffered: str) -> None:
-    """Each write to a socket of datagrams arrives as one: a line in two pieces would be two."""
+def test_line_and_newline_are_one_write(log_format: str, unbuffered: str) -> None:
+    """A datagram socket preserves write boundaries, so a split line would arrive in two parts."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     with ours, theirs:
         subprocess.run(

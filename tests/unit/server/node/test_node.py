@@ -1,4 +1,4 @@
-"""A node in this process: how it starts, what it says of itself, and how it ends."""
+"""Startup, status and shutdown of an in-process node."""
 
 import asyncio
 import dataclasses
@@ -46,13 +46,13 @@ async def leads(node: Node) -> None:
     await eventually(is_leader, "the node leads its cluster")
 
 
-async def running(config: Config, story: Callable[[Node], Awaitable[None]]) -> int:
-    """Runs a node and, once it leads, ``story``, which may end it; the exit code."""
+async def running(config: Config, scenario: Callable[[Node], Awaitable[None]]) -> int:
+    """Run a node, call `scenario` once it is the leader, and return the exit code."""
     node = Node(config)
     life = asyncio.create_task(node.run())
     try:
         await leads(node)
-        await story(node)
+        await scenario(node)
     finally:
         if not node._stopped.done():
             node.begin_stop()
@@ -60,10 +60,10 @@ async def running(config: Config, story: Callable[[Node], Awaitable[None]]) -> i
     return code
 
 
-async def test_a_node_alone_founds_its_cluster_and_says_who_it_is(tmp_path: Path) -> None:
+async def test_single_node_bootstraps_and_reports_status(tmp_path: Path) -> None:
     hellos: list[ServerHello] = []
 
-    async def story(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         status = node_status(node)
         hello = node.core.hello()
         hellos.append(hello)
@@ -79,15 +79,15 @@ async def test_a_node_alone_founds_its_cluster_and_says_who_it_is(tmp_path: Path
         assert list(hello.addresses) == [node.config.listen]
 
     config = config_of(tmp_path)
-    assert await running(config, story) == 0
-    assert await running(config, story) == 0
+    assert await running(config, scenario) == 0
+    assert await running(config, scenario) == 0
     before, after = hellos
     assert before.cluster_id == after.cluster_id
     assert before.member == after.member
 
 
 def break_disk(node: Node) -> None:
-    """Every later write and sync of the log fails, one that is under way as well."""
+    """Make all later log writes and syncs fail, including any in flight."""
     file = node.core.wal._segments[-1].file
     assert isinstance(file, FileOfDisk)
     reader, writer = os.pipe()
@@ -96,40 +96,40 @@ def break_disk(node: Node) -> None:
     os.close(writer)
 
 
-async def test_a_broken_disk_ends_the_node_with_the_error_for_its_operator(tmp_path: Path) -> None:
-    async def story(node: Node) -> None:
+async def test_disk_failure_stops_node_with_error(tmp_path: Path) -> None:
+    async def scenario(node: Node) -> None:
         break_disk(node)
         node.core.post(Proposed(1, GROUP, (1,), encoded(put(b"k"))))
         await asyncio.wait([node._stopped])
-        node.core.post(Flushed(99))  # after the end nothing is taken in any more
+        node.core.post(Flushed(99))  # events are ignored after the stop
 
     with pytest.raises(DiskFailure, match="the node stops"):
-        await running(config_of(tmp_path), story)
+        await running(config_of(tmp_path), scenario)
 
 
-async def test_a_disk_that_breaks_in_silence_is_noticed_too(tmp_path: Path) -> None:
-    """Nobody writes but the node itself, which claims from a tick what is durable."""
+async def test_disk_failure_on_idle_node_is_detected(tmp_path: Path) -> None:
+    """The only write is the durability claim that the node makes on a tick."""
 
-    async def story(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         break_disk(node)
         await asyncio.wait([node._stopped])
 
     config = dataclasses.replace(config_of(tmp_path), claim_idle_ms=1500)
     with pytest.raises(DiskFailure, match="the node stops"):
-        await running(config, story)
+        await running(config, scenario)
 
 
 @pytest.mark.parametrize("log_format", ["json", "console"])
-async def test_a_bug_ends_the_node_with_its_trace(
+async def test_internal_error_stops_node_with_traceback(
     log_format: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def story(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         node.core.post(Flushed(99))
         await node._stopped
 
     config = config_of(tmp_path, log_format=log_format)
     logs.configure(config)
-    assert await running(config, story) == 1
+    assert await running(config, scenario) == 1
     output = capsys.readouterr().err
     assert len([line for line in output.splitlines() if "failed" in line]) == 1
     assert "only one flush may run at a time" in output
@@ -138,38 +138,38 @@ async def test_a_bug_ends_the_node_with_its_trace(
         assert all(json.loads(line)["node"] == "n1" for line in output.splitlines())
 
 
-async def test_a_bug_between_two_turns_ends_the_node_and_not_only_a_stream(tmp_path: Path) -> None:
-    async def story(node: Node) -> None:
+async def test_internal_error_between_turns_stops_node(tmp_path: Path) -> None:
+    async def scenario(node: Node) -> None:
         node.core.post(Received(7, (None,)))  # type: ignore[arg-type]
         await asyncio.wait([node._stopped], timeout=PATIENCE_SECONDS)
 
-    assert await running(config_of(tmp_path), story) == 1
+    assert await running(config_of(tmp_path), scenario) == 1
 
 
-async def test_peers_that_will_not_have_it_end_the_node_with_their_reason(tmp_path: Path) -> None:
-    async def story(node: Node) -> None:
+async def test_rejection_by_peers_stops_node_with_reason(tmp_path: Path) -> None:
+    async def scenario(node: Node) -> None:
         node.expelled("bring the node back")
         node.expelled("said once is enough")
 
     with pytest.raises(ConfigError, match="bring the node back"):
-        await running(config_of(tmp_path), story)
+        await running(config_of(tmp_path), scenario)
 
 
-async def test_a_node_that_cannot_begin_leaves_its_directory_to_others(tmp_path: Path) -> None:
+async def test_failed_start_releases_data_directory(tmp_path: Path) -> None:
     config = config_of(tmp_path)
 
-    async def story(_: Node) -> None:
+    async def scenario(_: Node) -> None:
         with pytest.raises(DirectoryInUse):
             await Node(config).run()
 
-    assert await running(config, story) == 0
+    assert await running(config, scenario) == 0
     other = config_of(tmp_path, name="n2", initial_cluster=config.initial_cluster)
     with pytest.raises(ConfigError, match="is the data directory of 'n1'"):
         await Node(other).run()
-    assert await running(config, story) == 0
+    assert await running(config, scenario) == 0
 
 
-async def test_a_worker_runs_calls_in_order_and_ends_with_the_first_that_raises() -> None:
+async def test_worker_runs_calls_in_order_until_first_exception() -> None:
     failures: list[BaseException] = []
     done: list[str] = []
     failed = asyncio.Event()
@@ -189,7 +189,7 @@ async def test_a_worker_runs_calls_in_order_and_ends_with_the_first_that_raises(
 
 
 @pytest.mark.parametrize("log_format", ["json", "console"])
-def test_logs_are_lines_for_programs_or_for_people(
+def test_log_format_and_level_are_applied(
     log_format: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     logs.configure(Config(log_format=log_format, log_level="warning"))

@@ -1,4 +1,4 @@
-"""Ticks that come late: what counts, and what a follower that stood still does first."""
+"""Late ticks, stalled nodes and ticks skipped while idle."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def tick_clock(now: float = 0.0) -> TickClock:
 
 
 def live(ticks: TickClock, until: float, stops: dict[float, float]) -> list[float]:
-    """Times of the ticks that count; the process stops at some times, until others."""
+    """Return the times of counted ticks; `stops` maps the start of each stall to its end."""
     counted = []
     now = ticks.next_at
     while now < until:
@@ -32,13 +32,13 @@ def live(ticks: TickClock, until: float, stops: dict[float, float]) -> list[floa
     return counted
 
 
-def test_ticks_come_at_their_pace() -> None:
+def test_ticks_follow_interval() -> None:
     counted = live(tick_clock(), 1.0, {})
     assert len(counted) == 40
     assert counted[3] == 3 * TICK
 
 
-def test_a_tick_that_is_a_little_late_is_made_up_for_once() -> None:
+def test_slightly_late_tick_is_caught_up_once() -> None:
     ticks = tick_clock()
     assert ticks.tick(0.0)
     assert ticks.tick(0.2)
@@ -47,21 +47,21 @@ def test_a_tick_that_is_a_little_late_is_made_up_for_once() -> None:
     assert ticks.next_at == 0.2 + TICK
 
 
-def test_a_node_that_stood_still_lives_a_full_tick_before_one_counts() -> None:
+def test_first_tick_after_stall_waits_full_interval() -> None:
     counted = live(tick_clock(), 3.0, {1.0: 2.5})
     after = [now for now in counted if now > 1.0]
     assert after[0] >= 2.5 + TICK
     assert after[1] - after[0] >= TICK * 0.99
-    assert len(counted) <= 40 + 20, "nothing of the time that was lost is made up for"
+    assert len(counted) <= 40 + 20, "lost time must not be caught up"
 
 
-def test_a_node_that_is_always_late_still_lives() -> None:
+def test_always_late_node_still_counts_ticks() -> None:
     ticks = tick_clock()
     counted = sum(ticks.tick(number * 1.0) for number in range(1, 21))
     assert counted >= 10
 
 
-def test_the_worst_lag_is_remembered_for_a_while() -> None:
+def test_worst_lag_is_kept_temporarily() -> None:
     ticks = tick_clock()
     for now in (0.0, 1.0):
         ticks.tick(now)
@@ -71,11 +71,11 @@ def test_the_worst_lag_is_remembered_for_a_while() -> None:
 
 
 def stall(machine: Machine, seconds: float) -> TickClock:
-    """The node stands still, and its shell notices with the first tick that comes."""
+    """Stall the node for `seconds`; its next tick detects the stall."""
     ticks = tick_clock(machine.now / 1000)
     assert ticks.tick(machine.now / 1000)
     machine.now += int(seconds * 1000)
-    assert not ticks.tick(machine.now / 1000), "the tick that finds the stall does not count"
+    assert not ticks.tick(machine.now / 1000), "the tick that detects the stall does not count"
     return ticks
 
 
@@ -83,11 +83,11 @@ def term_of(cluster: Trio) -> int:
     return max(machine.replica.consensus.term for machine in cluster.machines)
 
 
-def test_a_follower_that_stood_still_hears_its_leader_before_it_campaigns() -> None:
+def test_stalled_follower_receives_heartbeat_before_campaigning() -> None:
     cluster = trio()
     leader, follower, other = cluster.machines
     term = term_of(cluster)
-    for _ in range(CONFIG.election_ticks_min - 2):  # nearly patient enough already
+    for _ in range(CONFIG.election_ticks_min - 2):  # just before the election timeout
         follower.turn(Ticked(PLENTY))
     stall(follower, 5.0)
     for machine in (leader, other):
@@ -102,7 +102,7 @@ def test_a_follower_that_stood_still_hears_its_leader_before_it_campaigns() -> N
     assert term_of(cluster) == term
 
 
-def test_a_leader_that_stood_still_serves_no_read_and_steps_down_when_it_hears_of_another() -> None:
+def test_stalled_deposed_leader_rejects_read_and_steps_down() -> None:
     cluster = trio()
     old, new, _ = cluster.machines
     cluster.cut_off = {old.identity}
@@ -110,27 +110,27 @@ def test_a_leader_that_stood_still_serves_no_read_and_steps_down_when_it_hears_o
     stall(old, 3.0)
     cluster.cut_off = set()
     (read,) = old.ask(get(b"k"))
-    assert read not in old.answers, "it believes to lead, and asks before it answers"
+    assert read not in old.answers, "the old leader must confirm its leadership first"
     cluster.settle()
     assert old.error(read).code == NOT_LEADER
     assert not old.is_leader()
 
 
-def test_ticks_at_rest_are_counted_when_somebody_asks() -> None:
+def test_idle_ticks_are_counted_on_demand() -> None:
     ticks = tick_clock()
     assert ticks.tick(0.0)
     ticks.rest(3)
     assert ticks.wakes_at == 4 * TICK
     assert ticks.rested(0.02) == 0
     assert ticks.rested(2.4 * TICK) == 2
-    assert ticks.rested(2.4 * TICK) == 0, "each counts once"
+    assert ticks.rested(2.4 * TICK) == 0, "each tick counts once"
     assert ticks.wakes_at == 4 * TICK
     assert ticks.rested(4 * TICK) == 1
     assert ticks.tick(4 * TICK)
     assert ticks.next_at == ticks.wakes_at == 5 * TICK
 
 
-def test_no_tick_counts_of_a_rest_in_which_the_node_stood_still() -> None:
+def test_idle_ticks_during_stall_do_not_count() -> None:
     ticks = tick_clock()
     assert ticks.tick(0.0)
     ticks.rest(3)
@@ -140,7 +140,7 @@ def test_no_tick_counts_of_a_rest_in_which_the_node_stood_still() -> None:
     assert ticks.wakes_at == now + TICK
 
 
-def test_a_node_rests_until_its_leaders_send_heartbeats_or_it_should_have_heard_one() -> None:
+def test_idle_node_sleeps_until_heartbeat_is_due() -> None:
     cluster = trio()
     cluster.tick(2 * REPORT_TICKS)
     for machine in cluster.machines:
@@ -151,23 +151,23 @@ def test_a_node_rests_until_its_leaders_send_heartbeats_or_it_should_have_heard_
     cluster.tick(3 * CONFIG.election_ticks_max)
     leader = cluster.machines[0]
     while leader.manager.rest_ticks != 2 * every - 1:
-        cluster.tick()  # nothing is new: every other heartbeat is left out
+        cluster.tick()  # an idle group skips every other heartbeat
     leader.propose(put(b"k"))
     cluster.settle()
     cluster.tick(3)
     assert leader.manager.rest_ticks < every
 
 
-def test_nobody_rests_who_has_something_to_do() -> None:
+def test_node_with_pending_work_does_not_sleep() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     cluster.tick(2 * REPORT_TICKS)
     while not leader.manager.rest_ticks:
         cluster.tick()
     leader.propose(put(b"k"))
-    assert leader.manager.rest_ticks == 0, "a write is under way"
+    assert leader.manager.rest_ticks == 0, "a write is in flight"
     cluster.settle()
-    assert leader.manager.rest_ticks == 0, "followers do not know yet what is committed"
+    assert leader.manager.rest_ticks == 0, "followers do not know the commit index yet"
     cluster.tick(CONFIG.heartbeat_ticks)
     cluster.cut_off = {follower.identity}
     while (
@@ -179,7 +179,7 @@ def test_nobody_rests_who_has_something_to_do() -> None:
 
 
 @pytest.mark.parametrize("later", range(0, QUIET_REPORT_TICKS, 10))
-def test_the_heartbeats_of_one_group_do_not_put_off_the_election_of_another(later: int) -> None:
+def test_heartbeats_of_one_group_do_not_delay_election_of_another(later: int) -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     cluster.tick(2 * QUIET_REPORT_TICKS + later)
@@ -199,7 +199,7 @@ def test_the_heartbeats_of_one_group_do_not_put_off_the_election_of_another(late
     assert left == 0
 
 
-def test_ticks_at_rest_bring_an_election_nearer() -> None:
+def test_idle_ticks_advance_election_timer() -> None:
     cluster = trio()
     follower = cluster.machines[1]
     cluster.tick(2 * REPORT_TICKS)
