@@ -1,4 +1,4 @@
-"""The text that founds a cluster: what is one, what is none, and when two of them are the same."""
+"""Parsing, validation and hashing of ``--initial-cluster``."""
 
 import pytest
 from hypothesis import given
@@ -10,7 +10,7 @@ from kvorum_server.initial_cluster import HASH_BYTES, InitialCluster, check_name
 THREE = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
 
 
-def test_white_space_and_a_last_comma_do_not_make_another_cluster() -> None:
+def test_whitespace_and_trailing_comma_are_ignored() -> None:
     one = InitialCluster.parse(THREE)
     other = InitialCluster.parse(" n1 = 10.0.0.1:7400 , n2=10.0.0.2:7400,\nn3=10.0.0.3:7400, ")
     assert one.text == other.text == THREE
@@ -18,14 +18,14 @@ def test_white_space_and_a_last_comma_do_not_make_another_cluster() -> None:
     assert len(one.hash) == HASH_BYTES
 
 
-def test_the_order_decides_who_starts_and_makes_another_cluster() -> None:
+def test_order_determines_starter_and_hash() -> None:
     one = InitialCluster.parse("a=h:1,b=h:2")
     other = InitialCluster.parse("b=h:2,a=h:1")
     assert (one.starter, other.starter) == ("a", "b")
     assert one.hash != other.hash
 
 
-def test_the_hash_is_the_same_for_ever() -> None:
+def test_hash_is_stable() -> None:
     assert InitialCluster.parse(THREE).hash.hex() == "5f361b44f88a43a352e62f5943cc1855"
 
 
@@ -48,7 +48,7 @@ def test_the_hash_is_the_same_for_ever() -> None:
         ("n1=n2=h:7400", "'n2=h:7400' is not a valid address"),
     ],
 )
-def test_what_founds_no_cluster_says_why(text: str, reason: str) -> None:
+def test_invalid_text_is_rejected_with_reason(text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as refused:
         InitialCluster.parse(text)
     assert reason in str(refused.value)
@@ -60,7 +60,7 @@ ports = st.integers(1, 65_535)
 
 
 @given(st.dictionaries(names, st.tuples(hosts, ports), min_size=1, max_size=7))
-def test_the_canonical_text_founds_the_same_cluster(nodes: dict[str, tuple[str, int]]) -> None:
+def test_canonical_text_round_trips(nodes: dict[str, tuple[str, int]]) -> None:
     addresses = {name: f"{host}:{port}" for name, (host, port) in nodes.items()}
     if len(set(addresses.values())) < len(addresses):
         return
@@ -72,7 +72,7 @@ def test_the_canonical_text_founds_the_same_cluster(nodes: dict[str, tuple[str, 
 
 
 @given(st.text(max_size=40))
-def test_any_text_founds_a_cluster_or_is_refused(text: str) -> None:
+def test_any_text_is_parsed_or_rejected(text: str) -> None:
     try:
         cluster = InitialCluster.parse(text)
     except ConfigError:
@@ -80,7 +80,7 @@ def test_any_text_founds_a_cluster_or_is_refused(text: str) -> None:
     assert InitialCluster.parse(cluster.text) == cluster
 
 
-def test_names_have_a_length() -> None:
+def test_name_length_is_limited() -> None:
     check_name("n" * 64)
     with pytest.raises(ConfigError):
         check_name("n" * 65)

@@ -1,4 +1,4 @@
-"""The way from flags, environment and file to a Config, and what a person reads when it fails."""
+"""Loading a Config from flags, environment and file, and the error messages."""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ NAMES = [option.name for option in dataclasses.fields(Config)]
 
 
 def complaint(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
-    """The one line that a node prints before it refuses to start."""
+    """Return the one-line error that loading the options raises."""
     with pytest.raises(ConfigError) as refused:
         load(arguments, environment or {})
     message = str(refused.value)
@@ -35,7 +35,7 @@ def write(path: Path, text: str) -> str:
     return str(path)
 
 
-def test_nothing_given_is_the_default_config() -> None:
+def test_no_options_give_default_config() -> None:
     assert load([], {}) == Config()
 
 
@@ -55,7 +55,7 @@ def test_the_file_may_be_named_by_the_environment_and_the_flag_wins(tmp_path: Pa
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_option_is_understood_from_all_three_places(name: str, tmp_path: Path) -> None:
+def test_every_option_is_read_from_flag_environment_and_file(name: str, tmp_path: Path) -> None:
     default = str(getattr(Config(), name))
     quoted = default if default.isdigit() else f"'{default}'"
     file = write(tmp_path / "node.toml", f"{name} = {quoted}\n")
@@ -65,7 +65,7 @@ def test_every_option_is_understood_from_all_three_places(name: str, tmp_path: P
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_default_as_shown_can_be_typed_back(name: str) -> None:
+def test_displayed_default_is_valid_input(name: str) -> None:
     assert load([flag_of(name), default_of(name)], {}) == Config()
 
 
@@ -81,12 +81,12 @@ def test_a_default_as_shown_can_be_typed_back(name: str) -> None:
         ("--history-age-ms", "0", 0),
     ],
 )
-def test_sizes_and_times_take_suffixes(flag: str, text: str, value: int) -> None:
+def test_sizes_and_durations_accept_suffixes(flag: str, text: str, value: int) -> None:
     name = flag.removeprefix("--").replace("-", "_")
     assert getattr(load([flag, text], {}), name) == value
 
 
-def test_a_bad_value_is_named_with_its_place_and_remedy(tmp_path: Path) -> None:
+def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "sessions_max = 'x'\n")
     expected = "'x'; it must be an integer of at least 1"
     assert complaint(["--sessions-max", "x"]) == f"--sessions-max is {expected}"
@@ -95,25 +95,25 @@ def test_a_bad_value_is_named_with_its_place_and_remedy(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "-1", "0", "1.5", "1e3", "ten", "5 apples", "9" * 5000, "٣"])
-def test_what_is_no_count_is_refused(text: str) -> None:
+def test_invalid_count_is_rejected(text: str) -> None:
     assert "it must be an integer of at least 1" in complaint(["--partitions", text])
 
 
 @pytest.mark.parametrize("literal", ["true", "1.5", "[1]", "2026-01-01"])
-def test_toml_values_of_another_type_are_refused(literal: str, tmp_path: Path) -> None:
+def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> None:
     number = write(tmp_path / "number.toml", f"tick_ms = {literal}\n")
     text = write(tmp_path / "text.toml", f"name = {literal}\n")
     assert "it must be an integer of at least 1" in complaint(["--config", number])
     assert "it must be a quoted string" in complaint(["--config", text])
 
 
-def test_a_size_suffix_means_nothing_on_a_time() -> None:
+def test_size_suffix_on_duration_is_rejected() -> None:
     assert complaint(["--tick-ms", "1MiB"]) == (
         "--tick-ms is '1MiB'; it must be an integer of at least 1, with or without h, min, s, ms"
     )
 
 
-def test_unknown_options_are_refused_with_the_nearest_one(tmp_path: Path) -> None:
+def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "tick-ms = 5\n")
     assert complaint(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
     assert complaint(["--tickms=5"]) == "--tickms is not an option; did you mean --tick-ms?"
@@ -125,12 +125,12 @@ def test_unknown_options_are_refused_with_the_nearest_one(tmp_path: Path) -> Non
     )
 
 
-def test_an_option_that_resembles_none_points_to_the_help() -> None:
+def test_unknown_option_without_match_points_to_help() -> None:
     assert complaint(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
     assert complaint(["serve"]) == "'serve' is not expected: options start with --"
 
 
-def test_a_flag_without_its_value_is_refused() -> None:
+def test_flag_without_value_is_rejected() -> None:
     assert complaint(["--tick-ms"]) == "--tick-ms: expected one argument"
 
 
@@ -150,7 +150,7 @@ def test_a_flag_without_its_value_is_refused() -> None:
         "PATH",
     ],
 )
-def test_variables_of_the_client_and_of_kubernetes_are_let_be(variable: str) -> None:
+def test_client_and_kubernetes_variables_are_ignored(variable: str) -> None:
     assert load([], {variable: "tcp://10.0.0.1:7400"}) == Config()
 
 
@@ -170,24 +170,24 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
         ("KVORUM_CONF", "KVORUM_CONFIG"),
     ],
 )
-def test_a_variable_that_is_nearly_an_option_is_refused(variable: str, meant: str) -> None:
+def test_misspelled_variable_is_rejected(variable: str, meant: str) -> None:
     assert complaint([], {variable: "x"}) == f"{variable} is not an option; did you mean {meant}?"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_the_file_may_come_from_windows(encoding: str, tmp_path: Path) -> None:
+def test_file_with_windows_encoding_is_accepted(encoding: str, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_bytes("tick_ms = 11\r\n# Größe\r\nzone = 'süd'\r\n".encode(encoding))
     config = load(["--config", str(file)], {})
     assert (config.tick_ms, config.zone) == (11, "süd")
 
 
-def test_a_table_in_the_file_is_refused(tmp_path: Path) -> None:
+def test_toml_table_is_rejected(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "[time]\ntick_ms = 5\n")
     assert "put options at the top level" in complaint(["--config", file])
 
 
-def test_a_file_that_is_absent_or_no_toml_is_named(tmp_path: Path) -> None:
+def test_missing_or_invalid_file_error_names_file(tmp_path: Path) -> None:
     absent = str(tmp_path / "absent.toml")
     broken = write(tmp_path / "broken.toml", "tick_ms = = 5\n")
     binary = tmp_path / "binary.toml"
@@ -203,7 +203,7 @@ def test_a_file_that_is_absent_or_no_toml_is_named(tmp_path: Path) -> None:
     )
 
 
-def test_a_file_that_cannot_be_one_of_options_is_refused_at_once(tmp_path: Path) -> None:
+def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
     huge = tmp_path / "huge.toml"
     huge.write_bytes(bytes(FILE_BYTES_MAX + 1))
     assert complaint(["--config", str(huge)]) == f"--config: {huge} has more than 1 MiB"
@@ -219,13 +219,13 @@ def test_a_file_that_cannot_be_one_of_options_is_refused_at_once(tmp_path: Path)
 
 
 @pytest.mark.parametrize("name", CHOICES)
-def test_a_choice_is_one_of_its_words(name: str) -> None:
+def test_invalid_choice_is_rejected(name: str) -> None:
     expected = " or ".join(CHOICES[name])
     assert complaint([flag_of(name), "loud"]) == f"{flag_of(name)} is 'loud'; it must be {expected}"
 
 
 @pytest.mark.parametrize("flag", ["--listen", "--name", "--initial-cluster"])
-def test_places_are_checked_before_anything_is_opened(flag: str) -> None:
+def test_addresses_and_names_are_validated_on_load(flag: str) -> None:
     message = complaint([flag, "no place!"])
     assert message.startswith(f"{flag} is 'no place!': ")
 
@@ -236,7 +236,7 @@ def test_options_that_contradict_each_other_are_both_named() -> None:
     assert message.endswith("(given: KVORUM_ELECTION_TICKS_MAX, --election-ticks-min)")
 
 
-def test_a_node_must_stand_in_its_initial_cluster() -> None:
+def test_name_must_be_in_initial_cluster() -> None:
     cluster = "n1=127.0.0.1:7400,n2=127.0.0.1:7401"
     assert load(["--name", "n2", "--initial-cluster", cluster], {}).name == "n2"
     assert complaint(["--name", "n3", "--initial-cluster", cluster]) == (
@@ -262,7 +262,7 @@ def test_headings_belong_to_options_that_exist() -> None:
     assert next(iter(GROUPS)) == NAMES[0]
 
 
-def test_a_number_says_its_unit_in_its_name() -> None:
+def test_unit_is_derived_from_option_name() -> None:
     units = {name: unit_of(name) for name in NAMES}
     assert units["tick_ms"] == "ms"
     assert units["heartbeat_ticks"] == "ticks"

@@ -1,4 +1,4 @@
-"""From placements as they are to those of the ring: a few at a time, whatever happens meanwhile."""
+"""The planner moves placements toward the ring a few at a time, despite failures."""
 
 from collections import Counter
 
@@ -36,7 +36,7 @@ def test_a_draining_member_is_emptied_stays_and_is_filled_again() -> None:
     assert cluster.loads()[44] == 9
 
 
-def test_a_member_is_emptied_before_it_leaves() -> None:
+def test_member_is_drained_before_removal() -> None:
     cluster = PlannedCluster()
     cluster.roster.remove("n4", cluster.next())
     assert cluster.loads()[44] == 9
@@ -47,7 +47,7 @@ def test_a_member_is_emptied_before_it_leaves() -> None:
     assert 44 in cluster.roster.removed
 
 
-def test_nothing_is_taken_where_too_few_nodes_would_be_left() -> None:
+def test_drain_with_too_few_remaining_nodes_moves_nothing() -> None:
     cluster = PlannedCluster()
     cluster.away = cluster.lost = {44}
     with pytest.raises(
@@ -58,7 +58,7 @@ def test_nothing_is_taken_where_too_few_nodes_would_be_left() -> None:
     assert cluster.settle() == 0
 
 
-def test_who_is_away_keeps_what_it_has_until_it_is_lost_and_gets_some_when_it_is_back() -> None:
+def test_absent_node_keeps_replicas_until_lost_and_regains_them() -> None:
     cluster = PlannedCluster(5)
     before = cluster.loads()
     cluster.away = {55}
@@ -67,24 +67,26 @@ def test_who_is_away_keeps_what_it_has_until_it_is_lost_and_gets_some_when_it_is
     assert cluster.settle() == before[55]
     assert cluster.loads()[55] == 0
     cluster.lost = set()
-    assert cluster.plan() == [], "a new leader counts anew, and gives nothing to who is away"
+    assert cluster.plan() == [], (
+        "a new leader restarts the timer and assigns nothing to an absent node"
+    )
     cluster.away = set()
     cluster.settle()
     assert cluster.loads()[55] == before[55]
 
 
-def test_nobody_goes_while_there_is_nobody_to_come() -> None:
+def test_replica_stays_while_no_target_is_available() -> None:
     cluster = PlannedCluster()
     cluster.away = {33}
     cluster.drain("n4")
     cluster.settle()
-    assert cluster.loads()[44] > 0, "33 cannot take what it does not hold yet"
+    assert cluster.loads()[44] > 0, "absent node 33 cannot receive new replicas"
     cluster.away = set()
     cluster.settle()
     assert cluster.loads()[44] == 0
 
 
-def test_a_newcomer_that_dies_on_its_way_is_replaced() -> None:
+def test_target_that_dies_during_move_is_replaced() -> None:
     cluster = PlannedCluster(5)
     cluster.drain("n5")
     first = cluster.plan()[0]
@@ -99,7 +101,7 @@ def test_a_newcomer_that_dies_on_its_way_is_replaced() -> None:
     assert cluster.loads()[newcomer] == cluster.loads()[55] == 0
 
 
-def test_a_group_without_a_quorum_waits_and_holds_nobody_up() -> None:
+def test_group_without_quorum_does_not_block_other_moves() -> None:
     cluster = PlannedCluster(6)
     held = {group for group, voters in cluster.voters.items() if group and {11, 22} <= voters}
     assert 0 < len(held) < PARTITIONS
@@ -120,7 +122,7 @@ def test_a_learner_gets_a_seat_in_every_group_and_votes_nowhere() -> None:
     assert cluster.loads()[55] == PARTITIONS * REPLICAS // 5
 
 
-def test_of_two_leaders_that_plan_one_changes_nothing() -> None:
+def test_stale_or_invalid_placement_is_rejected() -> None:
     cluster = PlannedCluster()
     cluster.join(55)
     change = cluster.plan()[0]

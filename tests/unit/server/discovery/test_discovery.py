@@ -1,4 +1,4 @@
-"""How a node finds its cluster through SRV records, and whom a node names to others."""
+"""Cluster discovery through SRV records, and the nodes that a node publishes."""
 
 import asyncio
 
@@ -27,15 +27,15 @@ PORT = int(NOBODY.rpartition(":")[2])
 CONFIG = Config(name="n1", discovery_srv="_kvorum._tcp.example.org")
 
 
-# --- What follows from the records ---
+# --- Interpreting the records ---
 
 
-def test_nodes_that_are_all_new_found_a_cluster_in_the_order_of_their_names() -> None:
+def test_new_nodes_bootstrap_in_name_order() -> None:
     text = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
     assert judge(CONFIG, RECORDS, []) == Found(InitialCluster.parse(text))
 
 
-def test_where_a_cluster_runs_a_node_joins_whatever_the_records_say_of_it() -> None:
+def test_node_joins_running_cluster_regardless_of_records() -> None:
     members = ("10.0.0.1:7400", "10.0.0.2:7400")
     for name in ("n1", "n4"):
         config = Config(name=name, discovery_srv="_kvorum._tcp.example.org")
@@ -52,23 +52,25 @@ def test_where_a_cluster_runs_a_node_joins_whatever_the_records_say_of_it() -> N
         ("n1", dict.fromkeys(RECORDS, "a:1"), "which cannot form a cluster: the address 'a:1'"),
     ],
 )
-def test_half_a_cluster_does_not_begin(name: str, records: dict[str, str], reason: str) -> None:
+def test_incomplete_records_do_not_bootstrap(
+    name: str, records: dict[str, str], reason: str
+) -> None:
     config = Config(name=name, discovery_srv="_kvorum._tcp.example.org")
     with pytest.raises(NotYet, match=reason):
         judge(config, records, [])
 
 
-def test_a_text_that_names_no_records_is_refused() -> None:
+def test_invalid_discovery_name_is_rejected() -> None:
     for text in ("dns:///kvorum.test:7400", "127.0.0.1:7400", "a b", "srv:///"):
         with pytest.raises(ConfigError):
             discovery_name(text)
 
 
-# --- Looking ---
+# --- Lookups ---
 
 
 class Log:
-    """Hears what an operator would read."""
+    """A logger that records its events."""
 
     def __init__(self) -> None:
         self.lines: list[tuple[str, dict[str, str | float]]] = []
@@ -79,8 +81,8 @@ class Log:
     warning = error = info
 
 
-async def test_a_node_waits_for_dns_and_says_so_once() -> None:
-    """First nobody answers, then there are no records, then too few, then all."""
+async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
+    """First DNS is down, then it has no records, then too few, then all."""
     (port,) = free_ports(1)
     server_address = f"127.0.0.1:{port}"
     nodes = [KnownNode(f"n{number}", f"127.0.0.{number}", PORT) for number in (1, 2, 3)]
@@ -91,16 +93,16 @@ async def test_a_node_waits_for_dns_and_says_so_once() -> None:
     config = Config(name="n2", discovery_srv=source)
     searching = asyncio.create_task(find_cluster(config, log, NodeDialler()))
 
-    async def hears(reason: str) -> None:
+    async def logged(reason: str) -> None:
         while not any(reason in str(details.get("reason")) for _, details in log.lines):
             await asyncio.sleep(0.01)
 
-    await hears("no DNS server answers")
+    await logged("no DNS server answers")
     server = NameServer(Config(dns_listen=server_address), lambda: ZoneView(tuple(present)))
     await server.start()
-    await hears("has no SRV records")
+    await logged("has no SRV records")
     present.append(nodes[0])
-    await hears("names n1: no running cluster")
+    await logged("names n1: no running cluster")
     present[:] = nodes
     found = await searching
     server.close()
@@ -109,7 +111,7 @@ async def test_a_node_waits_for_dns_and_says_so_once() -> None:
     assert [event for event, _ in log.lines] == ["waiting for DNS"] * 3 + ["nodes found"]
 
 
-async def test_names_that_the_server_does_not_know_stay_names() -> None:
+async def test_unresolved_targets_stay_host_names() -> None:
     (port,) = free_ports(1)
     view = ZoneView((KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n2", "::1", 7401)))
     server = NameServer(Config(dns_listen=f"127.0.0.1:{port}"), lambda: view)
@@ -123,12 +125,12 @@ async def test_names_that_the_server_does_not_know_stay_names() -> None:
     server.close()
 
 
-async def test_where_nobody_listens_there_is_no_member() -> None:
+async def test_closed_port_is_not_a_member() -> None:
     (port,) = free_ports(1)
     assert not await belongs_to_cluster(f"127.0.0.1:{port}", NodeDialler())
 
 
-# --- Whom a node names ---
+# --- Published nodes ---
 
 
 def healthy(machine: Machine) -> list[str] | None:
@@ -136,7 +138,7 @@ def healthy(machine: Machine) -> list[str] | None:
     return None if view is None else [node.name for node in view.nodes if node.is_healthy]
 
 
-def test_every_node_names_those_that_it_is_connected_with() -> None:
+def test_node_publishes_connected_peers() -> None:
     cluster = trio()
     for machine in cluster.machines:
         view = view_of(machine.manager)
@@ -150,13 +152,13 @@ def test_every_node_names_those_that_it_is_connected_with() -> None:
     assert healthy(third) == ["n1", "n2", "n3"]
 
 
-def test_who_is_cut_off_does_not_speak_for_the_cluster() -> None:
+def test_isolated_node_has_no_view() -> None:
     machine = trio().machines[2]
     machine.turn(PeerDisconnected(11), PeerDisconnected(22))
     assert view_of(machine.manager) is None
 
 
-def test_who_is_about_to_go_is_not_recommended() -> None:
+def test_stopping_draining_and_leaving_nodes_are_not_published() -> None:
     cluster = trio()
     machine = cluster.machines[1]
     machine.turn(Stopping())

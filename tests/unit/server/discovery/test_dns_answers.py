@@ -1,4 +1,4 @@
-"""What a node answers to questions of DNS, and what strangers can make it do with bytes."""
+"""Responses to DNS queries, including malformed ones."""
 
 from collections import Counter
 
@@ -26,7 +26,7 @@ SERVICE = f"_kvorum._tcp.{ZONE}"
 THREE = tuple(KnownNode(f"n{number}", f"10.0.0.{number}", 7400, number) for number in (1, 2, 3))
 TRIO = ZoneView(THREE, leader="n2")
 CROWD = ZoneView(tuple(KnownNode(f"node-{n:03}", f"10.0.1.{n}", 7400) for n in range(64)))
-"""As many members as a cluster may have."""
+"""A cluster of the maximum size."""
 
 
 def ask(
@@ -38,12 +38,12 @@ def ask(
     over_tcp: bool = False,
     payload: int = 0,
 ) -> Message:
-    """What a resolver understands of the answer; ``payload`` 0 = it does not speak EDNS."""
+    """Send a query and return the parsed response; `payload=0` disables EDNS."""
     query = dns.message.make_query(name, kind, payload=payload, use_edns=0 if payload else None)
     wire = (answers or DnsResponder(ZONE)).answer(query.to_wire(), view, over_tcp=over_tcp)
     response = dns.message.from_wire(wire)
     assert query.is_response(response)
-    assert not response.flags & dns.flags.RA, "a node never asks others"
+    assert not response.flags & dns.flags.RA, "a node does not offer recursion"
     return response
 
 
@@ -51,7 +51,7 @@ def texts(sets: list[dns.rrset.RRset]) -> list[str]:
     return [str(record) for one in sets for record in one]
 
 
-def test_names_lead_to_the_healthy_nodes() -> None:
+def test_names_resolve_to_healthy_nodes() -> None:
     assert texts(ask(f"nodes.{ZONE}").answer) == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
     assert texts(ask(f"leader.{ZONE}").answer) == ["10.0.0.2"]
     assert texts(ask(f"n3.node.{ZONE}").answer) == ["10.0.0.3"]
@@ -59,11 +59,13 @@ def test_names_lead_to_the_healthy_nodes() -> None:
     assert texts(response.answer) == [
         f"0 {number} 7400 n{number}.node.{ZONE}" for number in (1, 2, 3)
     ]
-    assert texts(response.additional) == ["10.0.0.1", "10.0.0.2", "10.0.0.3"], "and saves asking"
+    assert texts(response.additional) == ["10.0.0.1", "10.0.0.2", "10.0.0.3"], (
+        "additional records save a lookup"
+    )
     assert response.flags & dns.flags.AA
 
 
-def test_who_is_not_healthy_is_in_no_answer_and_keeps_its_name() -> None:
+def test_unhealthy_node_is_omitted_but_its_name_exists() -> None:
     view = ZoneView((KnownNode("n1", "10.0.0.1", 7400, is_healthy=False), *THREE[1:]), leader="n1")
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
@@ -73,14 +75,14 @@ def test_who_is_not_healthy_is_in_no_answer_and_keeps_its_name() -> None:
 
 
 @pytest.mark.parametrize("host", ["fe80::1%eth0", "db..example.org", "x" * 64 + ".org"])
-def test_an_address_that_means_nothing_to_dns_hides_nobody_else(host: str) -> None:
+def test_address_invalid_in_dns_does_not_hide_other_nodes(host: str) -> None:
     view = ZoneView((KnownNode("n1", host, 7400), *THREE[1:]), leader="n2")
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
     assert ask(f"n1.node.{ZONE}", "AAAA", view=view).rcode() == Rcode.NOERROR
 
 
-def test_that_there_is_nothing_may_be_repeated_for_a_second() -> None:
+def test_negative_response_has_one_second_ttl() -> None:
     for name, kind, rcode in (
         (f"nodes.{ZONE}", "AAAA", Rcode.NOERROR),
         (f"node.{ZONE}", "A", Rcode.NOERROR),
@@ -93,23 +95,25 @@ def test_that_there_is_nothing_may_be_repeated_for_a_second() -> None:
         assert (authority.ttl, authority[0].minimum) == (1, 1)
 
 
-def test_addresses_of_both_versions_of_ip_are_served() -> None:
+def test_ipv4_and_ipv6_addresses_are_served() -> None:
     view = ZoneView((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "fd00::2", 7400)))
     assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.1"]
     assert texts(ask(f"nodes.{ZONE}", "AAAA", view=view).answer) == ["fd00::2"]
     assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
 
 
-def test_a_host_that_others_answer_for_is_a_target_only() -> None:
+def test_external_host_name_is_srv_target_only() -> None:
     view = ZoneView(
         (KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n..2", "10.0.0.2", 7400))
     )
     assert texts(ask(SERVICE, "SRV", view=view).answer) == ["0 1 7400 kvorum-0.example.org."]
-    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2"], "no name, and an address"
+    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2"], (
+        "n..2 has no valid name, only an address"
+    )
 
 
-def test_every_node_is_the_first_one_equally_often() -> None:
-    """Also for programs that ask for both versions of IP each time, as most do."""
+def test_each_node_is_listed_first_equally_often() -> None:
+    """This also holds for clients that query both A and AAAA each time, as most do."""
     answers = DnsResponder(ZONE)
     four = ZoneView(tuple(KnownNode(f"n{n}", f"10.0.0.{n}", 7400) for n in range(4)))
     first: Counter[str] = Counter()
@@ -119,13 +123,13 @@ def test_every_node_is_the_first_one_equally_often() -> None:
     assert set(first.values()) == {10}
 
 
-def test_what_is_none_of_its_business_is_refused() -> None:
+def test_foreign_zone_and_zone_transfer_are_refused() -> None:
     for name, kind in (("example.org.", "A"), ("test.", "NS"), (ZONE, "AXFR"), (ZONE, "IXFR")):
         response = ask(name, kind)
         assert (response.rcode(), response.answer) == (Rcode.REFUSED, [])
 
 
-def test_a_node_that_knows_nothing_sends_the_resolver_elsewhere() -> None:
+def test_node_without_view_returns_servfail() -> None:
     assert ask(f"nodes.{ZONE}", view=None).rcode() == Rcode.SERVFAIL
     assert ask(f"leader.{ZONE}", view=ZoneView(THREE)).rcode() == Rcode.SERVFAIL
     assert ask("example.org.", view=None).rcode() == Rcode.REFUSED
@@ -137,12 +141,12 @@ def test_the_zone_names_its_servers() -> None:
     assert texts(ask(ZONE, "ANY").answer) == ['"RFC8482" ""']
 
 
-def test_names_have_no_case_and_come_back_as_they_were_written() -> None:
+def test_names_are_case_insensitive_and_case_preserving() -> None:
     response = ask("NoDeS.kvorum.TEST.")
     assert str(response.answer[0].name) == "NoDeS.kvorum.TEST."
 
 
-def test_other_operations_and_versions_are_told_apart() -> None:
+def test_unsupported_opcode_and_edns_version_are_rejected() -> None:
     query = dns.message.make_query(ZONE, "SOA")
     query.set_opcode(Opcode.NOTIFY)
     response = dns.message.from_wire(DnsResponder(ZONE).answer(query.to_wire(), TRIO))
@@ -153,7 +157,7 @@ def test_other_operations_and_versions_are_told_apart() -> None:
 
 
 @pytest.mark.parametrize(("payload", "size_max"), [(0, 512), (100, 512), (800, 800), (4096, 1232)])
-def test_an_answer_that_is_too_long_says_that_there_is_more(payload: int, size_max: int) -> None:
+def test_oversized_response_sets_truncation_flag(payload: int, size_max: int) -> None:
     answers = DnsResponder(ZONE)
     query = dns.message.make_query(SERVICE, "SRV", payload=payload, use_edns=0 if payload else None)
     wire = answers.answer(query.to_wire(), CROWD)
@@ -165,7 +169,7 @@ def test_an_answer_that_is_too_long_says_that_there_is_more(payload: int, size_m
     assert len(texts(whole.answer)) == len(texts(whole.additional)) == 64
 
 
-def test_who_is_pointed_to_tcp_gets_no_more_than_it_sent() -> None:
+def test_tcp_redirect_is_not_larger_than_query() -> None:
     query = dns.message.make_query(SERVICE, "SRV", payload=4096).to_wire()
     wire = DnsResponder(ZONE).point_to_tcp(query)
     response = dns.message.from_wire(wire)
@@ -174,7 +178,7 @@ def test_who_is_pointed_to_tcp_gets_no_more_than_it_sent() -> None:
     assert response.answer == []
 
 
-def test_what_is_no_question_is_malformed() -> None:
+def test_invalid_query_is_malformed() -> None:
     answers = DnsResponder(ZONE)
     query = dns.message.make_query(ZONE, "A")
     response = dns.message.make_response(query).to_wire()
@@ -192,7 +196,7 @@ VIEWS = st.sampled_from([None, TRIO, CROWD, ZoneView(())])
 
 
 def check(wire: bytes, view: ZoneView | None) -> None:
-    """Either it is no question, or there is an answer of a size that may leave."""
+    """Assert that `wire` is malformed or gets a response within the size limit."""
     try:
         answer = SHARED.answer(wire, view)
         shortest = SHARED.point_to_tcp(wire)
@@ -201,7 +205,7 @@ def check(wire: bytes, view: ZoneView | None) -> None:
     assert len(answer) <= UDP_BYTES_MAX
     assert len(shortest) <= max(len(wire), 512)
     assert answer[:2] == shortest[:2] == wire[:2]
-    assert answer[2] & 0x80, "it is marked as an answer, so that nobody answers it"
+    assert answer[2] & 0x80, "the QR flag prevents response loops"
 
 
 @given(st.binary(max_size=600), VIEWS)
@@ -210,7 +214,7 @@ def test_any_bytes_are_answered_or_malformed(wire: bytes, view: ZoneView | None)
 
 
 @given(st.binary(min_size=2, max_size=80), VIEWS)
-def test_anything_behind_a_proper_header_is_answered_or_malformed(
+def test_any_body_after_valid_header_is_answered_or_malformed(
     body: bytes, view: ZoneView | None
 ) -> None:
     check(body[:2] + b"\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01" + body[2:], view)
@@ -225,7 +229,7 @@ NAMES = st.sampled_from([ZONE, SERVICE, f"nodes.{ZONE}", f"leader.{ZONE}", f"n1.
     st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=4),
     VIEWS,
 )
-def test_questions_that_were_damaged_on_their_way_are_answered_or_malformed(
+def test_corrupted_query_is_answered_or_malformed(
     name: str, kind: int, changes: list[tuple[int, int]], view: ZoneView | None
 ) -> None:
     wire = bytearray(dns.message.make_query(name, f"TYPE{kind}", payload=4096).to_wire())

@@ -1,4 +1,4 @@
-"""How many questions are answered in a second, and what becomes of the others."""
+"""Rate limiting of DNS queries."""
 
 from collections import Counter
 
@@ -10,14 +10,14 @@ from kvorum_server.discovery.rate_limit import RateDecision, RateLimit, network_
 SOURCES = st.sampled_from([f"10.0.{network}.{host}" for network in range(5) for host in (1, 2)])
 
 
-def test_every_second_has_room_for_so_many_questions() -> None:
+def test_total_limit_resets_every_second() -> None:
     limit = RateLimit(total_max=5, network_max=5)
     for second in (3, 4, 9):
         verdicts = [limit.judge(f"10.0.{n}.1", second + n / 10) for n in range(8)]
         assert verdicts == [RateDecision.ANSWER] * 5 + [RateDecision.DROP] * 3
 
 
-def test_a_network_beyond_its_limit_leaves_room_for_the_others() -> None:
+def test_network_over_limit_does_not_affect_others() -> None:
     limit = RateLimit(total_max=100, network_max=10)
     verdicts = Counter(limit.judge(f"10.0.0.{n % 250}", 1.0) for n in range(50))
     assert verdicts == {
@@ -36,7 +36,7 @@ def test_addresses_of_one_network_count_together() -> None:
 
 
 @given(st.lists(SOURCES, max_size=200), st.integers(1, 50), st.integers(1, 20))
-def test_no_limit_is_ever_passed(sources: list[str], total_max: int, network_max: int) -> None:
+def test_limits_are_never_exceeded(sources: list[str], total_max: int, network_max: int) -> None:
     limit = RateLimit(total_max=total_max, network_max=network_max)
     verdicts = [(network_of(source), limit.judge(source, 5.5)) for source in sources]
     assert sum(verdict is not RateDecision.DROP for _, verdict in verdicts) <= total_max

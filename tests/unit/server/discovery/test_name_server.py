@@ -1,4 +1,4 @@
-"""The door for questions of DNS: what it lets in, over UDP and TCP, and when it shuts."""
+"""The DNS listener: UDP and TCP, limits and shutdown."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,7 @@ FRAMED = len(WIRE).to_bytes(2, "big") + WIRE
 
 @contextlib.asynccontextmanager
 async def name_server(**limits: int) -> AsyncIterator[tuple[NameServer, int]]:
-    """A name server and its port."""
+    """Yield a running name server and its port."""
     (port,) = free_ports(1)
     config = Config(dns_listen=f"127.0.0.1:{port}", **limits)  # type: ignore[arg-type]
     server = NameServer(config, lambda: VIEW)
@@ -43,7 +43,7 @@ def addresses(response: Message) -> set[str]:
     return {str(record) for one in response.answer for record in one}
 
 
-async def test_both_ways_lead_to_the_same_answers() -> None:
+async def test_udp_and_tcp_return_same_records() -> None:
     async with name_server() as (server, port):
         over_udp = await dns.asyncquery.udp(QUESTION, "127.0.0.1", port=port, timeout=10)
         over_tcp = await dns.asyncquery.tcp(QUESTION, "127.0.0.1", port=port, timeout=10)
@@ -59,7 +59,7 @@ async def test_both_ways_lead_to_the_same_answers() -> None:
         (Config(dns_zone="example.org"), {"example.org"}),
     ],
 )
-async def test_the_former_zone_is_answered_where_nobody_has_chosen_one(
+async def test_legacy_zone_is_served_unless_zone_is_configured(
     config: Config, zones: set[str]
 ) -> None:
     server = NameServer(config, lambda: VIEW)
@@ -71,7 +71,7 @@ async def test_the_former_zone_is_answered_where_nobody_has_chosen_one(
         assert addresses(dns.message.from_wire(wire)) == (expected if zone in zones else set())
 
 
-async def test_several_questions_in_one_breath_are_answered_in_order() -> None:
+async def test_pipelined_queries_are_answered_in_order() -> None:
     async with name_server() as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         queries = [dns.message.make_query("leader.kvorum.test", "A") for _ in range(20)]
@@ -87,7 +87,7 @@ async def test_several_questions_in_one_breath_are_answered_in_order() -> None:
 
 
 @pytest.mark.parametrize("first", [b"\xff\xff", b"\x00\x00", b"\x00\x05hello"])
-async def test_who_speaks_something_else_over_tcp_is_hung_up_on(first: bytes) -> None:
+async def test_non_dns_tcp_connection_is_closed(first: bytes) -> None:
     async with name_server() as (server, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(first)
@@ -97,7 +97,7 @@ async def test_who_speaks_something_else_over_tcp_is_hung_up_on(first: bytes) ->
         assert server.counts == Counts(malformed=1)
 
 
-async def test_bytes_that_are_no_question_are_counted_and_not_answered() -> None:
+async def test_malformed_datagram_is_counted_and_ignored() -> None:
     async with name_server() as (server, port):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
             stranger.sendto(b"GET / HTTP/1.1", ("127.0.0.1", port))
@@ -111,7 +111,7 @@ async def test_bytes_that_are_no_question_are_counted_and_not_answered() -> None
                 stranger.recv(512)
 
 
-async def test_nobody_ends_a_node_with_a_question(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_error_in_responder_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> bytes:
         raise AssertionError("a mistake that nobody has found yet")
 
@@ -121,7 +121,7 @@ async def test_nobody_ends_a_node_with_a_question(monkeypatch: pytest.MonkeyPatc
         assert server.counts == Counts(malformed=1)
 
 
-async def test_beyond_the_limit_udp_is_pointed_to_tcp_and_tcp_is_hung_up_on() -> None:
+async def test_queries_over_rate_limit_are_redirected_or_dropped() -> None:
     async with name_server(dns_network_answers_max=1) as (server, _):
         answers = [server.answer_datagram(WIRE, "10.0.0.9") for _ in range(9)]
         answers += [server.answer_over_tcp(WIRE, "10.0.0.9") for _ in range(9)]
@@ -130,7 +130,7 @@ async def test_beyond_the_limit_udp_is_pointed_to_tcp_and_tcp_is_hung_up_on() ->
         assert server.counts.answered + answers.count(None) == 18
 
 
-async def test_only_so_many_may_ask_over_tcp_at_once() -> None:
+async def test_tcp_connections_are_limited() -> None:
     async with name_server(dns_connections_max=1) as (server, port):
         first_reader, first = await asyncio.open_connection("127.0.0.1", port)
         first.write(FRAMED)
@@ -148,26 +148,26 @@ async def test_only_so_many_may_ask_over_tcp_at_once() -> None:
         await eventually(is_alone, "who has left is forgotten")
 
 
-async def test_a_port_that_cannot_be_had_is_named() -> None:
+async def test_port_in_use_is_reported() -> None:
     async with name_server() as (_, port):
         other = NameServer(Config(dns_listen=f"127.0.0.1:{port}"), lambda: VIEW)
         with pytest.raises(PortInUse, match=f"cannot answer DNS on 127.0.0.1:{port}: .* in use"):
             await other.start()
 
 
-async def test_a_node_answers_nobody_unless_it_is_told_to() -> None:
+async def test_dns_is_disabled_by_default() -> None:
     server = NameServer(Config(), lambda: VIEW)
     await server.start()
     assert server._datagrams is None
     server.close()
 
 
-def test_who_has_left_before_it_was_let_in_is_no_error() -> None:
-    async def story() -> None:
+def test_connection_reset_before_accept_is_not_an_error() -> None:
+    async def scenario() -> None:
         errors: list[dict[str, object]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
         async with name_server() as (server, port):
-            for _ in range(8):  # nobody is let in before this coroutine waits
+            for _ in range(8):  # no connection is accepted until this coroutine awaits
                 gone = socket.create_connection(("127.0.0.1", port))
                 gone.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 gone.close()
@@ -180,4 +180,4 @@ def test_who_has_left_before_it_was_let_in_is_no_error() -> None:
             await eventually(is_alone, "who has left is forgotten")
         assert errors == []
 
-    uvloop.run(asyncio.wait_for(story(), 30))
+    uvloop.run(asyncio.wait_for(scenario(), 30))

@@ -1,4 +1,4 @@
-"""The HTTP/1.1 side of a node: on the port of all, and on one for probes."""
+"""HTTP/1.1 on the main port and on the probe port."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.uvloop
 async def ask(
     address: str, request: str, *, at_once: int = 4096
 ) -> tuple[int, dict[str, str], str]:
-    """Sends a request by hand, so many bytes at once; status, headers and body."""
+    """Send a raw request in chunks of `at_once` bytes; return status, headers and body."""
     host, port = address.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -41,8 +41,8 @@ async def ask(
     return int(status.split()[1]), dict(line.split(": ", 1) for line in headers), body
 
 
-async def test_one_port_speaks_http_and_grpc_and_frames(tmp_path: Path) -> None:
-    async def story(node: Node) -> None:
+async def test_one_port_serves_http_grpc_and_frames(tmp_path: Path) -> None:
+    async def scenario(node: Node) -> None:
         address = node.config.listen
         status, _, text = await ask(address, "GET /livez HTTP/1.1")
         assert (status, text) == (200, "ok\n")
@@ -59,11 +59,11 @@ async def test_one_port_speaks_http_and_grpc_and_frames(tmp_path: Path) -> None:
         assert 'kvorum_group_spare_voters{group="1"} 0.0' in page
         await eventually(lambda: serving(address), "the node has seen that it can serve")
 
-    assert await running(config_of(tmp_path), story) == 0
+    assert await running(config_of(tmp_path), scenario) == 0
 
 
 async def serving(address: str) -> bool:
-    """What the health service of gRPC says."""
+    """Return whether the gRPC health service reports SERVING."""
     async with grpc.aio.insecure_channel(address) as channel:
         stub = health_pb2_grpc.HealthStub(channel)
         answer = await stub.Check(health_pb2.HealthCheckRequest())
@@ -73,7 +73,7 @@ async def serving(address: str) -> bool:
 async def test_idle_keep_alive_connections_do_not_keep_probes_out(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    async def story(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         address = node.config.listen
         host, port = address.rsplit(":", 1)
         assert (await ask(address, "GET /livez HTTP/9.9"))[0] == 400
@@ -89,15 +89,15 @@ async def test_idle_keep_alive_connections_do_not_keep_probes_out(
         for writer in crowd:
             writer.close()
 
-    assert await running(config_of(tmp_path), story) == 0
+    assert await running(config_of(tmp_path), scenario) == 0
     assert "Traceback" not in "".join(capfd.readouterr())
 
 
-async def test_the_port_for_probes_has_nothing_else(tmp_path: Path) -> None:
+async def test_probe_port_serves_only_probes_and_metrics(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     probes = f"127.0.0.1:{port}"
 
-    async def story(_: Node) -> None:
+    async def scenario(_: Node) -> None:
         async def is_ready() -> bool:
             return (await ask(probes, "GET /readyz HTTP/1.1"))[0] == 200
 
@@ -106,15 +106,15 @@ async def test_the_port_for_probes_has_nothing_else(tmp_path: Path) -> None:
             assert (await ask(probes, f"GET /{path} HTTP/1.1"))[0] == 200
         assert (await ask(probes, "GET / HTTP/1.1"))[0] == 404
 
-    assert await running(config_of(tmp_path, http_listen=probes), story) == 0
+    assert await running(config_of(tmp_path, http_listen=probes), scenario) == 0
 
 
-async def test_nobody_keeps_probes_from_their_port(tmp_path: Path) -> None:
-    """Who says nothing, or only looks whether the node lives, makes room."""
+async def test_idle_connections_do_not_block_probe_port(tmp_path: Path) -> None:
+    """Connections that are silent or only check liveness are evicted."""
     (port,) = free_ports(1)
     probes = f"127.0.0.1:{port}"
 
-    async def story(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         crowd = []
         for number in range(CONNECTIONS_MAX + 1):
             _, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -125,10 +125,10 @@ async def test_nobody_keeps_probes_from_their_port(tmp_path: Path) -> None:
         for writer in crowd:
             writer.close()
 
-    assert await running(config_of(tmp_path, http_listen=probes), story) == 0
+    assert await running(config_of(tmp_path, http_listen=probes), scenario) == 0
 
 
-async def test_a_port_for_probes_that_is_taken_is_one_line(tmp_path: Path) -> None:
+async def test_probe_port_in_use_is_reported(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", free_ports(1)[0]))
         taken.listen()
@@ -137,7 +137,7 @@ async def test_a_port_for_probes_that_is_taken_is_one_line(tmp_path: Path) -> No
             await Node(config_of(tmp_path, http_listen=probes)).run()
 
 
-async def test_a_node_alone_of_three_is_not_ready_and_says_why(tmp_path: Path) -> None:
+async def test_one_node_of_three_is_not_ready_and_reports_reason(tmp_path: Path) -> None:
     first, *others = free_ports(3)
     listen = f"127.0.0.1:{first}"
     names = ",".join(
@@ -157,7 +157,7 @@ async def test_a_node_alone_of_three_is_not_ready_and_says_why(tmp_path: Path) -
         status, _, text = await ask(listen, "GET /readyz HTTP/1.1")
         assert status == 503
         assert "[-] member: waiting for the other initial nodes" in text
-        assert "disk" not in text, "what is well is told only to who asks"
+        assert "disk" not in text, "passing checks are listed only with ?verbose"
         assert "[+] disk: ok" in (await ask(listen, "GET /readyz?verbose HTTP/1.1"))[2]
         assert not await serving(listen)
     finally:
@@ -166,7 +166,7 @@ async def test_a_node_alone_of_three_is_not_ready_and_says_why(tmp_path: Path) -
 
 
 def metric_names() -> list[str]:
-    """Of all metrics that are ours."""
+    """Return the names of all kvorum metrics."""
     status = StatusResponse()
     metrics = Metrics(Instruments(), lambda: status, lambda: ())
     return [
@@ -175,7 +175,7 @@ def metric_names() -> list[str]:
     ]
 
 
-def test_every_metric_is_explained() -> None:
+def test_every_metric_is_documented() -> None:
     manual = Path(__file__).resolve().parents[4] / "docs/operate/monitoring.md"
     text = manual.read_text(encoding="utf-8")
     names = metric_names()

@@ -1,4 +1,4 @@
-"""Connections that have come before what answers them was loaded."""
+"""Connections that arrive before the HTTP server is loaded."""
 
 import asyncio
 from typing import cast
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.uvloop
 
 
 class Echo(asyncio.Protocol):
-    """Answers with a name and what it got."""
+    """Responds with its name followed by the received data."""
 
     def __init__(self, name: bytes) -> None:
         self._name = name
@@ -26,7 +26,7 @@ class Echo(asyncio.Protocol):
 
 
 class Pages:
-    """What is loaded."""
+    """A stand-in for the lazily loaded HTTP server."""
 
     is_closed = False
 
@@ -40,7 +40,7 @@ class Pages:
         self.is_closed = True
 
 
-async def test_who_comes_first_waits_and_is_answered() -> None:
+async def test_early_connections_are_served_after_loading() -> None:
     pages, wanted = Pages(), asyncio.Event()
     loads = []
 
@@ -69,7 +69,7 @@ async def test_who_comes_first_waits_and_is_answered() -> None:
     assert pages.is_closed
 
 
-async def test_a_node_that_stops_waits_for_nobody() -> None:
+async def test_close_does_not_wait_for_loading() -> None:
     asked = asyncio.Event()
 
     async def load() -> Pages:
@@ -95,7 +95,7 @@ async def _ended(reader: asyncio.StreamReader) -> bool:
         return True
 
 
-async def test_what_cannot_be_loaded_stops_the_node() -> None:
+async def test_load_failure_stops_node() -> None:
     failures: list[BaseException] = []
     failed = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""What a node measures: which operations, how they ended, and where the time went."""
+"""Request metrics: operations, outcomes and latency by stage."""
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.consensus.ready import Role
@@ -33,7 +33,7 @@ def test_requests_are_counted_by_operation_and_outcome() -> None:
     assert instruments.refusals == {wire.MALFORMED: 1}
 
 
-def test_where_the_time_of_a_write_went_is_known() -> None:
+def test_write_records_time_of_each_stage() -> None:
     machine = alone()
     machine.propose(put(b"a"))
     begun = machine.turns
@@ -44,7 +44,7 @@ def test_where_the_time_of_a_write_went_is_known() -> None:
     assert begun < write.durable_at <= write.agreed_at <= machine.turns
 
 
-def test_the_stages_of_a_request_are_its_whole_time() -> None:
+def test_stages_add_up_to_request_duration() -> None:
     submission = wire.Submission(put=wire.Put(key=b"a"))
     quick_peers = Served(GROUP, "put", 1.0, 1.5, 4.0, 3.0, submission, 1)
     assert stages(quick_peers, 5.0) == {"queue": 0.5, "disk": 1.5, "peers": 0.0, "apply": 2.0}
@@ -54,20 +54,20 @@ def test_the_stages_of_a_request_are_its_whole_time() -> None:
     assert stages(read, 5.0) == {"peers": 2.0, "read": 2.0}
 
 
-def test_moments_of_the_log_belong_to_the_first_mark_that_covers_an_entry() -> None:
+def test_entry_times_come_from_first_covering_index() -> None:
     moments = LogMoments()
     moments.durable(5, 1.0)
     moments.durable(7, 2.0)
     moments.committed(6, 3.0)
     assert moments.of(5) == (1.0, 3.0)
     assert moments.of(6) == (2.0, 3.0)
-    assert moments.of(7) == (2.0, 0.0), "nobody knows yet"
+    assert moments.of(7) == (2.0, 0.0), "entry 7 is not committed yet"
     moments.forget()
     assert moments.of(7) == (0.0, 0.0)
 
 
 class Lines:
-    """An operator's log."""
+    """A logger that records its lines."""
 
     def __init__(self) -> None:
         self.lines: list[dict[str, object]] = []
@@ -78,7 +78,7 @@ class Lines:
     info = error = warning
 
 
-def test_slow_requests_are_told_and_do_not_flood_the_log() -> None:
+def test_slow_requests_are_logged_with_rate_limit() -> None:
     log = Lines()
     slow = SlowRequests(0.5, log)
     query = wire.Query(range=wire.Range(key=b"orders/"))
@@ -115,7 +115,7 @@ def test_elections_and_new_leaders_are_counted() -> None:
     assert instruments.leader_changes == 2
 
 
-def test_activity_is_told_in_intervals_and_not_for_ever() -> None:
+def test_activity_is_kept_for_limited_number_of_intervals() -> None:
     instruments = Instruments()
     served = Served(GROUP, "put", 0.0, 0.0, 0.0, 0.0, wire.Submission(), 100)
     instruments.turned(Effects(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)

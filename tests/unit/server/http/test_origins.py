@@ -1,4 +1,4 @@
-"""Which pages may ask a node by somebody's browser."""
+"""Host and Origin checks for browser requests."""
 
 import pytest
 from aiohttp import web
@@ -17,7 +17,7 @@ from kvorum_server.http.origins import flaw_in
         ("db1.example.org", "https://db1.example.org"),
     ],
 )
-def test_a_node_answers_its_own_page(host: str, origin: str) -> None:
+def test_own_host_and_origin_are_accepted(host: str, origin: str) -> None:
     assert flaw_in(host, origin, ["DB1.example.org"]) == ""
 
 
@@ -34,11 +34,11 @@ def test_a_node_answers_its_own_page(host: str, origin: str) -> None:
         ("user@evil.example", ""),
     ],
 )
-def test_it_answers_no_other(host: str, origin: str) -> None:
+def test_foreign_host_or_origin_is_rejected(host: str, origin: str) -> None:
     assert flaw_in(host, origin, ["db1.example.org"])
 
 
-def test_a_refusal_says_why() -> None:
+def test_rejection_has_json_reason() -> None:
     with pytest.raises(web.HTTPForbidden) as refusal:
         refuse(403, 'no "right"')
     assert refusal.value.text == '{"error": "no \\"right\\""}'

@@ -1,4 +1,4 @@
-"""The life of a Host, turn by turn: what it says, when it may say it, and what it refuses."""
+"""The ReplicaManager turn by turn: its output, the durability rules for it, and rejections."""
 
 import itertools
 from dataclasses import replace
@@ -89,7 +89,7 @@ def test_a_fresh_node_waits_for_its_cluster() -> None:
     assert "start its other initial nodes" in machine.error(request).message
 
 
-def test_the_certificate_is_durable_before_it_is_passed_on() -> None:
+def test_bootstrap_record_is_durable_before_it_is_shared() -> None:
     machine = Machine(11)
     effects = machine.turn(Bootstrapped(bootstrap_record([11])))
     assert effects.append is not None
@@ -133,7 +133,7 @@ def test_writes_share_a_sync_and_are_confirmed_together() -> None:
     assert {first, second} <= set(machine.answers)
 
 
-def test_a_crash_forgets_only_what_was_not_acknowledged() -> None:
+def test_crash_loses_only_unacknowledged_writes() -> None:
     machine = alone()
     machine.propose(put(b"kept"))
     machine.sync()
@@ -145,7 +145,7 @@ def test_a_crash_forgets_only_what_was_not_acknowledged() -> None:
     assert machine.value(b"lost") is None
 
 
-def test_a_client_that_went_away_is_not_in_the_way() -> None:
+def test_disconnect_drops_pending_reads() -> None:
     machine = alone()
     (request,) = machine.ask(get(b"k", stale=True))
     machine.turn(Asked(CLIENT, GROUP, machine.request(), (get(b"k"),)), Disconnected(CLIENT))
@@ -154,7 +154,7 @@ def test_a_client_that_went_away_is_not_in_the_way() -> None:
     assert machine.replica.requests.readers.waiting == 0
 
 
-def test_a_request_for_a_group_that_is_not_here() -> None:
+def test_request_for_absent_group_returns_wrong_group() -> None:
     machine = alone()
     machine.turn(
         Proposed(CLIENT, 99, (1,), encoded(put(b"k"))), Asked(CLIENT, 99, (2,), (get(b"k"),))
@@ -162,7 +162,7 @@ def test_a_request_for_a_group_that_is_not_here() -> None:
     assert machine.error(1).code == machine.error(2).code == WRONG_GROUP
 
 
-def test_too_many_commands_in_flight_are_busy() -> None:
+def test_too_many_commands_in_flight_return_busy() -> None:
     machine = alone(with_options(pending_commands_max=2))
     machine.propose(put(b"a"), put(b"b"))
     (third,) = machine.propose(put(b"c"))
@@ -174,7 +174,7 @@ def test_too_many_commands_in_flight_are_busy() -> None:
     assert machine.answers[fourth].HasField("put")
 
 
-def test_a_query_of_no_known_consistency() -> None:
+def test_query_with_unknown_consistency_is_rejected() -> None:
     machine = alone()
     query = Query(get=wire.Get(key=b"k"))
     query.MergeFromString(b"\xa0\x01\x07")  # consistency = 7
@@ -199,7 +199,7 @@ def test_an_entry_of_an_unknown_feature_level_stops_the_node_before_applying() -
 # --- A full disk ---
 
 
-def test_a_full_disk_refuses_puts_and_admits_what_frees_space() -> None:
+def test_full_disk_rejects_puts_and_admits_deletes() -> None:
     machine = alone(with_options(disk_reserve_bytes=1000))
     machine.propose(put(b"k"))
     machine.sync()
@@ -225,7 +225,7 @@ def test_a_disk_is_usable_again_above_twice_the_reserve(free_bytes: int, is_full
     assert machine.answers[request].HasField("error") == is_full
 
 
-def test_a_leader_with_a_full_disk_hands_over() -> None:
+def test_leader_with_full_disk_transfers_leadership() -> None:
     cluster = trio()
     full = cluster.machines[0]
     full.free_bytes = 0
@@ -237,7 +237,7 @@ def test_a_leader_with_a_full_disk_hands_over() -> None:
     assert leader.answers[request].HasField("put")
 
 
-def test_a_quorum_of_full_disks_refuses_puts() -> None:
+def test_quorum_of_full_disks_rejects_puts() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     for follower in followers:
@@ -262,7 +262,7 @@ def test_a_follower_does_not_accept_before_its_own_write_is_durable() -> None:
     assert [answer.accepted for answer in answers] == [True]
 
 
-def test_an_acceptance_is_dropped_when_its_term_is_over_before_its_write_is_durable() -> None:
+def test_append_response_is_dropped_if_term_ends_before_sync() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     leader.propose(put(b"k"))
@@ -287,12 +287,12 @@ def test_a_leader_replicates_before_its_own_write_is_durable() -> None:
                 follower.sync()
     cluster.deliver()
     assert leader.writes
-    assert request not in leader.answers, "two of three have it, but this node has not"
+    assert request not in leader.answers, "the entry is committed but not durable on the leader"
     leader.sync()
     assert leader.answers[request].HasField("put")
 
 
-def test_a_follower_knows_where_the_leader_is() -> None:
+def test_follower_redirects_to_leader() -> None:
     cluster = trio()
     follower = cluster.machines[1]
     write = follower.propose(put(b"k"))[0]
@@ -302,7 +302,7 @@ def test_a_follower_knows_where_the_leader_is() -> None:
         assert follower.error(request).leader == "n1:7400"
 
 
-def test_leadership_lost_leaves_commands_uncertain_and_reads_refused() -> None:
+def test_lost_leadership_makes_commands_uncertain_and_rejects_reads() -> None:
     cluster = trio()
     old, new, _ = cluster.machines
     cluster.cut_off = {old.identity}
@@ -332,7 +332,7 @@ def test_a_linearizable_read_takes_a_round_and_a_stale_one_does_not() -> None:
     assert stale in follower.answers
 
 
-def test_a_follower_that_hears_nothing_is_too_stale_for_a_bound() -> None:
+def test_isolated_follower_rejects_bounded_stale_read() -> None:
     cluster = trio()
     cluster.tick(3 * CONFIG.heartbeat_ticks)
     follower = cluster.machines[1]
@@ -346,7 +346,7 @@ def test_a_follower_that_hears_nothing_is_too_stale_for_a_bound() -> None:
     assert follower.answers[unbounded].HasField("get")
 
 
-def test_a_leader_makes_sure_that_it_leads_before_it_answers_within_a_bound() -> None:
+def test_leader_confirms_leadership_for_bounded_stale_read() -> None:
     cluster = trio()
     leader = cluster.machines[0]
     (bounded,) = leader.ask(get(b"k", stale=True, staleness_ms_max=500))
@@ -355,7 +355,7 @@ def test_a_leader_makes_sure_that_it_leads_before_it_answers_within_a_bound() ->
     assert leader.answers[bounded].HasField("get")
 
 
-def test_within_a_bound_nobody_shows_what_a_transaction_may_have_changed_before() -> None:
+def test_bounded_stale_read_fails_on_lock_older_than_bound() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     opening = leader.propose(wire.Submission(session_open=wire.SessionOpen()))[0]
@@ -389,7 +389,7 @@ def test_a_message_from_the_wrong_node_is_dropped() -> None:
     assert follower.replica.consensus.role.value == "candidate"
 
 
-def test_a_removed_replica_is_told_so() -> None:
+def test_message_to_removed_replica_gets_removal_notice() -> None:
     machine = alone()
     machine.manager._replicas.retired[5] = 3
     machine.sent.clear()
@@ -400,7 +400,7 @@ def test_a_removed_replica_is_told_so() -> None:
     ]
 
 
-def test_leadership_goes_where_an_operator_wants_it() -> None:
+def test_leadership_is_transferred_on_request() -> None:
     cluster = trio()
     old, _, wanted = cluster.machines
     old.turn(TransferAsked(GROUP, wanted.identity))
@@ -412,7 +412,7 @@ def test_leadership_goes_where_an_operator_wants_it() -> None:
 # --- Checkpoints and the log ---
 
 
-def test_a_checkpoint_is_durable_before_the_log_is_cut() -> None:
+def test_checkpoint_is_durable_before_log_compaction() -> None:
     machine = alone(with_options(checkpoint_entries=5, log_tail_entries=0))
     for number in range(5):
         machine.propose(put(b"%d" % number))
@@ -432,8 +432,8 @@ def test_a_checkpoint_is_durable_before_the_log_is_cut() -> None:
     assert machine.value(b"4") == b"v"
 
 
-def test_a_log_that_is_too_long_is_cut_however_little_its_commands_weigh() -> None:
-    """The entries count with all that they take; a log that took no more would be stuck."""
+def test_overlong_log_of_small_commands_is_compacted() -> None:
+    """Entry overhead counts toward the limit; otherwise a full log would stay full."""
     machine = alone(with_options(log_bytes_max=500, log_tail_entries=0))
     for _ in range(50):
         (written,) = machine.propose(put(b"k"))
@@ -442,8 +442,8 @@ def test_a_log_that_is_too_long_is_cut_however_little_its_commands_weigh() -> No
         assert machine.answers[written].HasField("put")
 
 
-def test_a_log_that_is_too_long_is_cut_though_the_state_has_all_of_it() -> None:
-    """So it is after a start or a rebuilt state; until the cut the follower takes no entry."""
+def test_overlong_log_is_compacted_without_new_checkpoint() -> None:
+    """This occurs after a restart or rebuild; the follower accepts no entries until then."""
     cluster = trio()
     leader, follower, _ = cluster.machines
     for _ in range(20):
@@ -459,7 +459,7 @@ def test_a_log_that_is_too_long_is_cut_though_the_state_has_all_of_it() -> None:
     assert follower.value(b"k") == b"later"
 
 
-def test_state_that_is_older_than_the_checkpoint_is_refused() -> None:
+def test_state_older_than_checkpoint_is_rejected() -> None:
     machine = alone(with_options(checkpoint_entries=5, log_tail_entries=0))
     for number in range(6):
         machine.propose(put(b"%d" % number))
@@ -470,7 +470,7 @@ def test_state_that_is_older_than_the_checkpoint_is_refused() -> None:
         machine.start()
 
 
-def test_rows_of_no_replica_are_deleted_at_the_start() -> None:
+def test_orphaned_rows_are_deleted_at_startup() -> None:
     machine = alone()
     machine.engine.write({(1 << 30).to_bytes(4, "big") + b"garbage": b"x"})
     named = {replica.space for replica in machine.manager.replicas.values()}
@@ -478,7 +478,7 @@ def test_rows_of_no_replica_are_deleted_at_the_start() -> None:
     assert set(machine.engine.spaces()) <= named
 
 
-def test_one_flush_runs_at_a_time_and_later_wishes_share_the_next() -> None:
+def test_flush_requests_during_flush_share_next_one() -> None:
     replicas: dict[int, Replica] = {}
     checkpoints = Checkpoints(CONFIG, replicas)
     done: list[str] = []
@@ -497,7 +497,7 @@ def test_one_flush_runs_at_a_time_and_later_wishes_share_the_next() -> None:
 # --- Time ---
 
 
-def test_log_time_follows_the_clock_but_a_stall_adds_one_election_timeout_at_most() -> None:
+def test_stall_advances_log_time_by_at_most_one_election_timeout() -> None:
     machine = alone()
     before = machine.replica.machine.status().log_time
     machine.now += 60_000
@@ -514,7 +514,7 @@ def test_log_time_follows_the_clock_but_a_stall_adds_one_election_timeout_at_mos
 
 
 def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
-    """What a leader hears after a put: its own disk, then the followers one after the other."""
+    """Return the leader's events after a put: its own sync, then each follower's response."""
     leader.propose(put(b"k"))
     (write,), leader.writes = leader.writes, []
     leader.wal.append(write.records)
@@ -531,7 +531,7 @@ def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
-def test_of_the_answers_to_a_put_one_takes_a_turn(order: tuple[int, ...]) -> None:
+def test_only_one_response_to_put_needs_turn(order: tuple[int, ...]) -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
@@ -544,13 +544,13 @@ def test_of_the_answers_to_a_put_one_takes_a_turn(order: tuple[int, ...]) -> Non
             leader.turn()
         leader.manager.check_invariants()
     assert leader.answers[leader.last_request].HasField("put")
-    # The second one commits; where the own disk comes last, what is committed waits for it.
+    # The second event commits. If the leader's sync comes last, apply waits for it.
     assert needed == [False, order[2] != 0, order[2] == 0]
     cluster.tick(8)
     assert [machine.value(b"k") for machine in cluster.machines] == [b"v"] * 3
 
 
-def test_a_leader_that_rests_gets_up_to_tell_what_is_committed() -> None:
+def test_idle_leader_wakes_to_send_commit_index() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
@@ -566,7 +566,7 @@ def test_a_leader_that_rests_gets_up_to_tell_what_is_committed() -> None:
     assert followers[1].identity in {target for target, _ in leader.sent}
 
 
-def test_what_somebody_waits_for_takes_a_turn() -> None:
+def test_awaited_event_triggers_turn() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
@@ -576,12 +576,12 @@ def test_what_somebody_waits_for_takes_a_turn() -> None:
     leader.settle()
     assert not leader.manager.has_work
     assert leader.manager.absorb(second, 0.0) is None
-    assert leader.manager.has_work, "who shall take over has everything now"
+    assert leader.manager.has_work, "the transfer target has caught up"
     leader.turn()
     assert TimeoutNow in {type(envelope.message) for _, envelope in leader.sent}
 
 
-def test_a_late_answer_may_commit_what_only_the_old_members_were_missing() -> None:
+def test_late_response_can_commit_under_joint_configuration() -> None:
     cluster = trio(count=4)
     leader, going, late, _ = cluster.machines
     cluster.tick(8)
@@ -594,7 +594,7 @@ def test_a_late_answer_may_commit_what_only_the_old_members_were_missing() -> No
     def reconfigure(outgoing: tuple[int, ...]) -> None:
         present = leader.replica.consensus.configuration
         leader.replica.reconfigure(replace(present, voters=(1, 3, 4), outgoing=outgoing), 1)
-        leader.turn(CompareAsked())  # any event for which all replicas take part
+        leader.turn(CompareAsked())  # any event that involves all replicas
 
     cluster.fate = withhold
     reconfigure(outgoing=(1, 2, 3))
@@ -610,7 +610,7 @@ def test_a_late_answer_may_commit_what_only_the_old_members_were_missing() -> No
     assert leader.answers[request].HasField("put")
 
 
-# --- The order of things within a turn ---
+# --- Order within a turn ---
 
 
 def test_a_follower_acknowledges_before_it_applies() -> None:
@@ -622,16 +622,16 @@ def test_a_follower_acknowledges_before_it_applies() -> None:
     machine.turn(Received(11, (Envelope(GROUP, 1, 2, AppendRequest(1, 0, 0, (first,), 0)),)))
     machine.settle()
     machine.turn(Received(11, (Envelope(GROUP, 1, 2, AppendRequest(1, 1, 1, (second,), 1)),)))
-    assert machine.replica.applied[0] == 0, "the new entry goes to the disk first"
+    assert machine.replica.applied[0] == 0, "the new entry is written first"
     acknowledging = machine.sync()
-    assert acknowledging.messages[11], "the acknowledgement leaves with the turn of the sync"
+    assert acknowledging.messages[11], "the acknowledgement is sent in the turn of the sync"
     assert machine.replica.applied[0] == 0
-    assert acknowledging.again, "and the next turn follows at once"
+    assert acknowledging.again, "the next turn follows immediately"
     machine.turn()
     assert machine.replica.applied[0] == 1
 
 
-def test_small_entries_are_applied_together_where_nobody_waits_for_them() -> None:
+def test_follower_applies_small_entries_in_batches() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     before = follower.replica.applied[0]
@@ -639,7 +639,7 @@ def test_small_entries_are_applied_together_where_nobody_waits_for_them() -> Non
         leader.propose(put(b"%d" % number))
         cluster.settle()
     assert follower.replica.applied[0] == before
-    assert follower.value(b"0") == b"v", "a reader does not wait for the others"
+    assert follower.value(b"0") == b"v", "a read does not wait for the batch"
     leader.propose(put(b"3"))
     cluster.settle()
     assert follower.replica.applied != leader.replica.applied
@@ -648,10 +648,12 @@ def test_small_entries_are_applied_together_where_nobody_waits_for_them() -> Non
     for number in range(40):
         leader.propose(put(b"%d" % number))
         cluster.settle()
-    assert leader.replica.applied[0] - follower.replica.applied[0] < 20, "many do not wait"
+    assert leader.replica.applied[0] - follower.replica.applied[0] < 20, (
+        "a large backlog is applied without delay"
+    )
 
 
-def test_who_finds_no_quorum_says_once_a_term_that_it_campaigns() -> None:
+def test_candidate_without_quorum_logs_once_per_term() -> None:
     cluster = trio()
     lonely, *others = cluster.machines
     cluster.cut_off = {machine.identity for machine in others}

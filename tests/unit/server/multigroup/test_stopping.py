@@ -1,11 +1,11 @@
-"""A node that is told to stop: others lead, and clients are told what became of their commands."""
+"""Graceful shutdown: leadership is transferred and clients get the outcome of their commands."""
 
 from kvorum_proto.command_pb2 import UNAVAILABLE
 from kvorum_server.events import PeerDisconnected, Stopping
 from tests.unit.server.multigroup.manager_setup import put, trio
 
 
-def test_a_node_that_stops_hands_over_and_admits_nothing() -> None:
+def test_stopping_node_transfers_leadership_and_admits_nothing() -> None:
     cluster = trio()
     leader = cluster.machines[0]
     (before,) = leader.propose(put(b"before"))
@@ -20,7 +20,7 @@ def test_a_node_that_stops_hands_over_and_admits_nothing() -> None:
     assert any(machine.is_leader() for machine in cluster.machines)
 
 
-def test_a_leader_that_stops_waits_for_a_successor_that_takes_longer_than_a_tick() -> None:
+def test_stopping_leader_waits_for_slow_successor() -> None:
     cluster = trio()
     leader = cluster.machines[0]
     (request,) = leader.propose(put(b"k"))
@@ -33,7 +33,7 @@ def test_a_leader_that_stops_waits_for_a_successor_that_takes_longer_than_a_tick
     assert any(machine.is_leader() for machine in cluster.machines)
 
 
-def test_a_leader_that_stops_does_not_wait_for_a_successor_that_is_gone() -> None:
+def test_stopping_leader_does_not_wait_for_dead_successor() -> None:
     cluster = trio()
     leader, *others = cluster.machines
     leader.turn(Stopping())

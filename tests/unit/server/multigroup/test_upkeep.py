@@ -1,4 +1,4 @@
-"""The commands that a leader proposes by itself: none starves, and leases keep their age."""
+"""Maintenance commands of a leader: none starves, and lease ages survive a restart."""
 
 from dataclasses import replace
 

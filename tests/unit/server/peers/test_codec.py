@@ -1,4 +1,4 @@
-"""Every message survives the wire, and whatever else arrives is refused as what it is."""
+"""Every peer message round-trips, and malformed frames are rejected with a reason."""
 
 import dataclasses
 import runpy
@@ -34,7 +34,7 @@ from kvorum_server.types import (
 )
 
 DECLARED = runpy.run_path(str(Path(__file__).parents[4] / "server/kvorum_server/types.py"))
-"""The messages as their source has them: compiled classes have no annotations."""
+"""The message classes loaded from source, because compiled classes have no annotations."""
 
 U32 = st.integers(0, 2**32 - 1)
 U64 = st.integers(0, 2**64 - 1)
@@ -56,7 +56,7 @@ configurations = st.builds(
 def parts_of_logs(
     draw: st.DrawFn, kind: type[AppendRequest] | type[LogResponse]
 ) -> AppendRequest | LogResponse:
-    """Entries follow the previous index without a gap: others are refused."""
+    """Generate contiguous entries; the decoder rejects gaps."""
     previous_index = draw(st.integers(0, 2**63))
     kinds = draw(st.lists(st.sampled_from(EntryKind), max_size=4))
     entries = [
@@ -86,7 +86,7 @@ snapshot_chunks = st.builds(
 
 
 def messages_of(kind: type[typing.Any]) -> st.SearchStrategy[typing.Any]:
-    """Any value of a message class; what is not a plain number has a strategy of its own."""
+    """Return a strategy for any value of the message class `kind`."""
     if kind in (AppendRequest, LogResponse):
         return parts_of_logs(kind)
     if kind is SnapshotChunk:
@@ -101,7 +101,7 @@ def messages_of(kind: type[typing.Any]) -> st.SearchStrategy[typing.Any]:
 
 KINDS = typing.get_args(Message)
 HEARTBEATS = (HeartbeatRequest, HeartbeatResponse)
-"""What travels in columns and not in envelopes."""
+"""Messages that are encoded in columns instead of envelopes."""
 envelopes = st.builds(
     Envelope,
     group=U32,
@@ -112,7 +112,7 @@ envelopes = st.builds(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_every_message_has_a_place_on_the_wire(kind: type[typing.Any]) -> None:
+def test_every_message_round_trips(kind: type[typing.Any]) -> None:
     @given(messages_of(kind))
     def survives(message: Message) -> None:
         envelope = Envelope(1, 2, 3, message)
@@ -121,7 +121,7 @@ def test_every_message_has_a_place_on_the_wire(kind: type[typing.Any]) -> None:
     survives()
 
 
-def test_the_wire_has_no_message_that_we_do_not_know() -> None:
+def test_every_wire_message_has_a_class() -> None:
     arms = {field.name for field in peer_pb2.Envelope.DESCRIPTOR.oneofs[0].fields}
     assert len(arms) == len(KINDS) - len(HEARTBEATS)
 
@@ -195,13 +195,13 @@ def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_message_that_makes_no_sense_says_why(proto: peer_pb2.Envelope, reason: str) -> None:
+def test_invalid_message_is_rejected_with_reason(proto: peer_pb2.Envelope, reason: str) -> None:
     data = peer_pb2.PeerFrame(envelopes=[proto]).SerializeToString()
     with pytest.raises(MalformedFrame, match=reason):
         decode_frame(data)
 
 
-def test_fields_of_a_later_version_are_no_reason_to_refuse_a_frame() -> None:
+def test_unknown_fields_are_ignored() -> None:
     parsed = parse_frame(encode_frame([Envelope(1, 2, 3, TimeoutNow(4))]))
     parsed.envelopes[0].MergeFromString(b"\xf8\x07\x01")  # field 127
     frame = parsed.SerializeToString()

@@ -1,4 +1,4 @@
-"""Who may speak with whom, and what the refused side is told to do about it."""
+"""Validation of peer handshakes, and the remedies in rejection messages."""
 
 import dataclasses
 
@@ -22,7 +22,7 @@ RECOVERED = dataclasses.replace(
 
 
 def hello(own: Self = MEMBER, **changes: object) -> PeerHello:
-    """What n2 says when all is well, with changes."""
+    """Return a valid hello of n2 with `changes` applied."""
     node = dataclasses.replace(own, name="n2", identity=2)
     said = node.hello()
     for name, value in changes.items():
@@ -35,12 +35,12 @@ def hello(own: Self = MEMBER, **changes: object) -> PeerHello:
 
 @pytest.mark.parametrize("own", [FRESH, MEMBER])
 @pytest.mark.parametrize("other", [FRESH, MEMBER])
-def test_members_and_nodes_that_wait_for_their_cluster_may_speak(own: Self, other: Self) -> None:
+def test_members_and_fresh_nodes_are_accepted(own: Self, other: Self) -> None:
     judge(own, hello(other))
     assert hello(other).fresh == (other.bootstrap is None)
 
 
-def test_an_initial_node_that_was_emptied_may_speak_with_members_that_have_joined_later() -> None:
+def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
     judge(FRESH, hello(MEMBER, joining=True, initial_cluster_hash=b""))
     with pytest.raises(NotExpected, match="not complete yet"):
         judge(FRESH, hello(FRESH, joining=True, initial_cluster_hash=b""))
@@ -83,14 +83,14 @@ def test_an_initial_node_that_was_emptied_may_speak_with_members_that_have_joine
         ),
     ],
 )
-def test_a_refusal_says_what_to_do(own: Self, said: PeerHello, reason: str) -> None:
+def test_rejection_includes_remedy(own: Self, said: PeerHello, reason: str) -> None:
     with pytest.raises(HandshakeRejected, match=reason) as refused:
         judge(own, said)
     assert "\n" not in str(refused.value)
 
 
-def test_nodes_that_have_seen_dns_at_different_moments_wait_for_each_other() -> None:
-    """A refusal would stop them both; NotExpected does not."""
+def test_nodes_with_different_srv_records_wait() -> None:
+    """HandshakeRejected would stop both nodes; NotExpected does not."""
     own = dataclasses.replace(FRESH, discovers=True)
     with pytest.raises(NotExpected, match="have found different SRV records; waiting"):
         judge(own, hello(FRESH, initial_cluster_hash=b"x"))
@@ -99,7 +99,7 @@ def test_nodes_that_have_seen_dns_at_different_moments_wait_for_each_other() -> 
 FOUNDER = dataclasses.replace(FRESH, choices={"consensus": "paxos", "write_quorum": "0"})
 
 
-def test_who_was_told_nothing_takes_how_the_cluster_agrees() -> None:
+def test_node_without_consensus_options_accepts_those_of_cluster() -> None:
     born = dataclasses.replace(MEMBER, choices=FOUNDER.choices)
     for own in (FOUNDER, born):
         judge(own, hello(FRESH))
@@ -109,7 +109,7 @@ def test_who_was_told_nothing_takes_how_the_cluster_agrees() -> None:
     assert hello(FOUNDER).choices == FOUNDER.choices
 
 
-def test_nodes_that_were_told_to_agree_otherwise_are_sent_away() -> None:
+def test_conflicting_consensus_options_are_rejected() -> None:
     told = dataclasses.replace(FRESH, choices={"consensus": "raft"})
     for own, other in ((FOUNDER, told), (told, FOUNDER)):
         with pytest.raises(
@@ -128,8 +128,8 @@ def test_nodes_that_were_told_to_agree_otherwise_are_sent_away() -> None:
         judge(born, hello(newcomer))
 
 
-def test_an_old_copy_of_a_directory_is_known_by_the_end_of_its_log() -> None:
-    """A copy taken in the present life of the node starts like any restart, one boot later."""
+def test_old_directory_copy_is_detected_by_log_end() -> None:
+    """A copy made during the current boot looks like a restart, with the next boot number."""
     known = hello(boot=5, process=77)
     end = LogPosition(segment=3, offset=900)
     restarted = hello(boot=6, process=78, recovered_end=end)
@@ -145,15 +145,15 @@ def test_an_old_copy_of_a_directory_is_known_by_the_end_of_its_log() -> None:
         judge(MEMBER, has_grown, known, reached=(4, 16))
 
 
-def test_a_late_hello_of_the_same_process_is_no_old_copy() -> None:
-    """It says hello again after its log has grown beyond what it found when it started."""
+def test_late_hello_of_same_process_is_accepted() -> None:
+    """The process reconnects after its log has grown beyond the end recovered at startup."""
     known = hello(boot=5, process=77, recovered_end=LogPosition(segment=1, offset=100))
     judge(MEMBER, known, known, reached=(1, 900))
     with pytest.raises(HandshakeRejected, match="is an old copy"):
         judge(MEMBER, hello(boot=6, process=78), known, reached=(1, 900))
 
 
-def test_two_processes_with_one_identity_are_told_apart_by_their_starts() -> None:
+def test_second_process_with_same_identity_is_rejected() -> None:
     known = hello(boot=5, process=77)
     judge(MEMBER, hello(boot=5, process=77), known)
     judge(MEMBER, hello(boot=6, process=78), known)

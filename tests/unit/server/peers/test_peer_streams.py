@@ -1,4 +1,4 @@
-"""What a node decides about its streams with peers, without any stream."""
+"""Decisions about peer streams, tested without connections."""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -35,7 +35,7 @@ FOREIGN = Bootstrap(cluster_id=b"another", members=CLUSTER.members)
 
 
 class Node:
-    """Node n1, with the identity 5, unless told otherwise."""
+    """A node, by default n1 with identity 5."""
 
     def __init__(
         self, bootstrap: Bootstrap | None = CLUSTER, name: str = "n1", identity: int = 5
@@ -65,14 +65,14 @@ class Node:
 
 
 def hello(name: str, identity: int, **changes: object) -> bytes:
-    """The first frame of a member that listens at its name."""
+    """Return the first frame of a member whose host is its name."""
     other = Self(name, identity, 1, 1, HASH, CLUSTER, address=f"{name}:7400")
     other = dataclasses.replace(other, **changes)  # type: ignore[arg-type]
     return PeerFrame(hello=other.hello()).SerializeToString()
 
 
 def meet(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bool]:
-    """Somebody answers where a node ought to be; whether a stream stands on either side."""
+    """Perform a handshake and return whether the acceptor and the dialler keep the stream."""
     accepted = acceptor.streams.accept(dialler.streams.hello(contact))
     assert not accepted.status, accepted.reason
     answer = acceptor.streams.answer(accepted)
@@ -83,8 +83,8 @@ def meet(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bool]:
     return accepted.stands, answered.stands
 
 
-def test_a_member_that_nobody_dials_keeps_the_stream_that_it_has_dialled() -> None:
-    """Its peer may not know where it is, and take the stream with its last process for alive."""
+def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
+    """The peer may not know its address, or may consider the previous stream alive."""
     node, peer = Node(), Node(name="n2", identity=2)
     contact = Contact("n2:7400", "n2", 2)
     assert not node.streams.has_to_dial(contact)
@@ -95,12 +95,12 @@ def test_a_member_that_nobody_dials_keeps_the_stream_that_it_has_dialled() -> No
     assert meet(again, contact, peer) == (True, True)
 
 
-def test_a_peer_of_an_earlier_release_does_not_keep_such_a_stream() -> None:
+def test_fallback_stream_to_older_release_is_not_kept() -> None:
     node, contact = Node(), Contact("n2:7400", "n2", 2)
     assert not node.streams.answered(contact, hello("n2", 2)).stands
 
 
-def test_who_was_dialled_with_its_stream_still_there_is_dialled_again_at_once() -> None:
+def test_fallback_dial_is_immediate_after_its_stream_ends() -> None:
     node = Node()
     node.streams.refresh()
     dialling = Dialling(node.streams, "n2:7400", lambda: 1.0)
@@ -110,35 +110,33 @@ def test_who_was_dialled_with_its_stream_still_there_is_dialled_again_at_once() 
     assert dialling.pause() == FALLBACK_DIAL_SECONDS
     dialling.ended(2)
     assert dialling.pause() == node.streams.retry_seconds_max
-    assert dialling.pause() == 0.0, "nobody else has to"
+    assert dialling.pause() == 0.0, "the peer will not dial"
     assert dialling.contact() == Contact("n2:7400", "n2", 2)
 
 
 @pytest.mark.parametrize("bootstrap", [CLUSTER, None])
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_a_name_that_leads_to_another_node_for_a_while_changes_nothing(
+def test_name_temporarily_resolving_to_other_node_is_ignored(
     bootstrap: Bootstrap | None, name: str
 ) -> None:
-    """To this node itself perhaps."""
+    """The name may even resolve to this node."""
     node = Node(bootstrap)
     other = node if name == "n1" else Node(bootstrap, name, 2)
     assert meet(node, Contact("n3:7400", "n3", 0), other) == (False, False)
     assert not node.expelled
     assert not other.events
-    assert node.streams.known("n3:7400") is None, "nobody is thought to be there"
+    assert node.streams.known("n3:7400") is None, "no node is recorded at that address"
 
 
-def test_a_new_node_stops_when_another_one_has_the_ip_address_of_a_third() -> None:
+def test_new_node_stops_when_ip_address_has_wrong_node() -> None:
     node, other = Node(None), Node(None, "n2", 2)
     meet(node, Contact("10.0.0.3:7400", "n3", 0), other)
     assert "the node at 10.0.0.3:7400 is n2, not n3" in node.expelled[0]
 
 
 @pytest.mark.parametrize(("cluster", "stops"), [(CLUSTER, True), (FOREIGN, False)])
-def test_a_removed_node_believes_one_member_and_no_stranger(
-    cluster: Bootstrap, stops: bool
-) -> None:
-    """Most of those that it knows may be gone."""
+def test_removal_notice_is_accepted_only_from_own_cluster(cluster: Bootstrap, stops: bool) -> None:
+    """One member is enough, because most known members may be gone."""
     removed, member = Node(), Node(name="n2", identity=2)
     removed.others = [Contact(f"n{number}:7400", f"n{number}", number) for number in (2, 3, 4)]
     removed.streams.refresh()
@@ -149,7 +147,7 @@ def test_a_removed_node_believes_one_member_and_no_stranger(
     assert bool(removed.expelled) is stops
 
 
-def test_a_removed_node_of_an_earlier_release_hears_it_at_the_end_of_its_stream() -> None:
+def test_removed_node_of_older_release_gets_stream_error() -> None:
     member = Node()
     member.myself = dataclasses.replace(member.myself, removed=frozenset({9}))
     verdict = member.streams.accept(hello("n9", 9))
@@ -157,11 +155,11 @@ def test_a_removed_node_of_an_earlier_release_hears_it_at_the_end_of_its_stream(
     assert "n9 was removed from the cluster of n1" in verdict.reason
 
 
-def test_who_joined_while_we_were_away_is_dialled_when_it_has_waited_for_us() -> None:
-    """Nobody else may be left who could tell us of it."""
+def test_unknown_member_is_dialled_after_its_hello() -> None:
+    """No other member may be left to announce it."""
     node = Node()
     verdict = node.streams.accept(hello("n9", 9))
-    assert (verdict.status, verdict.stands) == ("", False), "it is on us to dial"
+    assert (verdict.status, verdict.stands) == ("", False), "this node must dial"
     assert "n9:7400" in node.dialled
     node.streams.refresh()
     assert node.streams.known("n9:7400") == Contact("n9:7400", "n9", 9)
@@ -170,7 +168,7 @@ def test_who_joined_while_we_were_away_is_dialled_when_it_has_waited_for_us() ->
     assert node.streams.known("n9:7400") is None
 
 
-def test_a_newcomer_dials_the_members_of_today_and_not_only_those_of_the_beginning() -> None:
+def test_new_node_dials_current_members() -> None:
     node = Node(bootstrap=None)
     stream = node.streams.begin(node.streams.accept(hello("n2", 2)).peer)
     members = [
@@ -183,7 +181,7 @@ def test_a_newcomer_dials_the_members_of_today_and_not_only_those_of_the_beginni
     assert node.dialled == ["n2:7400", "n7:7400"]
 
 
-def test_a_stream_that_carried_nonsense_is_lost_like_any_other() -> None:
+def test_malformed_frame_counts_as_lost_stream() -> None:
     node = Node()
     dialling = Dialling(node.streams, "n2:7400", lambda: 0.5)
     node.streams.refresh()
@@ -191,12 +189,12 @@ def test_a_stream_that_carried_nonsense_is_lost_like_any_other() -> None:
     verdict = node.streams.end(stream, MalformedFrame("nonsense"))
     assert (verdict.status, verdict.reason) == ("INVALID_ARGUMENT", "nonsense")
     dialling.ended(verdict.peer.identity)
-    assert node.events == [PeerConnected(2)], "one attempt is made first"
+    assert node.events == [PeerConnected(2)], "one reconnect is attempted first"
     dialling.ended(0)
     assert node.events == [PeerConnected(2), PeerDisconnected(2)]
 
 
-def test_the_name_in_a_hello_has_to_be_that_of_the_certificate_on_both_sides() -> None:
+def test_hello_name_must_match_certificate_on_both_sides() -> None:
     node, contact = Node(), Contact("n7:7400", "n7", 7)
     for verdict in (
         node.streams.accept(hello("n7", 7), "n8"),
@@ -211,14 +209,14 @@ def test_the_name_in_a_hello_has_to_be_that_of_the_certificate_on_both_sides() -
     assert node.streams.answered(contact, hello("n7", 7), "n7").stands
 
 
-def test_who_was_removed_is_known_by_the_name_in_its_certificate() -> None:
-    """It may say that it has another identity than the one that was removed."""
+def test_removed_node_is_recognized_by_certificate_name() -> None:
+    """The node may claim an identity other than the removed one."""
     node = Node()
     node.myself = dataclasses.replace(
         node.myself, removed=frozenset({9}), removed_names=frozenset({"n9"})
     )
     refused = node.streams.accept(hello("n9", 10), "n9")
-    assert refused.status == "PERMISSION_DENIED", "it may have joined again, and we not know yet"
+    assert refused.status == "PERMISSION_DENIED", "it may have rejoined without our knowledge"
     assert "n9 was removed from the cluster of n1" in refused.reason
     for changes in (
         {"members": (Contact("n9:7400", "n9", 10),)},
@@ -229,8 +227,8 @@ def test_who_was_removed_is_known_by_the_name_in_its_certificate() -> None:
         assert present.streams.accept(hello("n9", 10), "n9").status == ""
 
 
-def test_only_who_is_a_member_by_name_can_say_that_this_node_is_none() -> None:
-    """Another node with a certificate could else take the identity of a member."""
+def test_removal_notice_requires_member_name() -> None:
+    """Otherwise any node with a certificate could claim the identity of a member."""
     removed, other = Node(), Node(name="n9", identity=2)
     removed.others = [Contact("n9:7400", "n9", 2), Contact("n3:7400", "n3", 3)]
     removed.streams.refresh()

@@ -1,4 +1,4 @@
-"""A cluster of tables: what the planner sees, and groups that follow it when a test lets them."""
+"""A model cluster for planner tests, whose groups follow their placements on demand."""
 
 from collections import Counter
 
@@ -14,7 +14,7 @@ MOVES_MAX = 2
 
 
 class PlannedCluster:
-    """A roster, the members that its groups really have, and a leader that plans."""
+    """A roster, the actual members of its groups, and a planner."""
 
     def __init__(self, count: int = 4, partitions: int = PARTITIONS) -> None:
         self.partitions = partitions
@@ -38,14 +38,14 @@ class PlannedCluster:
         return self.version
 
     def plan(self) -> list[PlaceGroup]:
-        """What the leader of the catalog proposes now; it remembers nothing."""
+        """Return the changes that the catalog leader would propose now."""
         connected = set(self.roster.members) - self.away
         nodes = ring_nodes(self.roster, replicas=REPLICAS, able=connected, lost=self.lost)
         aims = aims_of(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
         return next_changes(self.roster, aims, nodes, connected=connected, moves_max=MOVES_MAX)
 
     def follow(self, group: GroupId) -> bool:
-        """A group becomes what its placement wants, if the newcomers live, and reports it."""
+        """Carry out and report the placement of `group`, unless a new voter is absent."""
         placement = self.roster.placements[group]
         voters = {seat.identity for seat in placement.seats if seat.voter}
         newcomers = voters - self.voters.get(group, set())
@@ -66,14 +66,14 @@ class PlannedCluster:
         return True
 
     def settle(self) -> int:
-        """Plans and follows until there is nothing to do; how many replicas have moved."""
+        """Run the planner to completion and return the number of replicas moved."""
         moved = 0
         for _ in range(300):
             changes = self.plan()
             for change in changes:
                 newcomers = {seat.identity for seat in change.seats} - self.holders[change.group]
                 moved += len(newcomers)
-                assert not newcomers & self.away, "nobody is given what it cannot take"
+                assert not newcomers & self.away, "an absent node must not receive replicas"
                 self.roster.place(change, self.next())
             if not changes:
                 return moved

@@ -1,4 +1,4 @@
-"""The bootstrap record, and where it puts the groups."""
+"""The bootstrap record and the initial placement of groups."""
 
 import dataclasses
 from collections.abc import Mapping
@@ -50,7 +50,7 @@ def founded(
     )
 
 
-def test_the_catalog_is_everywhere_with_few_voters() -> None:
+def test_catalog_is_on_every_node_with_limited_voters() -> None:
     catalog = initial_configurations(founded(6))[0]
     assert len(catalog.voters) == CATALOG_VOTERS_MAX
     assert [catalog.identity_of(learner) for learner in catalog.learners] == [66]
@@ -84,7 +84,7 @@ def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> 
         ({"write_quorum": 2}, "a write quorum of 2 needs --consensus paxos"),
     ],
 )
-def test_a_certificate_that_no_cluster_can_begin_with(change: dict[str, int], reason: str) -> None:
+def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: str) -> None:
     made = founded(3)
     for name, value in change.items():
         setattr(made, name, value)
@@ -94,13 +94,13 @@ def test_a_certificate_that_no_cluster_can_begin_with(change: dict[str, int], re
     assert flaw_in(made, ["raft"]) == "two of its nodes have the same identity"
 
 
-def test_more_replicas_than_nodes_are_refused() -> None:
+def test_more_replicas_than_nodes_are_rejected() -> None:
     with pytest.raises(ConfigError, match="replicas is 3, but initial_cluster names 2 nodes"):
         founded(2)
 
 
 @pytest.mark.parametrize("partitions", [1, 4])
-def test_the_write_quorum_is_that_of_partitions(partitions: int) -> None:
+def test_write_quorum_applies_to_partitions_only(partitions: int) -> None:
     made = founded(5, partitions=partitions, replicas=5, protocol="paxos", write_quorum=2)
     chosen = {group: one.write_quorum for group, one in initial_configurations(made).items()}
     assert chosen == {0: 0} | dict.fromkeys(range(1, partitions + 1), 2)
@@ -114,7 +114,7 @@ def test_the_write_quorum_is_that_of_partitions(partitions: int) -> None:
         ("paxos", 1, "would lose acknowledged writes with any one node; ask for at least 2"),
     ],
 )
-def test_a_write_quorum_that_cannot_be(protocol: str, write_quorum: int, reason: str) -> None:
+def test_invalid_write_quorum_is_rejected(protocol: str, write_quorum: int, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         founded(3, protocol=protocol, write_quorum=write_quorum)
 
@@ -123,32 +123,32 @@ def test_a_single_replica_is_a_write_quorum() -> None:
     assert founded(1, replicas=1, protocol="paxos", write_quorum=1).write_quorum == 1
 
 
-def test_the_names_that_operators_choose_from_are_those_of_the_protocols() -> None:
+def test_protocol_choices_match_implemented_protocols() -> None:
     assert set(agreement.PROTOCOLS) == set(PROTOCOLS)
     assert agreement.PROTOCOL_DEFAULT in PROTOCOLS
     assert set(PROTOCOLS) >= agreement.CHOOSING_PROTOCOLS
 
 
-def test_an_option_that_the_cluster_has_otherwise_is_told() -> None:
+def test_option_overridden_by_cluster_is_reported() -> None:
     assert not ignored_settings(Config(), founded(3))
     assert not ignored_settings(Config(session_window=64), founded(3))
     (line,) = ignored_settings(Config(session_window=7), founded(3))
     assert line.startswith("session_window is 7, but this cluster was created with 64")
 
 
-def test_what_apply_obeys_is_the_same_on_every_node() -> None:
+def test_cluster_settings_override_node_options() -> None:
     told = Config(session_window=7, name="n2")
     effective = with_cluster_settings(told, founded(3))
     assert effective == dataclasses.replace(told, session_window=64)
 
 
-def test_a_cluster_with_a_window_that_no_client_can_be_told_has_the_largest() -> None:
+def test_oversized_session_window_is_clamped() -> None:
     bootstrap = Bootstrap(settings={"session_window": 2**32})
     assert with_cluster_settings(Config(), bootstrap).session_window == 2**32 - 1
     (line,) = ignored_settings(Config(), bootstrap)
     assert "session_window of 4294967296, 4294967295 is used" in line
 
 
-def test_more_partitions_than_can_be_numbered_are_refused() -> None:
+def test_too_many_partitions_are_rejected() -> None:
     with pytest.raises(ConfigError, match="partitions is 4294967296"):
         founded(3, partitions=2**32)

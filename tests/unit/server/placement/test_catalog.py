@@ -1,4 +1,4 @@
-"""The catalog: who the members are, and the level that all of them can follow."""
+"""The catalog: cluster members and the feature level."""
 
 import pytest
 
@@ -35,7 +35,7 @@ BIRTH = Bootstrap(
 
 
 class Catalog:
-    """A CatalogMachine and its place in the log."""
+    """A CatalogMachine with helpers to apply commands and restart."""
 
     def __init__(self) -> None:
         self.engine = MemoryEngine()
@@ -66,9 +66,9 @@ def member(identity: int = 10, name: str = "n2", level: int = 1) -> SetMember:
     return SetMember(identity=identity, name=name, address="host:1", supported_level=level)
 
 
-def test_it_begins_as_the_birth_certificate() -> None:
+def test_initial_state_comes_from_bootstrap_record() -> None:
     catalog = Catalog()
-    assert catalog.names() == ["n2", "n3", "n1"], "by identity"
+    assert catalog.names() == ["n2", "n3", "n1"], "sorted by identity"
     assert {one.supported_level for one in catalog.machine.members()} == {INITIAL_LEVEL}
     assert catalog.machine.level == INITIAL_LEVEL
     assert catalog.machine.status().applied_index == 0
@@ -82,7 +82,7 @@ def test_a_known_node_may_move_and_be_renamed() -> None:
 
 
 @pytest.mark.parametrize("wrong", [member(identity=99), member(name="n1"), member(level=0)])
-def test_strangers_name_thieves_and_old_programs_are_refused(wrong: SetMember) -> None:
+def test_unknown_identity_taken_name_and_old_level_are_rejected(wrong: SetMember) -> None:
     catalog = Catalog()
     result = catalog.do(Submission(set_member=wrong))
     assert result.error.code == ErrorCode.INVALID_REQUEST
@@ -99,14 +99,14 @@ def test_the_level_rises_when_the_last_member_supports_it_and_never_falls() -> N
         assert "supports level 1 only" in refused.error.message
     catalog.do(Submission(set_member=member(30, "n1", level=2)))
     assert catalog.do(raise_level).HasField("done")
-    assert catalog.do(raise_level).HasField("done"), "again is no refusal"
+    assert catalog.do(raise_level).HasField("done"), "a repeat is not rejected"
     assert catalog.do(Submission(raise_level=RaiseLevel(level=1))).HasField("done")
     assert catalog.machine.level == 2
     downgraded = catalog.do(Submission(set_member=member(30, "n1", level=1)))
     assert downgraded.error.code == ErrorCode.INVALID_REQUEST
 
 
-def test_a_restart_reads_rows_and_not_the_birth_certificate() -> None:
+def test_restart_reads_rows_instead_of_bootstrap_record() -> None:
     catalog = Catalog()
     catalog.do(Submission(set_member=member(name="new", level=4)))
     catalog.restart(Bootstrap())
@@ -122,16 +122,14 @@ def test_a_restart_reads_rows_and_not_the_birth_certificate() -> None:
         (Submission(session=1, sequence=1, set_member=member()), ErrorCode.SESSION_EXPIRED),
     ],
 )
-def test_what_the_catalog_does_not_know_changes_nothing(
-    submission: Submission, code: ErrorCode
-) -> None:
+def test_unsupported_command_changes_nothing(submission: Submission, code: ErrorCode) -> None:
     catalog = Catalog()
     assert catalog.machine.admit(submission) is not None
     assert catalog.do(submission).error.code == code
     assert catalog.names() == ["n2", "n3", "n1"]
 
 
-def test_a_lone_survivor_is_the_only_member_and_nobody_else_can_say_so() -> None:
+def test_recovery_leaves_one_member_and_is_not_admitted_from_clients() -> None:
     catalog = Catalog()
     survivor = MemberInfo(identity=10, name="n2", address="n2:1", supported_level=INITIAL_LEVEL)
     command = Submission(recover_cluster=RecoverCluster(survivor=survivor, groups=[0, 1]))
@@ -150,7 +148,7 @@ def test_a_lone_survivor_is_the_only_member_and_nobody_else_can_say_so() -> None
         assert not catalog.machine.roster.reports
 
 
-def test_admission_wants_whole_members_of_reasonable_size() -> None:
+def test_admission_rejects_nameless_and_oversized_members() -> None:
     machine = Catalog().machine
     assert machine.admit(Submission(set_member=member())) is None
     assert machine.admit(Submission(raise_level=RaiseLevel(level=2))) is None
@@ -162,17 +160,15 @@ def test_admission_wants_whole_members_of_reasonable_size() -> None:
     assert huge.code == ErrorCode.LIMIT_EXCEEDED
 
 
-def test_a_query_for_keys_is_refused() -> None:
+def test_key_query_is_rejected() -> None:
     answer = Catalog().machine.read(Query(get=Get(key=b"a")))
     assert isinstance(answer, Result)
     assert answer.error.code == ErrorCode.MALFORMED
 
 
 @pytest.mark.parametrize(("level", "leaves"), [(1, True), (2, False)])
-def test_who_is_expected_is_forgotten_before_a_member_of_the_same_name(
-    level: int, leaves: bool
-) -> None:
-    """As release 0.1.0 applies it until the level is raised: there both go."""
+def test_remove_drops_expected_node_before_member_of_same_name(level: int, leaves: bool) -> None:
+    """At level 1 both are removed, as in release 0.1.0."""
     catalog = Catalog()
     for identity, name in ((30, "n1"), (10, "n2"), (20, "n3")):
         catalog.do(Submission(set_member=member(identity, name, level)))

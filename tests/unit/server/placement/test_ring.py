@@ -1,4 +1,4 @@
-"""What the ring promises, over many sizes: even, zones apart, and little moves."""
+"""Ring placement: even load, zone separation and minimal movement."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -29,13 +29,13 @@ def nodes_of(count: int, *, zones: int = 1, weights: Sequence[int] = ()) -> list
     ]
 
 
-def born(nodes: Sequence[RingNode], partitions: int, replicas: int) -> Placed:
+def initial_placement(nodes: Sequence[RingNode], partitions: int, replicas: int) -> Placed:
     nobody: Placed = dict.fromkeys(range(1, partitions + 1), ())
     return place(nobody, nodes, partitions=partitions, replicas=replicas)
 
 
 def check_bounds(placed: Placed, nodes: Sequence[RingNode], replicas: int) -> None:
-    """Nobody holds, or is to lead, more than the weighted mean and one."""
+    """Assert that no node holds or leads more than its weighted mean plus one."""
     weights = sum(node.weight for node in nodes)
     loads = Counter(identity for held in placed.values() for identity in held)
     leaders = Counter(held[0] for held in placed.values())
@@ -52,10 +52,10 @@ def moved(before: Placed, after: Placed) -> int:
 
 @pytest.mark.parametrize(("partitions", "replicas"), SIZES)
 def test_a_growing_cluster_stays_even_and_moves_little(partitions: int, replicas: int) -> None:
-    placed = born(nodes_of(replicas), partitions, replicas)
+    placed = initial_placement(nodes_of(replicas), partitions, replicas)
     for count in range(replicas + 1, 17):
         nodes = nodes_of(count)
-        check_bounds(born(nodes, partitions, replicas), nodes, replicas)
+        check_bounds(initial_placement(nodes, partitions, replicas), nodes, replicas)
         before, placed = placed, place(placed, nodes, partitions=partitions, replicas=replicas)
         check_bounds(placed, nodes, replicas)
         assert moved(before, placed) <= 1.25 / count * partitions * replicas
@@ -65,9 +65,9 @@ def test_a_growing_cluster_stays_even_and_moves_little(partitions: int, replicas
 
 
 @pytest.mark.parametrize(("partitions", "replicas"), SIZES)
-def test_who_goes_is_missed_where_it_was(partitions: int, replicas: int) -> None:
+def test_removing_node_moves_mainly_its_replicas(partitions: int, replicas: int) -> None:
     nodes = nodes_of(9)
-    before = born(nodes, partitions, replicas)
+    before = initial_placement(nodes, partitions, replicas)
     for gone in nodes:
         rest = [node for node in nodes if node is not gone]
         after = place(before, rest, partitions=partitions, replicas=replicas)
@@ -83,9 +83,9 @@ def test_who_goes_is_missed_where_it_was(partitions: int, replicas: int) -> None
 )
 @settings(max_examples=100, deadline=None)
 def test_heavier_nodes_hold_more(weights: list[int], partitions: int, replicas: int) -> None:
-    """As long as it is possible: nobody can hold a partition twice."""
+    """The bounds apply only if feasible: a node cannot hold a partition twice."""
     nodes = nodes_of(len(weights), weights=weights)
-    placed = born(nodes, partitions, replicas)
+    placed = initial_placement(nodes, partitions, replicas)
     if max(weights) * replicas <= sum(weights):
         check_bounds(placed, nodes, replicas)
     assert place(placed, nodes, partitions=partitions, replicas=replicas) == placed
@@ -100,10 +100,10 @@ def test_heavier_nodes_hold_more(weights: list[int], partitions: int, replicas: 
 def test_zones_hold_as_few_replicas_of_a_partition_as_they_can(
     zones: list[int], partitions: int, replicas: int
 ) -> None:
-    """``zones`` are the numbers of nodes in each."""
+    """`zones` is the number of nodes in each zone."""
     names = [name for name, size in enumerate(zones) for _ in range(size)]
     nodes = [RingNode(number, number, str(name)) for number, name in enumerate(names, 1)]
-    placed = born(nodes, partitions, replicas)
+    placed = initial_placement(nodes, partitions, replicas)
     held = min(replicas, len(nodes))
     fewest = next(few for few in range(9) if sum(min(few, size) for size in zones) >= held)
     assert fewest == 1 or len(zones) < held
@@ -124,30 +124,30 @@ def test_virtual_nodes_share_the_ring_evenly(count: int) -> None:
 
 @given(order=st.permutations(range(7)), groups=st.permutations(range(1, 21)))
 @settings(max_examples=25, deadline=None)
-def test_the_order_of_what_goes_in_means_nothing(order: list[int], groups: list[int]) -> None:
+def test_placement_is_independent_of_input_order(order: list[int], groups: list[int]) -> None:
     nodes = nodes_of(7, zones=3)
-    usual = born(nodes, 20, 3)
+    usual = initial_placement(nodes, 20, 3)
     mixed = [nodes[place_] for place_ in order]
     assert place(dict.fromkeys(groups, ()), mixed, partitions=20, replicas=3) == usual
 
 
-def test_who_replaces_a_node_gets_what_it_had() -> None:
-    """Both have one ring number: even from nothing the ring gives the newcomer the same."""
+def test_replacement_node_inherits_replicas() -> None:
+    """Both nodes have the same ring number, so even a fresh placement is the same."""
     nodes = nodes_of(5)
-    before = born(nodes, 32, 3)
+    before = initial_placement(nodes, 32, 3)
     nodes[2] = RingNode(identity=7, number=nodes[2].number, zone=nodes[2].zone)
-    after = born(nodes, 32, 3)
+    after = initial_placement(nodes, 32, 3)
     assert after == {
         group: tuple(7 if identity == 1003 else identity for identity in held)
         for group, held in before.items()
     }
 
 
-def test_who_accepts_nothing_keeps_what_it_has() -> None:
-    """A node that is away for a moment neither gets replicas nor loses them to others."""
-    before = born(nodes_of(4), 20, 3)
+def test_non_accepting_node_keeps_its_replicas() -> None:
+    """A briefly absent node neither gains nor loses replicas."""
+    before = initial_placement(nodes_of(4), 20, 3)
     nodes = [RingNode(1001, 1, "zone 0", accepts=False), *nodes_of(5)[1:]]
     after = place(before, nodes, partitions=20, replicas=3)
     held = {group for group, holders in before.items() if 1001 in holders}
     assert {group for group, holders in after.items() if 1001 in holders} == held
-    assert sorted(born(nodes, 2, 5)[1]) == [1002, 1003, 1004, 1005]
+    assert sorted(initial_placement(nodes, 2, 5)[1]) == [1002, 1003, 1004, 1005]

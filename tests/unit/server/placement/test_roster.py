@@ -1,4 +1,4 @@
-"""The tables of the catalog: how a node comes, stays, and goes for good."""
+"""The roster: adding, replacing and removing members."""
 
 from collections.abc import Callable
 
@@ -20,8 +20,8 @@ def birth(count: int = 3) -> Roster:
     return Roster.from_bootstrap(Bootstrap(members=members, partitions=1, replicas=count))
 
 
-class Story:
-    """A roster and the entry that changes it next."""
+class Scenario:
+    """A roster and the index of its next change."""
 
     def __init__(self, count: int = 3) -> None:
         self.roster = birth(count)
@@ -51,7 +51,7 @@ class Story:
         return {seat.identity: seat.voter for seat in self.roster.placements[group].seats}
 
     def follow(self, group: int) -> None:
-        """The group's members become what its placement wants, and its leader says so."""
+        """Report that `group` has reached its placement."""
         placement = self.roster.placements[group]
         known = self.roster.reports.get(group)
         report = GroupReport(
@@ -65,143 +65,143 @@ class Story:
 
 
 def test_a_node_is_expected_then_a_member_with_a_seat_in_every_group() -> None:
-    story = Story()
-    story.add("n4")
-    story.join("n4", 44)
-    assert not story.roster.expected
-    assert story.roster.members[44].address == "n4:7400", "where its operator said it is"
-    assert story.seats(0) == story.seats(1) == {11: True, 22: True, 33: True, 44: True}
-    assert story.roster.placements[1].version == story.version
+    scenario = Scenario()
+    scenario.add("n4")
+    scenario.join("n4", 44)
+    assert not scenario.roster.expected
+    assert scenario.roster.members[44].address == "n4:7400", "the address comes from the operator"
+    assert scenario.seats(0) == scenario.seats(1) == {11: True, 22: True, 33: True, 44: True}
+    assert scenario.roster.placements[1].version == scenario.version
 
 
 def test_joining_twice_changes_nothing() -> None:
-    story = Story()
-    story.add("n4")
-    story.join("n4", 44)
-    version = story.roster.placements[1].version
-    story.join("n4", 44)
-    assert story.roster.placements[1].version == version
+    scenario = Scenario()
+    scenario.add("n4")
+    scenario.join("n4", 44)
+    version = scenario.roster.placements[1].version
+    scenario.join("n4", 44)
+    assert scenario.roster.placements[1].version == version
 
 
-def test_the_catalog_has_five_voters_and_fills_a_free_place() -> None:
-    story = Story(5)
-    story.add("n6")
-    story.join("n6", 66)
-    assert not story.seats(0)[66]
-    assert story.seats(1)[66]
-    story.remove("n2")
-    story.follow(1)
-    assert story.seats(0) == {11: True, 33: True, 44: True, 55: True, 66: True}
+def test_catalog_has_five_voters_and_fills_vacancy() -> None:
+    scenario = Scenario(5)
+    scenario.add("n6")
+    scenario.join("n6", 66)
+    assert not scenario.seats(0)[66]
+    assert scenario.seats(1)[66]
+    scenario.remove("n2")
+    scenario.follow(1)
+    assert scenario.seats(0) == {11: True, 33: True, 44: True, 55: True, 66: True}
 
 
 def test_a_member_leaves_the_groups_first_then_the_catalog_then_the_cluster() -> None:
-    story = Story()
-    story.remove("n3")
-    assert story.seats(1) == {11: True, 22: True}
-    assert 33 in story.seats(0), "a node has a catalog as long as it has data"
-    story.follow(0)
-    assert 33 in story.seats(0)
-    story.follow(1)
-    assert 33 not in story.seats(0)
-    assert 33 in story.roster.members
-    story.follow(0)
-    assert 33 not in story.roster.members
-    assert story.roster.removed[33].name == "n3"
+    scenario = Scenario()
+    scenario.remove("n3")
+    assert scenario.seats(1) == {11: True, 22: True}
+    assert 33 in scenario.seats(0), "a node stays in the catalog group while it has data"
+    scenario.follow(0)
+    assert 33 in scenario.seats(0)
+    scenario.follow(1)
+    assert 33 not in scenario.seats(0)
+    assert 33 in scenario.roster.members
+    scenario.follow(0)
+    assert 33 not in scenario.roster.members
+    assert scenario.roster.removed[33].name == "n3"
 
 
-def test_an_old_report_lets_nobody_go() -> None:
-    """Members of a group before the change, told late, are no proof that the change was made."""
-    story = Story()
+def test_stale_report_does_not_complete_removal() -> None:
+    """A late report from before the change does not prove that the change was made."""
+    scenario = Scenario()
     old = GroupReport(group=1, index=3, version=0, voters=[11, 22])
-    story.remove("n3")
-    story.roster.report(old, story.next())
-    assert 33 in story.seats(0)
+    scenario.remove("n3")
+    scenario.roster.report(old, scenario.next())
+    assert 33 in scenario.seats(0)
 
 
-def test_who_was_removed_never_comes_back() -> None:
-    story = Story()
-    story.remove("n3")
+def test_removed_identity_cannot_rejoin() -> None:
+    scenario = Scenario()
+    scenario.remove("n3")
     for group in (1, 0):
-        story.follow(group)
-    story.add("n3")
+        scenario.follow(group)
+    scenario.add("n3")
     with pytest.raises(CatalogRejection, match="its identity never comes back"):
-        story.join("n3", 33)
-    story.join("n3", 44)
-    assert story.roster.named("n3").identity == 44  # type: ignore[union-attr]
+        scenario.join("n3", 33)
+    scenario.join("n3", 44)
+    assert scenario.roster.named("n3").identity == 44  # type: ignore[union-attr]
 
 
-def test_who_is_replaced_hands_its_seats_to_the_newcomer() -> None:
-    story = Story()
-    story.replace("n2", "n4")
-    story.join("n4", 44)
-    assert story.seats(1) == {11: True, 33: True, 44: True}
-    (seat,) = [seat for seat in story.roster.placements[1].seats if seat.identity == 44]
+def test_replacement_inherits_seats() -> None:
+    scenario = Scenario()
+    scenario.replace("n2", "n4")
+    scenario.join("n4", 44)
+    assert scenario.seats(1) == {11: True, 33: True, 44: True}
+    (seat,) = [seat for seat in scenario.roster.placements[1].seats if seat.identity == 44]
     assert seat.replaces == 22
-    assert story.roster.members[22].leaving_since
-    story.follow(1)
-    story.follow(0)
-    assert sorted(story.roster.members) == [11, 33, 44]
+    assert scenario.roster.members[22].leaving_since
+    scenario.follow(1)
+    scenario.follow(0)
+    assert sorted(scenario.roster.members) == [11, 33, 44]
 
 
 def test_a_lost_disk_is_replaced_under_the_same_name() -> None:
-    story = Story()
-    story.replace("n2", "n2")
-    story.join("n2", 44)
-    assert story.roster.named("n2").identity == 44  # type: ignore[union-attr]
-    story.follow(1)
-    story.follow(0)
-    assert sorted(story.roster.members) == [11, 33, 44]
+    scenario = Scenario()
+    scenario.replace("n2", "n2")
+    scenario.join("n2", 44)
+    assert scenario.roster.named("n2").identity == 44  # type: ignore[union-attr]
+    scenario.follow(1)
+    scenario.follow(0)
+    assert sorted(scenario.roster.members) == [11, 33, 44]
 
 
 def test_a_learner_votes_nowhere_until_it_is_promoted() -> None:
-    story = Story()
-    story.add("n4", learner=True)
-    story.join("n4", 44)
-    assert not story.seats(0)[44]
-    assert not story.seats(1)[44]
-    story.roster.promote("n4", story.next())
-    assert story.seats(0)[44]
-    assert story.seats(1)[44]
+    scenario = Scenario()
+    scenario.add("n4", learner=True)
+    scenario.join("n4", 44)
+    assert not scenario.seats(0)[44]
+    assert not scenario.seats(1)[44]
+    scenario.roster.promote("n4", scenario.next())
+    assert scenario.seats(0)[44]
+    assert scenario.seats(1)[44]
 
 
-def test_what_is_refused_and_why() -> None:
-    story = Story()
-    story.add("n4")
+def test_invalid_changes_are_rejected_with_reason() -> None:
+    scenario = Scenario()
+    scenario.add("n4")
     refusals: dict[str, Callable[[], None]] = {
-        "n1 is a member already, at n1:7400": lambda: story.add("n1"),
-        "n1:7400 is the address of n1": lambda: story.add("n5", address="n1:7400"),
-        "n4:7400 is where n4 is expected": lambda: story.add("n5", address="n4:7400"),
-        "no member is named 'n9'; the members are n1, n2, n3": lambda: story.remove("n9"),
-        "no node named n9 is expected": lambda: story.join("n9", 99),
-        "n4 has not joined yet": lambda: story.roster.promote("n4", story.next()),
-        "n1 is a member already; choose": lambda: story.replace("n2", "n1"),
+        "n1 is a member already, at n1:7400": lambda: scenario.add("n1"),
+        "n1:7400 is the address of n1": lambda: scenario.add("n5", address="n1:7400"),
+        "n4:7400 is where n4 is expected": lambda: scenario.add("n5", address="n4:7400"),
+        "no member is named 'n9'; the members are n1, n2, n3": lambda: scenario.remove("n9"),
+        "no node named n9 is expected": lambda: scenario.join("n9", 99),
+        "n4 has not joined yet": lambda: scenario.roster.promote("n4", scenario.next()),
+        "n1 is a member already; choose": lambda: scenario.replace("n2", "n1"),
     }
     for reason, command in refusals.items():
         with pytest.raises(CatalogRejection, match=reason):
             command()
-    story.roster.check_invariants()
+    scenario.roster.check_invariants()
 
 
 def test_the_last_voter_stays() -> None:
-    story = Story(1)
+    scenario = Scenario(1)
     with pytest.raises(CatalogRejection, match="n1 is the only voter of group"):
-        story.remove("n1")
+        scenario.remove("n1")
 
 
 def test_voters_are_limited() -> None:
-    story = Story()
+    scenario = Scenario()
     for number in range(4, VOTERS_MAX + 1):
-        story.add(f"n{number}")
+        scenario.add(f"n{number}")
     with pytest.raises(
         CatalogRejection, match="at most 7 voters, and there are 7; add it as a learner"
     ):
-        story.add("n8")
-    story.add("n8", learner=True)
+        scenario.add("n8")
+    scenario.add("n8", learner=True)
 
 
-def test_an_expected_node_can_be_given_up() -> None:
-    story = Story()
-    story.add("n4")
-    story.remove("n4")
-    assert not story.roster.expected
-    assert sorted(story.roster.members) == list(IDENTITIES.values())
+def test_expected_node_can_be_removed() -> None:
+    scenario = Scenario()
+    scenario.add("n4")
+    scenario.remove("n4")
+    assert not scenario.roster.expected
+    assert sorted(scenario.roster.members) == list(IDENTITIES.values())

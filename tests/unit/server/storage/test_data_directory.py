@@ -1,4 +1,4 @@
-"""Quarantine: a damaged log and its state are moved away, whatever interrupts the moving."""
+"""Quarantine of a corrupt log and its state, including interrupted moves."""
 
 import errno
 import os
@@ -20,7 +20,7 @@ DAMAGE = WalDamage("0000000000000002.wal", 640, "a write that was durable cannot
 
 
 class PowerFailure(Exception):
-    """Ends the test's process, so to speak."""
+    """Simulates the end of the process."""
 
 
 def directory(data: Path, mark: str = "old") -> Path:
@@ -52,7 +52,7 @@ def test_everything_is_moved_and_nothing_is_lost(tmp_path: Path) -> None:
     assert [path.name for path in data.iterdir()] == ["quarantine-1"]
 
 
-def test_each_damage_gets_a_quarantine_of_its_own(tmp_path: Path) -> None:
+def test_each_corruption_gets_its_own_quarantine(tmp_path: Path) -> None:
     for number in range(1, 12):
         directory(tmp_path, str(number))
         assert quarantine(tmp_path, DAMAGE).name == f"quarantine-{number}"
@@ -94,13 +94,13 @@ def test_a_crash_between_any_two_steps_is_finished_by_the_next_start(
         except PowerFailure:
             assert set(OLD.values()) <= set(contents(data).values()), "nothing is ever lost"
     if (data / "log").exists():
-        # The next start finds the same damage in the same log.
+        # The next start finds the same corruption in the same log.
         assert quarantine(data, DAMAGE) == data / "quarantine-1"
     assert [path.name for path in data.iterdir()] == ["quarantine-1"]
     assert contents(data / "quarantine-1") == OLD | NOTE
 
 
-def test_other_names_are_no_quarantine(tmp_path: Path) -> None:
+def test_other_names_are_not_quarantines(tmp_path: Path) -> None:
     for name in ("quarantine-0", "quarantine-x", "quarantine", "quarantine-1.old"):
         (tmp_path / name).mkdir()
     (tmp_path / "quarantine-7").write_text("a file")
@@ -117,7 +117,7 @@ def opened(data: Path, *, may_join: bool, identity: int = 7) -> OpenLog:
 
 @pytest.fixture
 def damaged(tmp_path: Path) -> Path:
-    """The directory of a member of a cluster, with a flipped bit in what was promised."""
+    """Return a member's data directory with a flipped bit in a durable write."""
     found = opened(tmp_path, may_join=False)
     found.log.append([BootstrapRecord(b"certificate")])
     found.log.sync()
@@ -131,7 +131,7 @@ def damaged(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_damaged_node_that_knows_others_comes_back_as_a_new_one(damaged: Path) -> None:
+def test_corrupt_node_that_may_join_restarts_with_new_identity(damaged: Path) -> None:
     before = (damaged / "log/0000000000000001.wal").read_bytes()
     found = opened(damaged, may_join=True, identity=8)
     assert found.recovered.fresh
@@ -152,7 +152,7 @@ def test_a_damaged_node_that_knows_others_comes_back_as_a_new_one(damaged: Path)
     member.close()
 
 
-def test_a_damaged_node_that_knows_nobody_is_left_as_it_is(damaged: Path) -> None:
+def test_corrupt_node_that_cannot_join_is_left_unchanged(damaged: Path) -> None:
     before = contents_as_bytes(damaged)
     with pytest.raises(WalDamage, match="start the node with --join"):
         opened(damaged, may_join=False)
@@ -165,17 +165,17 @@ def contents_as_bytes(place: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in place.rglob("*") if path.is_file()}
 
 
-def test_what_is_healthy_or_new_is_opened_as_it_is(tmp_path: Path) -> None:
+def test_healthy_or_new_directory_is_not_quarantined(tmp_path: Path) -> None:
     found = opened(tmp_path, may_join=True)
     assert found.recovered.fresh
-    assert not must_join(tmp_path, found.recovered), "a new node may found a cluster"
+    assert not must_join(tmp_path, found.recovered), "a new node may bootstrap a cluster"
     with pytest.raises(DirectoryInUse):
         opened(tmp_path, may_join=True)
     found.close()
     assert quarantines(tmp_path) == []
 
 
-def test_a_damaged_log_on_a_disk_of_its_own_is_moved_by_the_operator(
+def test_corrupt_log_on_separate_mount_is_moved_by_operator(
     damaged: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rename = os.rename
@@ -200,7 +200,7 @@ def test_a_damaged_log_on_a_disk_of_its_own_is_moved_by_the_operator(
     found.close()
 
 
-def test_a_directory_that_cannot_be_moved_is_told_in_one_line(
+def test_failed_move_is_reported_and_can_be_retried(
     damaged: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""What only the real disk does (locks, refusals) and only the simulated one (crashes)."""
+"""Behavior specific to the real disk (locks, errors) and the simulated disk (crashes)."""
 
 import errno
 import fcntl
@@ -18,7 +18,7 @@ from tests.simulator.world.disk import SimulatedDisk
 # --- The real disk ---
 
 
-def test_a_second_user_of_the_directory_is_refused_in_one_line(tmp_path: Path) -> None:
+def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     first = FileDisk(tmp_path)
     with pytest.raises(DirectoryInUse) as refusal:
         FileDisk(tmp_path)
@@ -43,16 +43,16 @@ def test_the_lock_holds_between_processes_and_dies_with_its_process(tmp_path: Pa
     FileDisk(tmp_path).close()
 
 
-def test_a_directory_that_cannot_be_made_is_named_with_the_reason(tmp_path: Path) -> None:
+def test_uncreatable_directory_error_has_path_and_reason(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(DirectoryUnusable, match=r"file/data .*Not a directory.*make it writable"):
         FileDisk(tmp_path / "file" / "data")
 
 
-def test_a_file_system_without_locks_is_refused_in_one_line(
+def test_file_system_without_locks_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As some network file systems are."""
+    """Some network file systems do not support locks."""
 
     def flock(descriptor: int, operation: int) -> None:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
@@ -76,20 +76,20 @@ def test_the_names_of_new_directories_are_synced(
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_a_directory_that_cannot_be_written_is_named_with_the_reason(tmp_path: Path) -> None:
+def test_unwritable_directory_error_has_reason(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     with pytest.raises(DirectoryUnusable, match="Permission denied"):
         FileDisk(tmp_path)
 
 
-def test_parents_are_made_and_strangers_are_not_listed(tmp_path: Path) -> None:
+def test_parents_are_created_and_subdirectories_are_not_listed(tmp_path: Path) -> None:
     disk = FileDisk(tmp_path / "deep" / "data")
     (tmp_path / "deep" / "data" / "directory").mkdir()
     assert disk.names() == []
     disk.close()
 
 
-def test_a_write_that_finds_no_room_is_disk_full(full_disk: Path) -> None:
+def test_write_to_full_disk_raises_no_space_left(full_disk: Path) -> None:
     file = FileOfDisk(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT))
     with pytest.raises(NoSpaceLeft):
         file.write(0, b"x")
@@ -100,7 +100,7 @@ def test_a_write_that_finds_no_room_is_disk_full(full_disk: Path) -> None:
 
 
 def survivors(word: bytes, *, synced: bool) -> set[bytes]:
-    """What 200 different crashes leave of a word."""
+    """Return the contents that 200 different crashes leave of `word`."""
     found = set()
     for seed in range(200):
         disk = SimulatedDisk(Random(seed))
@@ -115,11 +115,11 @@ def survivors(word: bytes, *, synced: bool) -> set[bytes]:
     return found
 
 
-def test_a_crash_never_touches_what_was_synced() -> None:
+def test_crash_keeps_synced_data() -> None:
     assert survivors(b"word", synced=True) == {b"word"}
 
 
-def test_a_crash_loses_keeps_or_tears_what_was_not() -> None:
+def test_crash_loses_keeps_or_tears_unsynced_data() -> None:
     found = survivors(b"word", synced=False)
     assert {b"word", b"\0\0\0\0", b"wo\0\0", b"\0\0rd"} <= found
     assert all(
@@ -140,7 +140,7 @@ def test_a_name_that_was_not_synced_may_vanish_or_stay() -> None:
     assert outcomes == {("old",), ("new",), ("old", "other"), ("new", "other")}
 
 
-def test_a_failed_sync_loses_its_writes_and_the_next_one_lies() -> None:
+def test_failed_sync_loses_writes_although_next_sync_succeeds() -> None:
     disk = SimulatedDisk(Random(1))
     file = disk.create("a", 1)
     file.sync()
@@ -155,7 +155,7 @@ def test_a_failed_sync_loses_its_writes_and_the_next_one_lies() -> None:
     assert disk.open("a").read(0, 1) == b"\0"
 
 
-def test_one_seed_gives_one_crash() -> None:
+def test_crash_is_deterministic_per_seed() -> None:
     def crashed(seed: int) -> bytes:
         disk = SimulatedDisk(Random(seed))
         disk.create("a", 100)

@@ -1,4 +1,4 @@
-"""The note of how far the log is allocated: newest files that are gone are missed."""
+"""The extent file, which detects the loss of the newest log segments."""
 
 import errno
 from random import Random
@@ -26,7 +26,7 @@ def segments(disk: SimulatedDisk) -> list[int]:
 
 
 def filled() -> SimulatedDisk:
-    """A log of several segments, all of it acknowledged."""
+    """Return a disk with a fully synced log of several segments."""
     disk = simulated()
     log = log_of_one_group(disk)
     for index in range(1, 40):
@@ -36,7 +36,7 @@ def filled() -> SimulatedDisk:
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3, 4, 100])
-def test_a_log_without_its_newest_files_is_damaged(lost: int) -> None:
+def test_log_without_newest_segments_is_corrupt(lost: int) -> None:
     disk = filled()
     present = segments(disk)
     for number in present[-lost:]:
@@ -47,8 +47,8 @@ def test_a_log_without_its_newest_files_is_damaged(lost: int) -> None:
     assert damage.value.file == segment_name(first)
 
 
-def test_the_note_counts_only_for_the_program_that_wrote_it() -> None:
-    """Release 0.1.0 counts its boots and writes no note; it may need fewer segments."""
+def test_extent_applies_only_to_boot_that_wrote_it() -> None:
+    """Release 0.1.0 counts boots but writes no extent file, and may need fewer segments."""
     disk = filled()
     _, recovered = opened(disk)
     newest = max(segments(disk))
@@ -56,7 +56,7 @@ def test_the_note_counts_only_for_the_program_that_wrote_it() -> None:
     assert missing_after(disk, [newest - 1], recovered.boot + 1) is None
 
 
-def test_a_log_that_came_without_a_note_gets_one() -> None:
+def test_missing_extent_file_is_created() -> None:
     disk = filled()
     disk.remove(EXTENT_FILE)
     log, recovered = opened(disk)
@@ -66,7 +66,7 @@ def test_a_log_that_came_without_a_note_gets_one() -> None:
     assert missing_after(disk, [newest], recovered.boot) is None
 
 
-def test_a_note_that_is_torn_says_nothing() -> None:
+def test_torn_extent_file_is_ignored() -> None:
     disk = filled()
     file = disk.open(EXTENT_FILE)
     file.write(3, b"x")
@@ -74,7 +74,7 @@ def test_a_note_that_is_torn_says_nothing() -> None:
     opened(disk)
 
 
-def test_a_full_disk_keeps_the_older_note() -> None:
+def test_extent_write_on_full_disk_is_skipped() -> None:
     disk = SimulatedDisk(Random(1), capacity_bytes=4000)
     extent = Extent(disk)
     extent.write(1, 7)
@@ -84,7 +84,7 @@ def test_a_full_disk_keeps_the_older_note() -> None:
     assert missing_after(disk, [6], 1) == 7
 
 
-def test_a_note_that_finds_no_room_goes_before_the_files_it_speaks_of() -> None:
+def test_extent_that_cannot_be_lowered_is_removed() -> None:
     disk = filled()
     newest = max(segments(disk))
 
@@ -97,7 +97,7 @@ def test_a_note_that_finds_no_room_goes_before_the_files_it_speaks_of() -> None:
     assert missing_after(disk, [newest - 1], 1) is None
 
 
-def test_the_log_of_a_new_node_is_whole() -> None:
+def test_log_of_new_node_is_complete() -> None:
     disk = simulated()
     log, _ = WriteAheadLog.open(disk, segment_bytes=4096, new_identity=lambda: 7)
     log.append([BootstrapRecord(b"certificate")])

@@ -1,4 +1,4 @@
-"""Gaps hold no row, whatever is put and deleted, and spare scans the tombstones of the dead."""
+"""Gaps are key ranges known to be empty; scans use them to skip tombstones."""
 
 import random
 from pathlib import Path
@@ -18,13 +18,13 @@ def key(number: int) -> bytes:
     return START + b"%06d" % number
 
 
-def test_a_row_that_lives_for_a_moment_leaves_the_gap_as_it_was() -> None:
+def test_short_lived_row_leaves_gap_unchanged() -> None:
     gaps = Gaps()
     gaps.found(START, END)
     for number in range(10):
         gaps.put(key(number))
         assert gaps.forwards(START) == key(number)
-        assert gaps.forwards(key(number)) == key(number), "a row is not leapt over"
+        assert gaps.forwards(key(number)) == key(number), "a row is not skipped"
         assert gaps.forwards(key(number) + b"\x00") == END
         assert gaps.backwards(END) == key(number) + b"\x00"
         assert gaps.backwards(key(number)) == START
@@ -33,7 +33,7 @@ def test_a_row_that_lives_for_a_moment_leaves_the_gap_as_it_was() -> None:
         assert gaps.forwards(START) == END
 
 
-def test_gaps_that_meet_are_one() -> None:
+def test_adjacent_gaps_are_merged() -> None:
     gaps = Gaps()
     gaps.found(b"a", b"c")
     gaps.found(b"e", b"g")
@@ -59,7 +59,7 @@ def test_too_many_gaps_are_forgotten() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: int) -> None:
-    """Rows come and go in runs that are long enough for gaps; a dictionary knows what is right."""
+    """Write and delete runs long enough to create gaps, and compare with a dict."""
     generator = random.Random(seed)
     engine = RocksEngine(tmp_path / "rows", Config())
     rows: dict[bytes, bytes] = {}
@@ -88,7 +88,7 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
             assert [next(scan) for _ in wanted[:half]] == wanted[:half]
             held.append((scan, wanted[half:]))
             scan, wanted = held.pop(1)
-            assert list(scan) == wanted, "a scan shows the rows of its call"
+            assert list(scan) == wanted, "a scan sees the rows as of its creation"
         leapt += engine._gaps.forwards(start) != start
         engine._gaps.check_invariants()
     engine.close()
@@ -96,9 +96,7 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_who_comes_after_thousands_does_not_walk_over_their_graves(
-    tmp_path: Path, reverse: bool
-) -> None:
+def test_scan_skips_long_runs_of_tombstones(tmp_path: Path, reverse: bool) -> None:
     engine = RocksEngine(tmp_path / "rows", Config())
     engine.write({key(0): b"old", key(9999): b"new"})
     for number in range(1, 30 * TOMBSTONES_MAX):
@@ -122,7 +120,7 @@ def test_a_scan_shows_rows_whose_space_was_dropped_since(tmp_path: Path, reverse
     engine.close()
 
 
-def test_a_scan_of_nothing_but_a_gap_asks_nobody(tmp_path: Path) -> None:
+def test_scan_within_gap_opens_no_cursor(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "rows", Config())
     engine.write({key(number): b"" for number in range(600)})
     engine.write({key(number): None for number in range(600)})

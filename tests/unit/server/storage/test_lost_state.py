@@ -1,4 +1,4 @@
-"""That a state is lost, and that it is back, as the write-ahead log tells it."""
+"""Write-ahead log records for the loss and rebuild of a replica's state."""
 
 import pytest
 
@@ -29,7 +29,7 @@ ENTRIES = tuple(Entry(index, 1, EntryKind.NO_OP, index, 1, b"") for index in ran
 
 
 def state_of(*records: Record) -> LogState:
-    """What these records add up to, after ten entries of replica 1 in space 5."""
+    """Return the state after ten entries of replica 1 in space 5, followed by `records`."""
     state = LogState(identity=11, boot=1)
     for record in (ReplicaCreated(1, 1, 5, TRIO), EntriesAppended(1, 1, ENTRIES), *records):
         assert state.contradiction(record) is None
@@ -57,7 +57,7 @@ def test_a_rebuilt_state_leaves_the_log_as_it_is(index: int) -> None:
     assert (state.start_index, state.last_index) == (4, 10)
 
 
-def test_a_later_snapshot_brings_a_state_back_as_well() -> None:
+def test_later_snapshot_restores_lost_state() -> None:
     meta = SnapshotMeta(20, 2, 20, TRIO)
     state = state_of(*CUT, StateLost(1, 1), SnapshotInstalled(1, 1, 6, meta)).replicas[1]
     assert not state.state_lost
@@ -73,14 +73,16 @@ def test_a_later_snapshot_brings_a_state_back_as_well() -> None:
         ((), StateLost(1, 2), "group 1 has no replica 2 on this node"),
     ],
 )
-def test_what_cannot_follow(before: tuple[Record, ...], record: Record, reason: str) -> None:
+def test_contradicting_record_is_detected(
+    before: tuple[Record, ...], record: Record, reason: str
+) -> None:
     found = state_of(*CUT, *before).contradiction(record)
     assert found is not None
     assert found.startswith(reason)
 
 
 def replica(start: int, configuration: Configuration = TRIO) -> RecoveredReplica:
-    """A replica whose log was cut at ``start`` and whose checkpoint is at 8."""
+    """Return a replica with its log compacted to `start` and a checkpoint at 8."""
     return RecoveredReplica(
         group=1,
         replica=1,
@@ -94,14 +96,14 @@ def replica(start: int, configuration: Configuration = TRIO) -> RecoveredReplica
     )
 
 
-def test_a_cut_log_needs_a_snapshot_and_keeps_its_vote() -> None:
+def test_compacted_log_needs_snapshot_and_keeps_vote() -> None:
     lost, records = start_over(replica(start=4), space=9)
     assert records == [StateLost(1, 1)]
     assert lost.space == 9
-    assert lost.hard_state == HardState(3, 2, 8), "what a checkpoint holds was committed"
+    assert lost.hard_state == HardState(3, 2, 8), "checkpointed entries are committed"
 
 
-def test_a_whole_log_makes_its_state_again() -> None:
+def test_complete_log_rebuilds_state() -> None:
     whole = replica(start=0)
     assert has_whole_log(whole)
     lost, records = start_over(whole, space=9)
@@ -109,7 +111,7 @@ def test_a_whole_log_makes_its_state_again() -> None:
     assert (lost.checkpoint_index, lost.state_lost) == (0, False)
 
 
-def test_only_a_cut_log_without_other_voters_cannot_be_replaced() -> None:
+def test_only_compacted_log_without_other_voters_is_irreplaceable() -> None:
     assert irreplaceable({1: replica(4)}) is None
     assert irreplaceable({1: replica(0, ALONE)}) is None
     assert irreplaceable({0: replica(4), 1: replica(4, ALONE)}) == 1

@@ -1,4 +1,4 @@
-"""What only the engine in memory does: sharing its table with readers, and copying when it must."""
+"""The in-memory engine shares its table with readers and copies it on write."""
 
 import random
 
@@ -14,7 +14,7 @@ def engine() -> MemoryEngine:
     return engine
 
 
-def test_a_write_that_nobody_watches_copies_nothing(engine: MemoryEngine) -> None:
+def test_write_without_readers_copies_nothing(engine: MemoryEngine) -> None:
     table = engine._rows
     list(engine.scan(b"a", b"z"))
     next(engine.scan(b"a", b"z"))
@@ -23,7 +23,7 @@ def test_a_write_that_nobody_watches_copies_nothing(engine: MemoryEngine) -> Non
     assert engine._rows is table
 
 
-def test_the_first_write_under_a_reader_copies_and_the_next_do_not(engine: MemoryEngine) -> None:
+def test_only_first_write_with_open_reader_copies(engine: MemoryEngine) -> None:
     table = engine._rows
     snapshot = engine.snapshot()
     engine.write({b"d": b"4"})

@@ -1,4 +1,4 @@
-"""Opening a data directory whose state is damaged: moved away, or left alone and told why."""
+"""Opening a data directory with corrupt state: quarantine, or an error with the reason."""
 
 import errno
 import os
@@ -33,7 +33,7 @@ ROT = EngineDamage("read", "/data/state", "Corruption: block checksum mismatch")
 
 
 class Directory:
-    """A data directory of a node that has just been born, its log on a simulated disk."""
+    """The data directory of a newly bootstrapped node, with its log on a simulated disk."""
 
     def __init__(self, path: Path, identities: tuple[int, ...] = (11, 22, 33)) -> None:
         self.config = Config(data=path)
@@ -56,12 +56,12 @@ class Directory:
         self.moved.append(place)
 
     def open(self, recovered: Recovered | None = None) -> RocksEngine:
-        """Opens the state again."""
+        """Reopen the state."""
         engine, _ = open_state(self.config, recovered or self.recovered(), self._note)
         return engine
 
     def recovered(self) -> Recovered:
-        """What the log says."""
+        """Return the state recovered from the log."""
         wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=64 * 1024, new_identity=lambda: 11
         )
@@ -81,18 +81,18 @@ class Directory:
         (DiskFailure("sync", "Input/output error"), False),
     ],
 )
-def test_what_says_that_rows_cannot_be_trusted(error: StorageError, damaged: bool) -> None:
+def test_errors_are_classified_as_state_corruption(error: StorageError, damaged: bool) -> None:
     assert is_state_damage(error) == damaged
 
 
-def test_a_state_in_order_is_opened_and_nothing_moves(tmp_path: Path) -> None:
+def test_healthy_state_is_not_quarantined(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     directory.open().close()
     assert directory.moved == []
     assert noted_damage(tmp_path) == ""
 
 
-def test_damage_that_a_run_has_met_is_known_to_the_next_start(tmp_path: Path) -> None:
+def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     leave_note(directory.config, ROT)
     engine = directory.open()
@@ -118,7 +118,7 @@ def test_a_state_that_is_not_mounted_stops_the_start(tmp_path: Path, found: tupl
         directory.open()
     assert [path.name for path in state.iterdir()] == list(found)
     assert directory.moved == []
-    (state / "damage.txt").write_text("lost\n")  # as the message says
+    (state / "damage.txt").write_text("lost\n")  # as the message advises
     assert f"echo lost > {state / 'damage.txt'}" in str(error.value)
     directory.open().close()
     assert directory.moved == [tmp_path / "quarantine-state-1"]
@@ -141,7 +141,7 @@ def test_a_crash_leaves_no_state_directory_that_is_empty(
     assert directory.moved == [tmp_path / "quarantine-state-1"]
 
 
-def test_a_damaged_state_on_a_disk_of_its_own_is_set_aside_there(
+def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = Directory(tmp_path)
@@ -171,9 +171,7 @@ def test_files_that_do_not_open_are_moved(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("note", [b"", b"\0" * 17, b"\xff\xfe"])
-def test_an_owner_that_was_not_durable_when_the_power_failed_is_nobody(
-    tmp_path: Path, note: bytes
-) -> None:
+def test_torn_identity_file_is_rewritten(tmp_path: Path, note: bytes) -> None:
     directory = Directory(tmp_path)
     (tmp_path / "state/identity.txt").write_bytes(note)
     directory.open().close()
@@ -181,7 +179,7 @@ def test_an_owner_that_was_not_durable_when_the_power_failed_is_nobody(
     assert (tmp_path / "state/identity.txt").read_text() == f"{11:016x}\n"
 
 
-def test_a_directory_of_another_user_is_told_in_one_line(
+def test_permission_error_is_reported_as_unusable_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = Directory(tmp_path)
@@ -199,7 +197,7 @@ def test_a_directory_of_another_user_is_told_in_one_line(
                 open_log(tmp_path, segment_bytes=1 << 16, new_identity=lambda: 1, may_join=True)
 
 
-def test_a_disk_that_refuses_is_no_damage(tmp_path: Path) -> None:
+def test_disk_failure_is_not_corruption(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     leave_note(directory.config, DiskFailure("sync", "Input/output error"))
     assert noted_damage(tmp_path) == ""

@@ -1,4 +1,4 @@
-"""The rows of a turn over the engine: commands see each other, the engine sees them at once."""
+"""The overlay buffers a turn's rows: commands see them, and the engine gets one write."""
 
 import random
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ Row = tuple[bytes, bytes]
 
 
 class CountingEngine(MemoryEngine):
-    """Remembers what it was asked to write."""
+    """An engine that records its writes."""
 
     __slots__ = ("writes",)
 
@@ -83,7 +83,7 @@ def test_scans_backwards_mix_both_in_order(engine: CountingEngine) -> None:
     assert keys == [b"f", b"e", b"b", b"a"]
 
 
-def test_a_scan_shows_the_rows_of_its_call(engine: CountingEngine) -> None:
+def test_scan_is_unaffected_by_later_writes(engine: CountingEngine) -> None:
     overlay = Overlay(engine)
     overlay.put(b"b", b"2")
     before = list(overlay.scan(b"a", b"z"))
@@ -100,7 +100,7 @@ def test_a_scan_shows_the_rows_of_its_call(engine: CountingEngine) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_an_overlay_is_a_dictionary_over_a_dictionary(seed: int) -> None:
+def test_overlay_matches_dict_model(seed: int) -> None:
     print(f"seed {seed}")
     randomness = random.Random(seed)
     overlay = Overlay(MemoryEngine())

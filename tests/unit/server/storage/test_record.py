@@ -1,4 +1,4 @@
-"""Records as bytes: the same for ever, back again, and CorruptRecord for garbage."""
+"""Record encoding: stable bytes, round trips, and CorruptRecord for invalid input."""
 
 from dataclasses import replace
 
@@ -140,12 +140,12 @@ records: st.SearchStrategy[Record] = st.one_of(
 
 
 @given(records)
-def test_every_record_comes_back_from_its_bytes(record: Record) -> None:
+def test_every_record_round_trips(record: Record) -> None:
     assert decode(*address(record), encode(record)) == record
 
 
 @given(st.integers(0, 255), st.binary(max_size=200))
-def test_garbage_is_a_record_or_a_corrupt_one(kind: int, body: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_corrupt_record(kind: int, body: bytes) -> None:
     try:
         record = decode(kind, 1, 2, body)
     except CorruptRecord:
@@ -154,7 +154,7 @@ def test_garbage_is_a_record_or_a_corrupt_one(kind: int, body: bytes) -> None:
 
 
 @given(records, st.data())
-def test_a_damaged_body_is_a_record_or_a_corrupt_one(record: Record, data: st.DataObject) -> None:
+def test_mutated_body_decodes_or_raises_corrupt_record(record: Record, data: st.DataObject) -> None:
     body = bytearray(encode(record))
     if body:
         place = data.draw(st.integers(0, len(body) - 1))
@@ -168,11 +168,11 @@ def test_a_damaged_body_is_a_record_or_a_corrupt_one(record: Record, data: st.Da
 
 
 ANY_BYTES = (ReplicaRetired, BootstrapRecord, ClusterRecovered)
-"""Records of which half a body is as good as a whole one: only checksums guard them."""
+"""Records whose truncated body still decodes; only checksums protect them."""
 
 
 @given(records.filter(lambda record: not isinstance(record, ANY_BYTES)))
-def test_no_record_survives_the_loss_of_its_first_half(record: Record) -> None:
+def test_truncated_body_is_corrupt(record: Record) -> None:
     body = encode(record)
     if isinstance(record, ReplicaCreated | LogCut | SnapshotInstalled):
         body = body[:3]
@@ -200,14 +200,14 @@ def test_the_checksum_of_an_entry_changes_with_every_part_of_it(
     assert entry_checksum(other) != entry_checksum(entry)
 
 
-def test_a_count_of_billions_costs_nothing() -> None:
+def test_huge_count_is_rejected_without_allocation() -> None:
     with pytest.raises(CorruptRecord):
         decode(RecordKind.ENTRIES_APPENDED, 1, 1, bytes(8) + b"\xff\xff\xff\xff")
     with pytest.raises(CorruptRecord):
         decode(RecordKind.CHECKPOINT_TAKEN, 0, 0, b"\xff\xff\xff\xff")
 
 
-def test_entries_with_a_gap_are_a_bug() -> None:
+def test_entries_with_gap_assert() -> None:
     with pytest.raises(AssertionError, match="entry 7 follows 5"):
         encode(EntriesAppended(1, 1, (ENTRIES[0], Entry(7, 2, EntryKind.NO_OP, 1, 1, b""))))
 

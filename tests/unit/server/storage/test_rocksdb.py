@@ -1,7 +1,7 @@
-"""What only the engine on disk does: surviving, refusing, noticing damage.
+"""Behavior specific to the RocksDB engine: persistence, open errors and corruption.
 
-The stories of bounds and snapshots that every engine must pass are in ``tests/contract``; they are
-also what notices when another version of the binding behaves in another way.
+The tests of bounds and snapshots for all engines are in ``tests/contract``. They also detect
+behavior changes between versions of the binding.
 """
 
 import os
@@ -37,7 +37,7 @@ def rows_of(engine: RocksEngine) -> list[tuple[bytes, bytes]]:
 
 
 def one_line(error: pytest.ExceptionInfo[Exception], *parts: object) -> None:
-    """A message for an operator: one line, naming the directory and what else matters."""
+    """Assert that the error message is one line and contains all `parts`."""
     message = str(error.value)
     assert "\n" not in message
     for part in parts:
@@ -80,14 +80,14 @@ def test_closing_ends_scans_and_snapshots_so_that_the_directory_is_free(tmp_path
             next(scan)
 
 
-def test_the_format_number_is_no_row_of_a_replica(tmp_path: Path) -> None:
+def test_format_number_belongs_to_no_space(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     assert engine.get(FORMAT_KEY) == FORMAT.to_bytes(4, "big")
     assert engine.spaces() == []
     engine.close()
 
 
-def test_a_newer_format_is_refused_each_time(tmp_path: Path) -> None:
+def test_newer_format_is_rejected_each_time(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     engine.write({FORMAT_KEY: (FORMAT + 1).to_bytes(4, "big")})
     engine.flush()
@@ -99,7 +99,7 @@ def test_a_newer_format_is_refused_each_time(tmp_path: Path) -> None:
         one_line(error, tmp_path, f"format {FORMAT + 1}", "upgrade")
 
 
-def test_a_database_of_somebody_else_is_refused(tmp_path: Path) -> None:
+def test_foreign_database_is_rejected(tmp_path: Path) -> None:
     other = Rdict(str(tmp_path), Options(raw_mode=True))
     other[b"a"] = b"1"
     other.close()
@@ -108,7 +108,7 @@ def test_a_database_of_somebody_else_is_refused(tmp_path: Path) -> None:
     one_line(error, tmp_path, "no format number")
 
 
-def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
+def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     with pytest.raises(DirectoryInUse) as error:
         RocksEngine(tmp_path, CONFIG)
@@ -116,7 +116,7 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_file_in_the_place_of_the_directory_is_refused(tmp_path: Path) -> None:
+def test_file_in_place_of_directory_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "state"
     file.write_text("")
     for path in (file, file / "below"):
@@ -125,7 +125,7 @@ def test_a_file_in_the_place_of_the_directory_is_refused(tmp_path: Path) -> None
         one_line(error, path)
 
 
-def test_a_name_that_rocksdb_cannot_open_is_refused(tmp_path: Path) -> None:
+def test_non_utf8_path_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / os.fsdecode(b"gr\xfcn")
     with pytest.raises(StorageError, match="only names that are UTF-8; choose another one"):
         RocksEngine(path, CONFIG)
@@ -133,14 +133,14 @@ def test_a_name_that_rocksdb_cannot_open_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="nothing is forbidden to root")
-def test_a_directory_that_cannot_be_written_is_refused(tmp_path: Path) -> None:
+def test_unwritable_directory_is_rejected(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     with pytest.raises(DirectoryUnusable) as error:
         RocksEngine(tmp_path, CONFIG)
     one_line(error, tmp_path, "permission denied")
 
 
-def test_new_options_hold_for_an_old_directory(tmp_path: Path) -> None:
+def test_new_options_apply_to_existing_directory(tmp_path: Path) -> None:
     RocksEngine(tmp_path, CONFIG).close()
     RocksEngine(tmp_path, Config(memtable_bytes=3 * MIB)).close()
     newest = max(tmp_path.glob("OPTIONS-*"))
@@ -156,7 +156,7 @@ def test_an_engine_without_a_block_cache_works(tmp_path: Path) -> None:
 
 
 def damaged_engine(path: Path) -> RocksEngine:
-    """Opens an engine of 1,000 rows whose only file has a flipped byte among its first rows."""
+    """Open an engine with 1,000 rows and a flipped byte near the start of its only file."""
     engine = RocksEngine(path, Config())
     engine.write({key(number): random.Random(number).randbytes(100) for number in range(1000)})
     engine.flush()
@@ -165,16 +165,16 @@ def damaged_engine(path: Path) -> RocksEngine:
     return RocksEngine(path, Config())
 
 
-def test_a_flipped_byte_is_damage_and_not_an_absent_row(tmp_path: Path) -> None:
+def test_get_of_corrupt_block_raises(tmp_path: Path) -> None:
     engine = damaged_engine(tmp_path)
     with pytest.raises(EngineDamage) as error:
         engine.get(key(0))
     one_line(error, tmp_path, "the node stops")
-    assert engine.get(key(999)) is not None, "the other blocks are whole"
+    assert engine.get(key(999)) is not None, "the other blocks are intact"
     engine.close()
 
 
-def test_a_flipped_byte_is_damage_and_not_the_end_of_a_scan(tmp_path: Path) -> None:
+def test_scan_of_corrupt_block_raises(tmp_path: Path) -> None:
     engine = damaged_engine(tmp_path)
     snapshot = engine.snapshot()
     for reverse in (False, True):
@@ -188,7 +188,7 @@ def test_a_flipped_byte_is_damage_and_not_the_end_of_a_scan(tmp_path: Path) -> N
     engine.close()
 
 
-def test_a_missing_file_is_damage(tmp_path: Path) -> None:
+def test_missing_file_is_corruption(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, Config())
     engine.write({key(1): b""})
     engine.flush()
@@ -199,14 +199,14 @@ def test_a_missing_file_is_damage(tmp_path: Path) -> None:
     one_line(error, tmp_path)
 
 
-def test_a_key_that_is_not_bytes_is_a_bug_and_not_damage(tmp_path: Path) -> None:
+def test_non_bytes_key_is_not_reported_as_corruption(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     with pytest.raises(KeyError):
         engine.get("text")  # type: ignore[arg-type]
     engine.close()
 
 
-def test_writes_go_on_while_other_threads_flush(tmp_path: Path) -> None:
+def test_writes_continue_during_concurrent_flushes(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     flushes = [threading.Thread(target=engine.flush) for _ in range(3)]
     number = 0
@@ -245,8 +245,8 @@ for action in (engine.flush, lambda: engine.write({key(3): b"late"}), engine.clo
 """
 
 
-def test_a_failed_flush_stops_everything_and_harms_nothing(tmp_path: Path) -> None:
-    # No file may grow beyond 20,000 bytes: the nearest thing to a full disk without a disk.
+def test_failed_flush_blocks_writes_and_keeps_flushed_rows(tmp_path: Path) -> None:
+    # A file size limit of 20,000 bytes simulates a full disk.
     command = [sys.executable, "-c", FULL_DISK, str(tmp_path)]
     result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
     lines = result.stdout.splitlines()
@@ -301,7 +301,7 @@ def test_a_killed_process_leaves_whole_batches_and_all_that_it_flushed(tmp_path:
 
         engine = RocksEngine(tmp_path, CONFIG)
         applied = int(engine.get(APPLIED) or 0)
-        assert applied >= flushed, "what a flush promised is there"
+        assert applied >= flushed, "flushed rows must survive"
         expected = {APPLIED: str(applied).encode()} if applied else {}
         for number in range(max(1, applied - PLACES), applied + 1):
             for step in range(5):
@@ -310,8 +310,8 @@ def test_a_killed_process_leaves_whole_batches_and_all_that_it_flushed(tmp_path:
         engine.close()
 
 
-def test_the_name_of_a_directory_is_no_reason(tmp_path: Path) -> None:
-    """It may hold every word by which reasons are told apart."""
+def test_directory_name_does_not_affect_error_classification(tmp_path: Path) -> None:
+    """The path may contain any of the words that classify errors."""
     blocked = tmp_path / "BLOCK1"
     RocksEngine(blocked, CONFIG).close()
     (blocked / "CURRENT").write_bytes(b"no manifest")

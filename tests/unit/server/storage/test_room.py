@@ -1,4 +1,4 @@
-"""Room for compactions: deletions turn into free space on a disk that is nearly full."""
+"""Free space for compactions: deletions free space even on a nearly full disk."""
 
 import asyncio
 import os
@@ -18,11 +18,11 @@ CONFIG = Config(memtable_bytes=64 * KIB, disk_reserve_bytes=MIB)
 ROWS = {space_prefix(1) + number.to_bytes(4, "big"): os.urandom(KIB) for number in range(1000)}
 
 
-def test_an_empty_engine_needs_nothing() -> None:
+def test_empty_engine_needs_no_compaction_space() -> None:
     assert largest_compaction([]) == 0
 
 
-def test_a_file_goes_with_all_that_it_meets_below() -> None:
+def test_compaction_size_includes_overlapping_lower_files() -> None:
     upper = TableFile(1, 10, b"c", b"k")
     lower = [
         TableFile(2, 100, b"a", b"c"),
@@ -36,7 +36,7 @@ def test_a_file_goes_with_all_that_it_meets_below() -> None:
 
 @pytest.fixture
 def filled(tmp_path: Path) -> RocksEngine:
-    """A megabyte of rows on disk, in many small files that wait for their compaction."""
+    """Return an engine with 1 MB of rows in many small, uncompacted files."""
     engine = RocksEngine(tmp_path, CONFIG)
     engine.take_room(0)
     for start in range(0, 1000, 50):
@@ -50,7 +50,7 @@ def files(engine: RocksEngine) -> int:
 
 
 def becomes(condition: Callable[[], bool], what: str) -> None:
-    """Returns once the threads of the engine have made it true."""
+    """Wait until the engine's background threads make `condition` true."""
 
     async def holds() -> bool:
         return condition()
@@ -59,27 +59,29 @@ def becomes(condition: Callable[[], bool], what: str) -> None:
 
 
 def becomes_tidy(engine: RocksEngine) -> None:
-    """Returns once compactions have left hardly a file on level 0."""
+    """Wait until fewer than four files remain on level 0."""
     becomes(
         lambda: sum(file["level"] == 0 for file in engine._database.live_files()) < 4, "compacted"
     )
 
 
-def test_nothing_is_compacted_without_room_and_all_of_it_with(filled: RocksEngine) -> None:
+def test_compaction_runs_only_with_enough_free_space(filled: RocksEngine) -> None:
     before = files(filled)
     needed = sum(file["size"] for file in filled._database.live_files())
     assert needed > MIB
     assert filled.take_room(needed) == 0
-    assert files(filled) == before, "no compaction begins"
+    assert files(filled) == before, "no compaction starts"
     assert all(file["level"] == 0 for file in filled._database.live_files())
     assert filled.take_room(needed + 5 * MIB) >= 5 * MIB - 64 * KIB
     becomes_tidy(filled)
-    assert filled.take_room(PLENTY_BYTES) == PLENTY_BYTES, "nobody counts where there is plenty"
+    assert filled.take_room(PLENTY_BYTES) == PLENTY_BYTES, (
+        "nothing is reserved when space is plentiful"
+    )
     filled.close()
 
 
-def test_compactions_begin_again_before_a_whole_memtable_is_free(filled: RocksEngine) -> None:
-    """On a small disk that is full of deleted rows it never is."""
+def test_compactions_resume_with_less_than_one_memtable_free(filled: RocksEngine) -> None:
+    """A small disk full of deleted rows never has that much free space."""
     filled._memtable_bytes = 100 * MIB
     needed = sum(file["size"] for file in filled._database.live_files())
     filled.take_room(0)
@@ -89,7 +91,7 @@ def test_compactions_begin_again_before_a_whole_memtable_is_free(filled: RocksEn
     filled.close()
 
 
-def test_deleted_rows_give_their_space_back_near_the_reserve(filled: RocksEngine) -> None:
+def test_deleted_rows_free_space_near_reserve(filled: RocksEngine) -> None:
     filled.take_room(4 * MIB)
     filled.write(dict.fromkeys(ROWS))
     filled.flush()
@@ -103,7 +105,7 @@ def test_deleted_rows_give_their_space_back_near_the_reserve(filled: RocksEngine
     filled.close()
 
 
-def test_files_may_go_while_they_are_counted(
+def test_files_deleted_during_size_check_are_ignored(
     filled: RocksEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stat = Path.stat
@@ -119,12 +121,12 @@ def test_files_may_go_while_they_are_counted(
     filled.close()
 
 
-def test_without_room_for_a_flush_rows_stay_in_memory(tmp_path: Path) -> None:
+def test_rows_stay_in_memory_without_space_for_flush(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     engine.take_room(0)
     present = files(engine)
     engine.write(dict(list(ROWS.items())[:300]))
-    assert files(engine) == present, "more than a memtable holds otherwise"
+    assert files(engine) == present, "no flush, although the memtable size is exceeded"
     assert not engine.can_flush(FLUSH_SLACK_BYTES)
     assert engine.can_flush(shutil.disk_usage(tmp_path).free)
     engine.close()

@@ -1,4 +1,4 @@
-"""The bytes of a segment: the same for ever, and valid only in the place they were written to."""
+"""Segment encoding: stable bytes that are valid only at their original position."""
 
 import pytest
 from hypothesis import given
@@ -69,14 +69,14 @@ def test_the_bytes_of_a_segment_never_change() -> None:
     assert frames[-2][3].hex(" ", 4) == STATE_GOLDEN
 
 
-def test_a_write_comes_back_with_its_claim() -> None:
+def test_write_round_trips_with_claim() -> None:
     write = write_at(bytes(32) + WRITE + bytes(9), 3, 32)
     assert write is not None
     assert (write.claim, write.frames, write.end) == ((2, 640), FRAMES, 32 + len(WRITE))
     assert write_bytes(FRAMES) == len(WRITE)
 
 
-def test_a_write_in_another_place_is_none() -> None:
+def test_write_at_other_position_is_invalid() -> None:
     assert write_at(bytes(32) + WRITE, 3, 32) is not None
     assert write_at(bytes(32) + WRITE, 4, 32) is None
     assert write_at(bytes(33) + WRITE, 3, 33) is None
@@ -92,12 +92,12 @@ def test_no_bit_of_a_write_can_change_unnoticed(bit: int) -> None:
 
 
 @given(st.integers(0, len(WRITE) - 1))
-def test_a_shortened_write_is_none(size: int) -> None:
+def test_truncated_write_is_invalid(size: int) -> None:
     assert write_at(bytes(32) + WRITE[:size], 3, 32) is None
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_no_write(data: bytes) -> None:
+def test_arbitrary_bytes_are_not_a_write(data: bytes) -> None:
     assert write_at(data, 1, 0) is None
     assert list(claims_from(data, 1, 0)) == []
 
@@ -108,7 +108,7 @@ def test_a_claim_is_found_between_any_garbage(before: bytes, after: bytes) -> No
     assert list(claims_from(before + claim + after, 1, 0)) == [(1, 7)]
 
 
-def test_the_state_at_the_start_of_a_segment_comes_back() -> None:
+def test_segment_start_state_round_trips() -> None:
     assert decode_start(start_frames(700, STATE)) == (700, STATE)
 
 
@@ -123,14 +123,14 @@ def test_the_state_at_the_start_of_a_segment_comes_back() -> None:
         ([start_frames(0, STATE)[0], SKIPPED], "cannot begin with EntrySkipped"),
     ],
 )
-def test_a_segment_that_begins_with_anything_else_is_corrupt(
+def test_segment_with_invalid_start_is_corrupt(
     frames: list[tuple[int, int, int, bytes]], reason: str
 ) -> None:
     with pytest.raises(CorruptRecord, match=reason):
         decode_start(frames)
 
 
-def test_a_file_is_the_segment_that_its_prefix_says() -> None:
+def test_prefix_must_match_segment_number_and_size() -> None:
     whole = encode_prefix(3, 100) + bytes(68)
     check_prefix(whole, 3)
     for data, number, reason in (
@@ -143,7 +143,7 @@ def test_a_file_is_the_segment_that_its_prefix_says() -> None:
             check_prefix(data, number)
 
 
-def test_a_newer_format_is_named_even_when_the_rest_has_another_meaning() -> None:
+def test_newer_format_is_detected_before_other_prefix_checks() -> None:
     with pytest.raises(NewerFormat, match="upgrade"):
         check_prefix(encode_prefix(77, 1, version=FORMAT + 1), 3)
 

@@ -1,4 +1,4 @@
-"""A snapshot is installed in two places at once: in the log in memory and in the log on disk."""
+"""Installing a snapshot keeps the in-memory log and the on-disk log consistent."""
 
 from kvorum_server.consensus.log import Log
 from kvorum_server.storage.log_state import LogState
@@ -9,7 +9,7 @@ CONFIGURATION = Configuration.initial((11, 22, 33))
 
 
 def test_entries_that_survive_an_installation_in_memory_survive_it_on_disk() -> None:
-    """Entries 6 to 10 agree with the leader's log and stay; the record drops what was on disk."""
+    """Entries 6 to 10 match the leader's log and stay, but the record drops them from disk."""
     log = Log(start=(0, 0), start_stamp=0, configuration=CONFIGURATION, entries=())
     disk = LogState(identity=11, boot=1)
     disk.apply(ReplicaCreated(1, 1, 1, CONFIGURATION))

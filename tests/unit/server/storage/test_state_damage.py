@@ -1,4 +1,4 @@
-"""A replica whose rows are wrong or lost: found, kept from serving, given back a state."""
+"""A replica with corrupt or lost rows is detected, stops serving and is rebuilt."""
 
 from dataclasses import replace
 
@@ -25,11 +25,11 @@ from tests.unit.server.multigroup.manager_setup import (
 COMPARING = replace(CONFIG, state_hash_interval_ms=500, state_hash_slice_rows=2)
 
 CUTTING = replace(COMPARING, checkpoint_entries=10, log_tail_entries=2)
-"""Logs that were cut: a state cannot be made again from its own log."""
+"""Compacts logs, so that a state cannot be rebuilt from the local log."""
 
 
 def fill(cluster: Trio, leader: Machine, count: int = 8) -> None:
-    """So many puts, a turn each, applied everywhere."""
+    """Write `count` keys, one per turn, and apply them on all nodes."""
     for number in range(count):
         leader.propose(put(b"key%d" % number, b"value"))
         cluster.settle()
@@ -37,24 +37,24 @@ def fill(cluster: Trio, leader: Machine, count: int = 8) -> None:
 
 
 def flip_a_row(machine: Machine) -> None:
-    """A bit of a current row turns over in the engine; nobody has noticed."""
+    """Flip one bit of a current row directly in the engine."""
     start = table_prefix(machine.replica.space, Table.CURRENT)
     key, value = next(machine.engine.scan(start, start + b"\xff"))
     machine.engine.write({key: bytes((*value[:-1], value[-1] ^ 1))})
 
 
 def found(machine: Machine, name: str) -> int:
-    """How often a transition was worth a log line."""
+    """Return the number of logged transitions named `name`."""
     return sum(transition.name == name for transition in machine.transitions)
 
 
 def rows(machine: Machine) -> list[tuple[bytes, bytes]]:
-    """What all replicas share."""
+    """Return the rows that must be equal on all replicas."""
     return list(shared_rows(machine.engine, machine.replica.space))
 
 
 def assert_same_state(cluster: Trio, one: Machine, other: Machine) -> None:
-    """The same rows once both have applied the same entries."""
+    """Assert that the rows are equal once both replicas have applied the same entries."""
     ticks_left = 20
     while one.replica.applied != other.replica.applied and ticks_left:
         cluster.tick()
@@ -63,7 +63,7 @@ def assert_same_state(cluster: Trio, one: Machine, other: Machine) -> None:
 
 
 def lose_the_state(machine: Machine) -> None:
-    """The machine stops and its rows are gone; the log has everything."""
+    """Delete all rows of a machine and keep its log."""
     for space in machine.engine.spaces():
         machine.engine.drop(space)
     machine.engine.flush()
@@ -79,7 +79,7 @@ def test_equal_states_are_found_equal_once_an_interval() -> None:
     cluster.tick(60)
     verdict = leader.replica.comparison.verdict
     assert verdict is not None
-    assert verdict.describe().endswith(")"), "everybody answered"
+    assert verdict.describe().endswith(")"), "all replicas responded"
     assert verdict.agreed is not None
     assert not verdict.differs
     assert leader.replica.comparison.agreed_at[0] == verdict.index
@@ -88,12 +88,14 @@ def test_equal_states_are_found_equal_once_an_interval() -> None:
     assert leader.replica.comparison.verdict == verdict
 
 
-def test_an_operator_may_ask_at_any_time() -> None:
+def test_comparison_runs_on_request() -> None:
     cluster = trio(replace(COMPARING, state_hash_interval_ms=0))
     leader = cluster.machines[0]
     fill(cluster, leader)
     cluster.tick(100)
-    assert leader.replica.comparison.verdict is None, "0 = never by itself"
+    assert leader.replica.comparison.verdict is None, (
+        "an interval of 0 disables automatic comparison"
+    )
     for machine in cluster.machines:
         machine.turn(CompareAsked())
     cluster.tick(40)
@@ -146,7 +148,7 @@ def test_a_leader_in_the_minority_gives_up_its_leadership() -> None:
     assert rows(damaged) == rows(others[0])
 
 
-def test_without_a_majority_nobody_is_touched() -> None:
+def test_no_state_is_dropped_without_majority_hash() -> None:
     cluster = trio(COMPARING)
     leader = cluster.machines[0]
     fill(cluster, leader)
@@ -167,7 +169,7 @@ def test_a_silent_replica_is_waited_for_and_then_left_out() -> None:
     fill(cluster, leader)
     cluster.cut_off.add(silent.identity)
     leader.propose(put(b"more"))
-    # Its stream stands, but nothing comes.
+    # The stream stays open, but no messages arrive.
     cluster.tick(60)
     assert leader.replica.comparison.verdict is None
     cluster.tick(60)
@@ -180,7 +182,7 @@ def test_a_silent_replica_is_waited_for_and_then_left_out() -> None:
 # --- Rebuilding ---
 
 
-def test_a_rebuilding_replica_serves_nobody_and_does_its_part_for_commit() -> None:
+def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
     cluster = trio(COMPARING)
     leader, away, damaged = cluster.machines
     fill(cluster, leader)
@@ -195,11 +197,15 @@ def test_a_rebuilding_replica_serves_nobody_and_does_its_part_for_commit() -> No
     cluster.cut_off.add(away.identity)
     (request,) = leader.propose(put(b"with", b"two"))
     cluster.tick(2)
-    assert leader.answers[request].put.revision, "two acknowledged: the leader and the rebuilding"
+    assert leader.answers[request].put.revision, (
+        "the leader and the rebuilding replica form a quorum"
+    )
     cluster.cut_off.add(leader.identity)
     for _ in range(100):
         damaged.tick()
-    assert damaged.replica.consensus.role is Role.FOLLOWER, "who has no state does not campaign"
+    assert damaged.replica.consensus.role is Role.FOLLOWER, (
+        "a replica without state does not campaign"
+    )
     cluster.cut_off.clear()
     cluster.fate = lambda sent: sent
     cluster.tick(200)
@@ -209,7 +215,7 @@ def test_a_rebuilding_replica_serves_nobody_and_does_its_part_for_commit() -> No
 
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 4, 6, 9, 12])
 def test_a_crash_at_any_step_of_a_rebuild_comes_back_rebuilding_or_rebuilt(steps: int) -> None:
-    """Between two turns, syncs and flushes of the rebuilding node its power fails."""
+    """Simulate a power failure between any two turns, syncs or flushes of the rebuilding node."""
     cluster = trio(CUTTING)
     leader, _, damaged = cluster.machines
     fill(cluster, leader, count=30)
@@ -236,7 +242,7 @@ def test_a_crash_at_any_step_of_a_rebuild_comes_back_rebuilding_or_rebuilt(steps
     damaged.crash()
     damaged.start()
     if is_noted and was_rebuilding:
-        assert damaged.replica.consensus.rebuilding, "what is half there is not served"
+        assert damaged.replica.consensus.rebuilding, "partial state must not be served"
     for other in cluster.machines:
         if other is not damaged:
             damaged.turn(PeerConnected(other.identity))
@@ -268,14 +274,14 @@ def test_a_node_that_starts_without_its_state_gets_it_back_under_its_old_identit
         assert not damaged.manager.replicas[group].consensus.rebuilding
     assert rows(damaged) == rows(leader)
     assert damaged.value(b"meanwhile") == b"seen"
-    # And that is how it starts the next time.
+    # The rebuilt state survives a restart.
     damaged.crash()
     damaged.start()
     cluster.tick(20)
     assert rows(damaged) == rows(leader)
 
 
-def test_a_log_that_was_never_cut_makes_the_state_again() -> None:
+def test_uncompacted_log_rebuilds_state() -> None:
     machine = alone(replace(CONFIG, checkpoint_entries=10, log_tail_entries=1000))
     for number in range(12):
         machine.propose(put(b"key%d" % number, b"value"))
@@ -295,7 +301,7 @@ def test_a_log_that_was_never_cut_makes_the_state_again() -> None:
     assert machine.value(b"key0") == b"value"
 
 
-def test_a_node_alone_with_a_cut_log_cannot_make_its_state_again() -> None:
+def test_single_node_with_compacted_log_cannot_rebuild_state() -> None:
     machine = alone(replace(CONFIG, checkpoint_entries=5, log_tail_entries=0))
     for number in range(30):
         machine.propose(put(b"key%d" % number, b"value"))

@@ -1,4 +1,4 @@
-"""Snapshots on their way to a follower that missed more than the log holds, over a bad network."""
+"""Snapshot transfers to a lagging follower over an unreliable network."""
 
 import dataclasses
 from collections.abc import Callable
@@ -37,9 +37,7 @@ META = SnapshotMeta(9, 2, 100, Configuration.initial((11, 22, 33)))
 
 
 def one_fell_behind(*, is_new: bool = False, **options: int) -> tuple[Trio, Machine, Machine]:
-    """A cluster whose third node needs a snapshot; leader and that node. ``is_new``: it has no vote
-    yet.
-    """
+    """Return a cluster, its leader and a node that needs a snapshot (a learner if `is_new`)."""
     cluster = trio(dataclasses.replace(CONFIG, **options))  # type: ignore[arg-type]
     leader, _, behind = cluster.machines
     cluster.cut_off = {behind.identity}
@@ -65,7 +63,7 @@ def caught_up(cluster: Trio, machine: Machine) -> bool:
 
 
 def one_crashed_half_way() -> tuple[Trio, Machine, int]:
-    """A node that started again with rows of half a snapshot in its files; it and their space."""
+    """Return a cluster, a node restarted with a partial snapshot, and that snapshot's space."""
     cluster, _, behind = one_fell_behind()
     cluster.fate = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
@@ -108,7 +106,7 @@ def reordered(sent: list[Sent], random: Random) -> list[Sent]:
 
 
 def damaged(sent: list[Sent], random: Random) -> list[Sent]:
-    """Some chunks have a bit that is not its own."""
+    """Corrupt the checksum of some chunks."""
     return [
         (machine, target, dataclasses.replace(envelope, message=_damage(message)))
         if isinstance(message := envelope.message, SnapshotChunk) and random.random() < 0.08
@@ -123,7 +121,7 @@ def _damage(chunk: SnapshotChunk) -> SnapshotChunk:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("fate", [lost, repeated, reordered, damaged])
-def test_a_snapshot_arrives_whatever_the_network_does(
+def test_snapshot_arrives_despite_network_faults(
     fate: Callable[[list[Sent], Random], list[Sent]], seed: int
 ) -> None:
     cluster, _, behind = one_fell_behind()
@@ -136,7 +134,7 @@ def test_a_snapshot_arrives_whatever_the_network_does(
     assert set(behind.engine.spaces()) == spaces_in_use(behind), "no rows are left behind"
 
 
-def test_a_transfer_keeps_to_its_window() -> None:
+def test_transfer_respects_window() -> None:
     cluster, _, behind = one_fell_behind()
     numbers: list[int] = []
 
@@ -150,7 +148,7 @@ def test_a_transfer_keeps_to_its_window() -> None:
     assert installed(behind) == 0
 
 
-def test_a_newcomer_gets_its_snapshot_at_a_steady_pace() -> None:
+def test_snapshot_to_learner_is_rate_limited() -> None:
     ticks_per_chunk = 5
     pace = CONFIG.snapshot_chunk_bytes * 1000 // (CONFIG.tick_ms * ticks_per_chunk)
     cluster, leader, behind = one_fell_behind(is_new=True, snapshot_bytes_per_second=pace)
@@ -168,13 +166,13 @@ def test_a_newcomer_gets_its_snapshot_at_a_steady_pace() -> None:
     assert sum(leaving) * 1000 < (leader.now - began) * pace * 1.2
 
 
-def test_a_voter_gets_its_snapshot_at_once() -> None:
+def test_snapshot_to_voter_is_not_rate_limited() -> None:
     cluster, _, behind = one_fell_behind(snapshot_bytes_per_second=1)
     cluster.tick(8)
     assert installed(behind) == 1
 
 
-def test_an_interrupted_transfer_is_dropped_with_its_rows_and_begins_again() -> None:
+def test_interrupted_transfer_drops_its_rows_and_restarts() -> None:
     cluster, leader, behind = one_fell_behind()
     cluster.fate = lambda sent: [
         one for one in sent if not is_of_transfer(one) or isinstance(one[2].message, SnapshotChunk)
@@ -192,7 +190,7 @@ def test_an_interrupted_transfer_is_dropped_with_its_rows_and_begins_again() -> 
     assert leader.is_leader()
 
 
-def test_a_damaged_chunk_and_a_tick_in_one_turn_leave_no_rows() -> None:
+def test_corrupt_chunk_and_tick_in_one_turn_leave_no_rows() -> None:
     cluster, leader, behind = one_fell_behind()
     wire: list[Envelope] = []
 
@@ -216,8 +214,8 @@ def test_a_crash_in_the_middle_of_a_transfer_leaves_no_rows() -> None:
     assert set(behind.engine.spaces()) <= spaces_in_use(behind)
 
 
-def test_no_space_is_used_again_whose_rows_a_crash_may_bring_back() -> None:
-    """They were dropped at the start, and nothing has made that durable yet."""
+def test_space_is_not_reused_while_crash_could_restore_its_rows() -> None:
+    """The rows were dropped at startup, but the drop is not durable yet."""
     cluster, behind, space = one_crashed_half_way()
     assert caught_up(cluster, behind)
     assert behind.replica.space > space
@@ -248,7 +246,7 @@ def test_a_snapshot_is_installed_only_after_a_flush_that_saw_all_its_rows() -> N
     assert effects.flush == 2
 
 
-def test_a_sender_goes_back_to_what_the_receiver_wants() -> None:
+def test_sender_resends_from_receiver_position() -> None:
     engine = MemoryEngine()
     engine.write({space_prefix(3) + b"%d" % number: b"v" * 100 for number in range(10)})
     sender = SnapshotSender(transfer=1, meta=META, view=engine.snapshot(), space=3, config=CONFIG)
@@ -262,12 +260,12 @@ def test_a_sender_goes_back_to_what_the_receiver_wants() -> None:
     assert sender.can_produce
     for _ in range(8):
         sender.tick()
-    assert sender.next_chunk(2) == second, "nothing came back for a while: once more"
-    assert sender.acknowledge(1), "late answers are no reason to give up"
-    assert not sender.acknowledge(0), "a receiver that starts anew is"
+    assert sender.next_chunk(2) == second, "the chunk is resent after a timeout"
+    assert sender.acknowledge(1), "a late response does not abort the transfer"
+    assert not sender.acknowledge(0), "a restarted receiver aborts the transfer"
 
 
-def test_chunks_hold_all_rows_once_and_no_more_than_asked() -> None:
+def test_chunks_contain_each_row_once_within_size_limit() -> None:
     engine = MemoryEngine()
     rows = {space_prefix(3) + b"%02d" % number: b"v" * 60 for number in range(20)}
     rows[space_prefix(3) + b"07"] = b"v" * 1000
@@ -285,8 +283,8 @@ def test_chunks_hold_all_rows_once_and_no_more_than_asked() -> None:
     assert {space_prefix(3) + key: value for key, value in found} == rows
 
 
-def test_the_row_that_says_where_the_state_stands_is_written_last() -> None:
-    """An engine that comes back with older files must not show half a snapshot as a whole one."""
+def test_meta_row_is_written_last() -> None:
+    """Otherwise a partial snapshot could look complete after a crash."""
     engine = MemoryEngine()
     meta_row = {MetaRow.key(3): MetaRow(9, 2).encode()}
     rows = {space_prefix(3) + b"\x01%02d" % number: b"v" * 60 for number in range(20)}
@@ -306,7 +304,7 @@ def test_the_row_that_says_where_the_state_stands_is_written_last() -> None:
     assert written == rows | meta_row
 
 
-def test_a_receiver_of_a_bare_group_has_nothing_to_give_up() -> None:
+def test_abandon_without_transfer_does_nothing() -> None:
     machine = trio(CONFIG).machines[0]
     transfers = machine.manager.replicas[GROUP].transfers
     assert isinstance(transfers, SnapshotTransfers)
@@ -314,7 +312,7 @@ def test_a_receiver_of_a_bare_group_has_nothing_to_give_up() -> None:
     assert transfers.take_abandoned() == []
 
 
-def test_the_log_is_kept_for_a_snapshot_that_is_on_its_way() -> None:
+def test_log_is_kept_for_snapshot_in_flight() -> None:
     cluster, leader, _ = one_fell_behind(log_tail_entries=0)
     cluster.fate = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
@@ -331,11 +329,11 @@ def test_the_log_is_kept_for_a_snapshot_that_is_on_its_way() -> None:
     for number in range(25):
         leader.propose(put(b"more %d" % number))
         cluster.settle()
-    assert leader.replica.log_start > applied, "a transfer that stands still keeps nothing"
+    assert leader.replica.log_start > applied, "a stalled transfer does not retain the log"
 
 
-def test_what_no_longer_fits_into_the_log_comes_from_the_disk() -> None:
-    """Everybody writes faster than a snapshot gets through, and one is enough all the same."""
+def test_entries_compacted_during_transfer_are_sent_from_disk() -> None:
+    """Writes outpace the transfer, but one snapshot is still enough."""
     cluster, leader, behind = one_fell_behind(
         is_new=True, log_bytes_max=4096, append_bytes_max=1500, snapshot_bytes_per_second=8000
     )
@@ -347,4 +345,4 @@ def test_what_no_longer_fits_into_the_log_comes_from_the_disk() -> None:
     assert behind.value(b"key 29") == leader.value(b"key 29")
     assert installed(behind) == 1
     cluster.tick(CONFIG.snapshot_timeout_ticks)
-    assert set(leader.engine.spaces()) == spaces_in_use(leader), "nothing of it is left"
+    assert set(leader.engine.spaces()) == spaces_in_use(leader), "the temporary rows are deleted"

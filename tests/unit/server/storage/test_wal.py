@@ -1,4 +1,4 @@
-"""The write-ahead log: nothing durable is forgotten and nothing torn is believed."""
+"""The write-ahead log keeps every durable write and discards torn writes."""
 
 import copy
 import errno
@@ -44,7 +44,7 @@ from tests.unit.server.storage.wal_setup import (
     simulated,
 )
 
-# --- Memory ---
+# --- Persistence ---
 
 
 def test_an_empty_directory_gets_an_identity_and_keeps_it() -> None:
@@ -56,10 +56,10 @@ def test_an_empty_directory_gets_an_identity_and_keeps_it() -> None:
     disk.crash()
     log, second = opened(disk)
     assert second == Recovered(IDENTITY, 2, None, {}, {}, 0, fresh=False, end=end)
-    assert log.durable_end > end, "the start itself is in the log, and not in where it ended before"
+    assert log.durable_end > end, "the boot record follows the recovered end"
 
 
-def test_each_start_is_counted_before_it_is_told() -> None:
+def test_boot_number_is_durable_before_it_is_returned() -> None:
     disk = simulated()
     for boot in range(1, 6):
         _, recovered = opened(disk)
@@ -68,7 +68,7 @@ def test_each_start_is_counted_before_it_is_told() -> None:
 
 
 @pytest.mark.parametrize("kind", ["file", "simulated"])
-def test_everything_that_was_synced_comes_back(kind: str, tmp_path: Path) -> None:
+def test_all_synced_records_are_recovered(kind: str, tmp_path: Path) -> None:
     disk = FileDisk(tmp_path) if kind == "file" else simulated()
     log, _ = opened(disk)
     meta = SnapshotMeta(50, 3, 777, Configuration.initial((2, 3)))
@@ -113,7 +113,7 @@ def test_an_entry_larger_than_a_segment_gets_a_segment_of_its_own() -> None:
     assert [len(entry.payload) for entry in recovered.replicas[1].entries] == [1 << 20, 10, 10]
 
 
-def test_segments_go_when_the_log_is_cut_and_disk_space_stays_bounded() -> None:
+def test_compaction_removes_segments_and_bounds_disk_usage() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     for index in range(1, 1000):
@@ -140,10 +140,10 @@ IDLE = tuple(Entry(index, 1, EntryKind.NO_OP, index, 1, b"idle") for index in ra
     ],
     ids=["uncommitted", "cut", "kept for others", "without its state"],
 )
-def test_a_group_that_does_not_cut_its_log_keeps_no_room_from_others(
+def test_uncompacted_group_does_not_pin_old_segments(
     records: tuple[Record, ...],
 ) -> None:
-    """What is left of it is written once more, now and then, and means the same as before."""
+    """Its remaining entries are rewritten occasionally and recover to the same state."""
     disk = simulated()
     log = log_of_one_group(disk)
     persisted(log, ReplicaCreated(2, 1, 6, MEMBERS), EntriesAppended(2, 1, IDLE), *records)
@@ -157,7 +157,7 @@ def test_a_group_that_does_not_cut_its_log_keeps_no_room_from_others(
     assert recovered.replicas[2] == before.replicas[2]
 
 
-def test_an_old_entry_that_cannot_be_read_any_more_is_damage() -> None:
+def test_unreadable_old_entry_is_corruption() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     persisted(log, ReplicaCreated(2, 1, 6, MEMBERS), EntriesAppended(2, 1, IDLE))
@@ -186,7 +186,7 @@ def test_superseded_entries_keep_no_segment() -> None:
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_after_any_crash_the_log_is_one_that_was(seed: int) -> None:
+def test_any_crash_recovers_an_earlier_log_state(seed: int) -> None:
     print(f"seed {seed}: LogHistory({seed}).run(150)")
     history = LogHistory(seed)
     history.run(150)
@@ -194,7 +194,7 @@ def test_after_any_crash_the_log_is_one_that_was(seed: int) -> None:
     assert history.crashes >= 1
 
 
-def test_the_histories_reach_what_they_are_for() -> None:
+def test_random_histories_cover_crashes_removals_and_moves() -> None:
     history = LogHistory(1)
     history.run(1000)
     assert history.crashes > 10
@@ -202,7 +202,7 @@ def test_the_histories_reach_what_they_are_for() -> None:
     assert history.moves > 10
 
 
-def test_a_write_torn_at_any_byte_is_gone_as_a_whole() -> None:
+def test_write_torn_at_any_byte_is_discarded_entirely() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     start = log.durable_end
@@ -219,7 +219,7 @@ def test_a_write_torn_at_any_byte_is_gone_as_a_whole() -> None:
         assert (recovered.torn_bytes > 0) == (0 < kept < size)
 
 
-def test_a_torn_tail_is_erased_so_that_it_can_never_join_the_log_again() -> None:
+def test_torn_tail_is_erased() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     place = log.durable_end
@@ -257,7 +257,7 @@ def test_a_restart_does_not_trust_a_page_cache_that_a_failed_sync_left() -> None
     assert indexes(recovered) == [1, 2]
 
 
-def test_after_a_failed_sync_the_log_refuses_everything() -> None:
+def test_log_is_unusable_after_failed_sync() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     log.append([entries(1, 1)])
@@ -291,7 +291,7 @@ def test_claims_are_written_once_and_only_for_what_is_durable() -> None:
 
 
 def entries_until_full(log: WriteAheadLog) -> int:
-    """Appends entries of 1,000 bytes while there is room; how many there was room for."""
+    """Append 1,000-byte entries until the disk is full and return their number."""
     index = 0
     while True:
         try:
@@ -301,7 +301,7 @@ def entries_until_full(log: WriteAheadLog) -> int:
         index += 1
 
 
-def test_a_full_disk_refuses_a_write_cleanly_and_the_reserve_remains() -> None:
+def test_full_disk_rejects_write_and_keeps_reserve() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     disk.capacity_bytes -= disk.free_bytes()
@@ -315,21 +315,21 @@ def test_a_full_disk_refuses_a_write_cleanly_and_the_reserve_remains() -> None:
     assert not log.reserve_ok
     log.append([HardStateChanged(1, 1, HardState(1, 1, 1))])
     persisted(log, *cut(written))
-    assert log.reserve_ok, "the segments that the cut freed are the new reserve"
+    assert log.reserve_ok, "the segments freed by compaction are the new reserve"
     persisted(log, entries(written + 1, written + 1, size=1000))
     disk.crash()
     _, recovered = opened(disk)
     assert indexes(recovered) == [written + 1]
 
 
-def test_without_room_for_a_first_segment_nothing_is_left_behind() -> None:
+def test_no_space_for_first_segment_leaves_no_files() -> None:
     disk = SimulatedDisk(Random(1), capacity_bytes=SEGMENT_BYTES - 1)
     with pytest.raises(NoSpaceLeft):
         opened(disk)
     assert disk.names() == []
 
 
-# --- Bugs above the log are not written down ---
+# --- Inconsistent records are never written ---
 
 
 @pytest.mark.parametrize(
@@ -353,7 +353,7 @@ def test_without_room_for_a_first_segment_nothing_is_left_behind() -> None:
     ],
     ids=lambda item: type(item).__name__ if not isinstance(item, str) else item[:20],
 )
-def test_a_record_that_does_not_follow_stops_the_program(record: Record, reason: str) -> None:
+def test_contradicting_record_asserts(record: Record, reason: str) -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     known: list[Record] = [
@@ -371,7 +371,7 @@ def test_a_record_that_does_not_follow_stops_the_program(record: Record, reason:
     assert indexes(recovered) == [1, 2, 3, 4, 5]
 
 
-# --- What an operator has decided ---
+# --- Operator decisions ---
 
 
 def test_a_skipped_entry_is_remembered_until_the_log_starts_after_it() -> None:
@@ -382,7 +382,7 @@ def test_a_skipped_entry_is_remembered_until_the_log_starts_after_it() -> None:
     for index in range(4, 12):
         persisted(log, entries(index, index, size=900))
     log.close()
-    assert len(log.segment_names) > 2, "the decision has to travel from segment to segment"
+    assert len(log.segment_names) > 2, "the record must be carried across segments"
     log, recovered = opened(disk)
     assert recovered.replicas[1].skipped == {2: 0xC0FFEE, 9: 0xBEEF}
     persisted(log, *cut(5))
@@ -403,7 +403,7 @@ def test_an_entry_that_a_checkpoint_holds_cannot_be_skipped_any_more() -> None:
         log.append([EntrySkipped(1, 1, 2, 7)])
 
 
-def test_only_a_recovery_replaces_the_birth_certificate() -> None:
+def test_only_recovery_replaces_bootstrap_record() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     with pytest.raises(AssertionError, match="the node belongs to no cluster yet"):
@@ -417,8 +417,8 @@ def test_only_a_recovery_replaces_the_birth_certificate() -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "rename", "sync directory"])
-def test_a_segment_that_finds_no_room_half_way_can_be_tried_again(operation: str) -> None:
-    """File systems that copy on write may be full after they have promised the blocks."""
+def test_segment_creation_is_retried_after_no_space(operation: str) -> None:
+    """Copy-on-write file systems can run out of space even after preallocation."""
     disk = simulated()
     log = log_of_one_group(disk)
     struck: list[str] = []

@@ -1,4 +1,4 @@
-"""Damage of the write-ahead log: what was promised and is gone is told, the rest is cut."""
+"""Write-ahead log corruption: lost durable writes are reported, and a torn tail is truncated."""
 
 import contextlib
 import copy
@@ -37,7 +37,7 @@ from tests.unit.server.storage.wal_setup import (
 
 
 def log_with_claims(disk: SimulatedDisk) -> Position:
-    """Writes over three segments, all claimed; returns the claimed end."""
+    """Write three fully claimed segments and return the claimed end."""
     log = log_of_one_group(disk)
     for index in range(1, 9):
         persisted(log, entries(index, index, size=900))
@@ -49,7 +49,7 @@ def log_with_claims(disk: SimulatedDisk) -> Position:
 
 
 def used_places(disk: SimulatedDisk, end: Position) -> list[Position]:
-    """Every byte below ``end`` that belongs to a prefix or write."""
+    """Return every position below `end` that belongs to a prefix or a write."""
     places = []
     for number in range(1, end.segment + 1):
         data = disk.open(segment_name(number)).read(0, 1 << 20)
@@ -61,7 +61,7 @@ def used_places(disk: SimulatedDisk, end: Position) -> list[Position]:
     return places
 
 
-def test_any_flip_below_the_newest_claim_is_damage_and_changes_no_file() -> None:
+def test_bit_flip_below_newest_claim_is_corruption_and_changes_no_file() -> None:
     disk = simulated()
     claimed = log_with_claims(disk)
     places = used_places(disk, claimed)
@@ -77,19 +77,19 @@ def test_any_flip_below_the_newest_claim_is_damage_and_changes_no_file() -> None
         assert {name: damaged.open(name).read(0, 1 << 20) for name in damaged.names()} == before
 
 
-def test_a_flip_at_or_after_the_newest_claim_is_cut() -> None:
+def test_bit_flip_at_or_after_newest_claim_is_truncated() -> None:
     disk = simulated()
     claimed = log_with_claims(disk)
     for offset in range(claimed.offset, claimed.offset + 300):
         flipped = copy.deepcopy(disk)
         flipped.flip(segment_name(claimed.segment), offset, offset % 8)
         _, recovered = opened(flipped)
-        # The bare claim itself is what the flip hits, or the zeros after it.
+        # The flip hits the claim itself or the zeros after it.
         assert indexes(recovered) == list(range(1, 9))
         assert recovered.torn_bytes > 0
 
 
-def test_a_flip_where_a_segment_was_left_empty_does_no_harm() -> None:
+def test_bit_flip_in_unused_segment_space_is_harmless() -> None:
     disk = simulated()
     log_with_claims(disk)
     disk.flip(segment_name(1), SEGMENT_BYTES - 1)
@@ -97,7 +97,7 @@ def test_a_flip_where_a_segment_was_left_empty_does_no_harm() -> None:
     assert indexes(recovered) == list(range(1, 9))
 
 
-def test_only_a_claim_makes_the_last_write_more_than_a_torn_one() -> None:
+def test_flipped_last_write_is_corruption_only_if_claimed() -> None:
     for claimed in (False, True):
         disk = simulated()
         log = log_of_one_group(disk)
@@ -118,7 +118,7 @@ def test_only_a_claim_makes_the_last_write_more_than_a_torn_one() -> None:
 
 
 @pytest.mark.parametrize("number", [2, 3])
-def test_a_missing_segment_is_damage(number: int) -> None:
+def test_missing_segment_is_corruption(number: int) -> None:
     disk = simulated()
     log_with_claims(disk)
     disk.remove(segment_name(number))
@@ -136,14 +136,14 @@ def test_a_missing_oldest_segment_is_noticed_by_its_entries() -> None:
     assert damage.value.file == segment_name(1)
 
 
-def test_segments_of_nothing_but_zeros_are_no_empty_directory() -> None:
+def test_zeroed_segment_is_corruption() -> None:
     disk = simulated()
     disk.create(segment_name(1), SEGMENT_BYTES)
     with pytest.raises(WalDamage, match="does not begin as a segment"):
         opened(disk)
 
 
-def test_records_that_contradict_each_other_are_damage_in_spite_of_their_checksums() -> None:
+def test_contradicting_records_with_valid_checksums_are_corruption() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     end = log.durable_end
@@ -155,7 +155,7 @@ def test_records_that_contradict_each_other_are_damage_in_spite_of_their_checksu
     assert damage.value.offset == end.offset
 
 
-def test_a_segment_that_begins_with_a_state_of_its_own_is_damage() -> None:
+def test_segment_with_mismatched_start_state_is_corruption() -> None:
     disk = simulated()
     log_with_claims(disk)
     name = segment_name(2)
@@ -170,7 +170,7 @@ def test_a_segment_that_begins_with_a_state_of_its_own_is_damage() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_a_damaged_segment_leaves_no_file_open(number: int) -> None:
+def test_corrupt_segment_leaves_no_file_open(number: int) -> None:
     disk = simulated()
     log_with_claims(disk)
     disk.flip(segment_name(number), PREFIX_BYTES)
@@ -189,7 +189,7 @@ def test_missing_entries_leave_no_file_open() -> None:
 
 
 def torn_log() -> SimulatedDisk:
-    """A log whose tail has to be cut: the last write is torn, and a spare is not blank."""
+    """Return a log with a torn last write and a spare segment that is not blank."""
     disk = simulated()
     end = log_with_claims(disk)
     disk.flip(segment_name(end.segment), end.offset)
@@ -198,7 +198,7 @@ def torn_log() -> SimulatedDisk:
 
 
 def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
-    """Opens and closes the log of a disk one of whose operations fails; how many there were."""
+    """Open and close the log, failing operation `fails_at`; return the operation count."""
     operations = 0
 
     def strike(_: str) -> None:
@@ -227,7 +227,7 @@ def test_a_disk_that_fails_at_any_moment_of_a_start_leaves_no_file_open(
         assert disk.open_files == 0, f"operation {number} of {operations}"
 
 
-def test_the_message_of_damage_is_one_line_with_file_place_and_remedy() -> None:
+def test_corruption_message_has_file_offset_and_remedy() -> None:
     message = str(WalDamage("0000000000000002.wal", 640, "the segment is missing"))
     assert message == (
         "write-ahead log damaged: 0000000000000002.wal at byte 640: the segment is missing; "
@@ -236,7 +236,7 @@ def test_the_message_of_damage_is_one_line_with_file_place_and_remedy() -> None:
     )
 
 
-def test_a_later_format_is_refused_by_name() -> None:
+def test_newer_format_is_rejected_with_file_name() -> None:
     disk = simulated()
     log_with_claims(disk)
     disk.open(segment_name(2)).write(0, encode_prefix(2, SEGMENT_BYTES, version=FORMAT + 1))
@@ -246,7 +246,7 @@ def test_a_later_format_is_refused_by_name() -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.binary(max_size=300), min_size=1, max_size=3), st.booleans())
-def test_garbage_in_place_of_segments_is_told_or_cut(files: list[bytes], prefixed: bool) -> None:
+def test_arbitrary_segment_contents_are_corruption(files: list[bytes], prefixed: bool) -> None:
     disk = simulated()
     for number, garbage in enumerate(files, 1):
         prefix = encode_prefix(number, PREFIX_BYTES + len(garbage)) if prefixed else b""
@@ -263,10 +263,10 @@ def test_garbage_in_place_of_segments_is_told_or_cut(files: list[bytes], prefixe
     st.binary(min_size=1, max_size=SEGMENT_BYTES),
     st.booleans(),
 )
-def test_any_overwriting_of_a_log_is_told_or_cut(
+def test_any_overwrite_is_reported_or_truncated(
     number: int, offset: int, data: bytes, shortened: bool
 ) -> None:
-    # What takes the newest claim away together with what it covers is outside the fault model.
+    # Losing the newest claim together with the data that it covers is outside the fault model.
     covers_claim = Position(number, offset) < CLAIMED < Position(number, offset + len(data))
     assume(shortened or not covers_claim)
     disk = copy.deepcopy(CLAIMED_DISK)

@@ -1,4 +1,4 @@
-"""Random stories of writes, told to watches that begin anywhere, stop, go on and end."""
+"""Random writes, delivered to watches that start anywhere, pause, resume and end."""
 
 import dataclasses
 from dataclasses import dataclass
@@ -20,12 +20,12 @@ from tests.unit.server.kv.watch_harness import WatchedMachine
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Trio
 
 TIGHT = dataclasses.replace(SMALL, segment_bytes=CONFIG.segment_bytes, apply_commands_max=1)
-"""A turn that may do next to nothing: everybody falls behind all the time."""
+"""A minimal budget per turn, so that watches constantly fall behind."""
 
 
 @dataclass(frozen=True)
 class Asks:
-    """A client of the leader or of a follower does something."""
+    """An action of a client of the leader or of a follower."""
 
     follows: bool
     connection: int
@@ -57,7 +57,7 @@ steps = st.one_of(
 
 @dataclass
 class Begun:
-    """A watch, and where in the history it begins."""
+    """A watch and its start revision."""
 
     machine: WatchedMachine
     connection: int
@@ -65,7 +65,7 @@ class Begun:
     is_over: bool = False
 
     def check(self, model: Model) -> None:
-        """It was told what it should, all of it unless it ended."""
+        """Assert that the watch received the expected events, or a prefix of them if it ended."""
         place = self.connection, self.created.watch
         created = self.created
         expected = [
@@ -89,8 +89,8 @@ class Begun:
 
 
 @dataclass
-class Story:
-    """One cluster, and the watches that are begun on its leader and a follower."""
+class Scenario:
+    """A cluster and the watches started on its leader and on one follower."""
 
     cluster: Trio
     begun: list[Begun] = dataclasses.field(default_factory=list)
@@ -107,7 +107,7 @@ class Story:
             leader.propose(*admitted)
 
     def model(self) -> Model:
-        """What the log of the leader comes to, whoever has proposed what is in it."""
+        """Return the model state after replaying the leader's log."""
         model = Model(
             TIGHT.range_keys_max, TIGHT.scan_page_keys_max, TIGHT.leases_max, TIGHT.lease_keys_max
         )
@@ -153,13 +153,13 @@ class Story:
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(story=st.lists(steps, max_size=25))
-def test_every_watch_is_told_the_history_once_and_in_order(
+def test_every_watch_receives_history_once_and_in_order(
     story: list[list[Submission] | Asks | str],
 ) -> None:
     cluster = Trio(TIGHT, make=WatchedMachine)
     cluster.elect(cluster.machines[0])
     cluster.tick(2)
-    run = Story(cluster)
+    run = Scenario(cluster)
     for step in story:
         if isinstance(step, list):
             run.write(step)

@@ -1,4 +1,4 @@
-"""A small log with one group, and the records that tests write into it."""
+"""A small log with one group, and the records that tests write to it."""
 
 from random import Random
 
@@ -28,7 +28,7 @@ def opened(disk: SimulatedDisk | FileDisk) -> tuple[WriteAheadLog, Recovered]:
 
 
 def entries(first: int, last: int, *, term: int = 1, size: int = 10) -> EntriesAppended:
-    """Entries of group 1, replica 1; the payload tells index and term."""
+    """Return entries of group 1, replica 1, with index and term in the payload."""
     run = tuple(
         Entry(
             index, term, EntryKind.COMMANDS, index * 10, 1, f"{index}@{term}".encode().ljust(size)
@@ -39,7 +39,7 @@ def entries(first: int, last: int, *, term: int = 1, size: int = 10) -> EntriesA
 
 
 def cut(index: int) -> list[Record]:
-    """What a checkpoint of group 1 and the cut that follows write."""
+    """Return the records of a checkpoint of group 1 and the following compaction."""
     return [CheckpointTaken(((1, index),)), LogCut(1, 1, index, 1, index * 10, MEMBERS)]
 
 
