@@ -1,4 +1,4 @@
-"""The load of the benchmark on a dictionary: what is asked for, and what is made of the answers."""
+"""Tests for the benchmark load generator and its measurements, using an in-memory store."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ KEYS = 20
 
 
 class Items:
-    """A connection to a dictionary."""
+    """A benchmark connection backed by a dictionary."""
 
     passing: tuple[type[Exception], ...] = (Mismatch,)
 
@@ -55,7 +55,7 @@ class Items:
 
 
 async def measured(operation: str) -> tuple[Measurement, dict[bytes, bytes]]:
-    """A short load after a fill, and what it leaves."""
+    """Fill the store, run a short load, and return the measurement and the stored items."""
     connection = Items()
 
     await run(connection, Job(operation="fill", keys=KEYS))
@@ -78,19 +78,19 @@ async def test_every_operation_runs_without_a_failure(operation: str) -> None:
     assert measurement.per_second > 0
 
 
-async def test_increments_leave_the_filled_keys_alone() -> None:
+async def test_increment_load_does_not_modify_filled_keys() -> None:
     measurement, items = await measured("increment")
     numbers = [int(value) for value in items.values() if len(value) != VALUE_BYTES]
     assert len(items) - len(numbers) == KEYS
     assert sum(numbers) >= measurement.operations
 
 
-async def test_each_call_in_flight_replaces_a_key_of_its_own() -> None:
+async def test_cas_load_uses_one_key_per_concurrent_call() -> None:
     _, items = await measured("cas")
     assert len(items) == KEYS + 4
 
 
-def test_costs_are_those_of_an_operation() -> None:
+def test_costs_are_reported_per_operation() -> None:
     samples = Samples(
         began_ns=array("q", [0, 1_000_000]), ended_ns=array("q", [2_000_000, 4_000_000])
     )
@@ -102,14 +102,14 @@ def test_costs_are_those_of_an_operation() -> None:
     assert measurement.silences_ns == ((2_000_000, 4_000_000),)
 
 
-def test_h2load_sends_a_put_of_the_usual_size() -> None:
+def test_h2load_put_has_default_value_size() -> None:
     method, body = h2load.call_of("put")
-    # Key and value have the numbers 1 and 2 in our own message, too.
+    # Key and value are also fields 1 and 2 of kvorum's `Put` message.
     assert Put.FromString(body[5:]) == Put(key=key_of(0), value=bytes(VALUE_BYTES))
     assert (method, body[:5]) == ("Put", b"\0" + (len(body) - 5).to_bytes(4, "big"))
 
 
-def test_the_log_of_h2load_is_put_in_order() -> None:
+def test_h2load_log_is_sorted_by_end_time() -> None:
     samples = h2load.samples_of(["20\t200\t1\n", "10\t200\t30\n", "15\t-1\t4\n"])
     assert samples.began_ns == array("q", [20_000, 10_000])
     assert samples.ended_ns == array("q", [21_000, 40_000])

@@ -1,4 +1,4 @@
-"""The pictures and tables of the benchmark, from figures that nobody has measured."""
+"""Tests for the benchmark charts and tables, using synthetic measurements."""
 
 from pathlib import Path
 from xml.etree import ElementTree
@@ -14,7 +14,7 @@ NAMESPACE = "{http://www.w3.org/2000/svg}"
 
 
 def cell(system: str, operation: str, in_flight: int, per_second: float) -> Cell:
-    """Three rounds around a rate."""
+    """Return a cell with three rounds whose rates are close to `per_second`."""
     rounds = tuple(
         Measurement(
             operations=1000,
@@ -43,11 +43,11 @@ CELLS = [
 
 
 def words(svg: str) -> list[str]:
-    """All texts of a picture, which has to be valid XML."""
+    """Parse `svg`, which must be valid XML, and return its text elements."""
     return [str(one.text) for one in ElementTree.fromstring(svg).iter(f"{NAMESPACE}text")]
 
 
-def test_bars_name_every_system_and_its_median() -> None:
+def test_bar_chart_shows_every_system_and_its_median() -> None:
     found = words(picture.draw_bars(CELLS, "a machine"))
     assert {"a machine", "put, 1 in flight", "get, 1 in flight", "cas, 256 in flight"} <= set(found)
     for number, system in enumerate(picture.SYSTEMS, 1):
@@ -55,25 +55,25 @@ def test_bars_name_every_system_and_its_median() -> None:
         assert found.count(f"{1000 * number:,}") == 6
 
 
-def test_curves_stand_for_the_first_operations() -> None:
+def test_latency_curves_cover_put_and_get() -> None:
     found = words(picture.draw_curves(CELLS, "a machine"))
     assert {"put, p50 in ms", "put, p99 in ms", "get, p50 in ms", "get, p99 in ms"} <= set(found)
     assert found.count("redis") == 4
 
 
-def test_labels_do_not_lie_on_each_other() -> None:
+def test_labels_do_not_overlap() -> None:
     places = picture.apart([50, 50, 40, 51, 90], 13)
     assert places == [53, 66, 40, 79, 92]
 
 
 @pytest.mark.parametrize("in_flight", [1, 1024])
-def test_a_single_cell_is_a_picture_too(in_flight: int, tmp_path: Path) -> None:
+def test_charts_can_be_drawn_from_single_cell(in_flight: int, tmp_path: Path) -> None:
     picture.save(tmp_path / "new", [cell("kvorum", "put", in_flight, 500)], "a < b")
     for name in ("throughput.svg", "latencies.svg"):
         assert "a < b" in words((tmp_path / "new" / name).read_text())
 
 
-def test_what_was_kept_can_be_drawn_again(tmp_path: Path) -> None:
+def test_saved_results_produce_same_chart(tmp_path: Path) -> None:
     machine = Machine("a processor", 2, 8.0, "6.18", "3.11", True, 130.0, 0.2)
     report.write_json(tmp_path / "figures.json", machine, ["--rounds", "3"], CELLS)
     cells, facts = report.read_cells(tmp_path / "figures.json")
@@ -81,7 +81,7 @@ def test_what_was_kept_can_be_drawn_again(tmp_path: Path) -> None:
     assert picture.draw_bars(cells, facts) == picture.draw_bars(CELLS, facts)
 
 
-def test_the_table_compares_with_us() -> None:
+def test_table_shows_ratio_to_kvorum() -> None:
     with report.console.capture() as capture:
         report.show_cells([cell("kvorum", "put", 1, 900), cell("etcd", "put", 1, 300)])
     ours, theirs = (line.split("│") for line in capture.get().splitlines() if "│ put" in line)
@@ -89,7 +89,7 @@ def test_the_table_compares_with_us() -> None:
     assert (theirs[3].strip(), theirs[6].strip()) == ("etcd", "3.00")
 
 
-def test_disturbances_are_compared_with_quiet() -> None:
+def test_disturbed_runs_are_compared_with_quiet_run() -> None:
     with report.console.capture() as capture:
         report.show_disturbed([cell("quiet", "put", 1, 900), cell("loud", "put", 1, 450)])
     (loud,) = (line.split("│") for line in capture.get().splitlines() if "│ loud" in line)

@@ -1,4 +1,4 @@
-"""What is made of the sources before they are compiled does what they do."""
+"""Tests that the source transformation before mypyc compilation preserves behavior."""
 
 import ast
 import copy
@@ -75,7 +75,7 @@ def test_values_behave_the_same_in_both_forms(is_native: bool) -> None:
         "@dataclass(slots=True)\nclass A:\n    def __post_init__(self): ...\n",
     ],
 )
-def test_a_dataclass_that_is_more_than_its_fields_stays_one(source: str) -> None:
+def test_dataclass_with_extra_behavior_is_not_transformed(source: str) -> None:
     assert with_constructors(source).rstrip() == source.rstrip()
 
 
@@ -83,7 +83,7 @@ def functions_of(source: str) -> list[ast.FunctionDef]:
     return [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)]
 
 
-def test_every_function_stays_in_its_line() -> None:
+def test_transformation_preserves_function_line_numbers() -> None:
     for module in MODULES:
         source = (SERVER / f"{module}.py").read_text(encoding="utf-8")
         before, after = (
@@ -93,8 +93,8 @@ def test_every_function_stays_in_its_line() -> None:
         assert before <= after, module
 
 
-def test_no_compiled_function_names_a_union_of_types() -> None:
-    """mypyc takes that for an alias and leaves it out without a word."""
+def test_compiled_functions_have_no_union_assignments() -> None:
+    """mypyc treats such an assignment as a type alias and silently omits it."""
     aliases = [
         f"{module}.py:{node.lineno}"
         for module in MODULES
@@ -106,8 +106,8 @@ def test_no_compiled_function_names_a_union_of_types() -> None:
     assert not aliases
 
 
-def test_no_compiled_generator_expression_has_to_be_lazy() -> None:
-    """mypyc makes a list of it: a scan would read all its rows for the first one."""
+def test_compiled_generator_expressions_do_not_rely_on_laziness() -> None:
+    """mypyc turns them into lists, so a scan would read all rows to return the first."""
     consumers = {"all", "any", "next", "sum", "min", "max", "sorted", "join", "extend", "update"}
     consumers |= {"tuple", "frozenset", "OrderedDict"}
     kept = []

@@ -1,6 +1,7 @@
-"""What becomes of a wheel where the node cannot be compiled, or shall not be.
+"""Tests for building the wheel when compilation is unavailable or disabled.
 
-The wheels are built by the real back end; ``make oldest`` and ``make wheels`` compile one.
+The wheels are built by the real build backend. ``make oldest`` and ``make wheels`` build a compiled
+wheel.
 """
 
 import os
@@ -17,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def build(directory: Path, **variables: str) -> subprocess.CompletedProcess[str]:
-    """Builds a wheel into ``directory``."""
+    """Build a wheel into `directory` with the given environment variables."""
     kept = {
         name: value for name, value in os.environ.items() if name not in ("CC", "KVORUM_COMPILE")
     }
@@ -42,7 +43,7 @@ def is_pure(directory: Path) -> bool:
     ("script", "reason"),
     [
         ("exit 3", "exit code 3"),
-        # As where the headers are not installed: the compiler is not told of their folder.
+        # Simulate missing Python headers by dropping the include directories.
         (
             'for word; do shift; case $word in -I*) ;; *) set -- "$@" "$word" ;; esac; done\n'
             'exec cc "$@"',
@@ -50,7 +51,7 @@ def is_pure(directory: Path) -> bool:
         ),
     ],
 )
-def test_without_compiler_or_headers_the_wheel_is_pure_and_says_why(
+def test_missing_compiler_or_headers_builds_pure_wheel_with_reason(
     script: str, reason: str, tmp_path: Path
 ) -> None:
     done = build(tmp_path, CC=program(tmp_path / "compiler", script))
@@ -60,14 +61,14 @@ def test_without_compiler_or_headers_the_wheel_is_pure_and_says_why(
     assert reason in line
 
 
-def test_a_missing_compiler_is_named(tmp_path: Path) -> None:
+def test_missing_compiler_is_named_in_warning(tmp_path: Path) -> None:
     done = build(tmp_path, CC="no-such-compiler")
     assert is_pure(tmp_path)
     assert "no C compiler" in done.stderr
     assert "no-such-compiler" in done.stderr
 
 
-def test_a_broken_mypyc_leaves_the_wheel_pure(tmp_path: Path) -> None:
+def test_mypyc_failure_builds_pure_wheel(tmp_path: Path) -> None:
     broken = tmp_path / "broken/mypyc"
     broken.mkdir(parents=True)
     (broken / "__init__.py").write_text("")
@@ -77,21 +78,21 @@ def test_a_broken_mypyc_leaves_the_wheel_pure(tmp_path: Path) -> None:
     assert "mypyc failed with: out of order" in done.stderr
 
 
-def test_a_release_build_fails_where_it_cannot_compile(tmp_path: Path) -> None:
+def test_required_compilation_fails_build_without_compiler(tmp_path: Path) -> None:
     done = build(tmp_path, CC=shutil.which("false") or "", KVORUM_COMPILE="required")
     assert done.returncode != 0
     assert "KVORUM_COMPILE=required, but" in done.stderr
     assert not list(tmp_path.glob("*.whl"))
 
 
-def test_compiling_can_be_left_out(tmp_path: Path) -> None:
+def test_compilation_can_be_disabled(tmp_path: Path) -> None:
     done = build(tmp_path, KVORUM_COMPILE="0")
     assert is_pure(tmp_path)
     assert "Compiling" not in done.stderr
     assert "not compiled" not in done.stderr
 
 
-def test_a_misspelt_wish_is_refused(tmp_path: Path) -> None:
+def test_invalid_compile_setting_is_rejected(tmp_path: Path) -> None:
     done = build(tmp_path, KVORUM_COMPILE="require")
     assert done.returncode != 0
     assert "KVORUM_COMPILE is 'require'; it must be 0, 1 or required" in done.stderr

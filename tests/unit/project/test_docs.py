@@ -1,7 +1,7 @@
-"""The documents say what the code does: tables against code, links against files.
+"""Tests that tables in the documentation match the code and that links resolve.
 
-``UPDATE_GOLDEN=1`` rewrites the option table of ``docs/operate/configuration.md``; ``make fix``
-does that.
+``UPDATE_GOLDEN=1`` (``make fix``) regenerates the option table in
+``docs/operate/configuration.md``.
 """
 
 import dataclasses
@@ -50,19 +50,19 @@ def option_tables() -> Iterator[str]:
         yield f"| `{option.name}` | {shown} | {meaning} |\n"
 
 
-def test_the_option_table_is_what_the_config_says() -> None:
+def test_option_table_matches_config() -> None:
     path = "docs/operate/configuration.md"
     before, start, rest = read(path).partition(TABLE_START)
     _, end, after = rest.partition(TABLE_END)
-    assert start, "the mark where the table starts is gone"
-    assert end, "the mark where the table ends is gone"
+    assert start, "the start marker of the option table is missing"
+    assert end, "the end marker of the option table is missing"
     expected = before + start + "".join(option_tables()) + "\n" + end + after
     if os.environ.get("UPDATE_GOLDEN") == "1":
         (ROOT / path).write_text(expected, encoding="utf-8")
     assert read(path) == expected, "run `make fix`"
 
 
-def test_what_is_said_of_write_quorums_is_true() -> None:
+def test_write_quorum_table_matches_code() -> None:
     _, mark, rest = read("docs/reference/consensus.md").partition("<!-- quorums:")
     assert mark
     rows = re.findall(r"^\| (\d) \| (\d)( \(majority\))? \| (.+) \|$", rest, re.MULTILINE)
@@ -76,7 +76,7 @@ def test_what_is_said_of_write_quorums_is_true() -> None:
         assert bool(is_majority) == (writers == majority(int(nodes)))
 
 
-def test_the_table_of_who_may_call_what_is_the_one_that_nodes_go_by() -> None:
+def test_permission_table_matches_code() -> None:
     section = read("docs/operate/security.md").partition("### Required permissions")[2]
     words = {
         "any user": None,
@@ -93,12 +93,12 @@ def test_the_table_of_who_may_call_what_is_the_one_that_nodes_go_by() -> None:
     assert {call: one for call, one in told.items() if not call.startswith("kvorum ")} == TAKES
 
 
-def test_the_variables_of_the_client_are_explained() -> None:
+def test_client_environment_variables_are_documented() -> None:
     text = read("docs/operate/configuration.md")
     assert all(f"`{variable}`" in text for variable in CLIENT_VARIABLES)
 
 
-def test_every_error_of_the_client_is_explained() -> None:
+def test_every_client_error_is_documented() -> None:
     public = {name: getattr(kvorum, name) for name in kvorum.__all__}
     errors = {
         name
@@ -110,20 +110,20 @@ def test_every_error_of_the_client_is_explained() -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_links_lead_somewhere(document: Path) -> None:
+def test_links_resolve(document: Path) -> None:
     text = re.sub(r"```.*?```", "", document.read_text(encoding="utf-8"), flags=re.DOTALL)
     for target in re.findall(r"\]\(([^)\s]+)\)", text):
         if re.match(r"https?:", target):
             continue
         name, _, anchor = target.partition("#")
         file = document.parent / name if name else document
-        assert file.exists(), f"{document.name} links to {target}, which is not there"
+        assert file.exists(), f"{document.name} links to {target}, which does not exist"
         if anchor and file.suffix == ".md":
             assert anchor in anchors(file), f"{document.name} links to {target}: no such heading"
 
 
 def anchors(document: Path) -> set[str]:
-    """The anchors that a page gives its headings: lower case, dashes for spaces, letters only."""
+    """Return the heading anchors of `document`: lowercase, hyphenated, without punctuation."""
     headings = re.findall(r"^#+ (.+)$", document.read_text(encoding="utf-8"), re.MULTILINE)
     return {
         re.sub(r"[^\w\- ]", "", heading).strip().lower().replace(" ", "-") for heading in headings
@@ -137,22 +137,22 @@ def test_paths_in_documents_exist() -> None:
             assert (ROOT / path).exists(), f"{document.relative_to(ROOT)} names {path}"
 
 
-def test_modules_that_developers_are_sent_to_exist() -> None:
-    """Pages for developers name a module by its path within its package."""
+def test_modules_in_developer_docs_exist() -> None:
+    """Developer pages name a module by its path within its package."""
     pages = [*(ROOT / "docs/develop").glob("*.md"), *ROOT.glob("CONTRIBUTING.md")]
     for page in pages:
         for name in re.findall(r"`([\w./]+\.py)`", page.read_text(encoding="utf-8")):
             assert any((ROOT / top / name).exists() for top in TOPS), f"{page.name} names {name}"
 
 
-def test_the_changelog_keeps_its_form() -> None:
+def test_changelog_has_valid_format() -> None:
     text = read("CHANGELOG.md")
     version = re.search(r'__version__ = "(.+)"', read("client/kvorum/_version.py"))
     assert version is not None
     releases = re.findall(r"^## \[(.+?)\]", text, re.MULTILINE)
     assert releases[0] == "Unreleased"
     numbers = [tuple(map(int, name.split("."))) for name in (version[1], *releases[1:])]
-    assert numbers == sorted(numbers, reverse=True), "the version is the newest release or later"
+    assert numbers == sorted(numbers, reverse=True), "versions must be in descending order"
     kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
     assert kinds <= {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
 
@@ -166,7 +166,7 @@ def test_every_make_target_is_listed_by_help() -> None:
 
 
 @pytest.mark.parametrize(("given", "asked"), [("CONSENSUS=paxos", " --consensus paxos"), ("", "")])
-def test_make_up_passes_the_protocol_on(given: str, asked: str) -> None:
+def test_make_up_forwards_consensus_option(given: str, asked: str) -> None:
     command = ["make", "--no-print-directory", "--dry-run", "up", *filter(None, [given])]
     # An enclosing `make test ARGS=...` exports its variables, which `make up` would use too.
     inherited = ("ARGS", "CONSENSUS", "MAKEFLAGS")

@@ -1,6 +1,6 @@
-"""What pip installs: the wheel, its dependencies, and that the SDK needs nothing of the node.
+"""Tests for the wheel's contents and dependencies, and that the SDK works without the server.
 
-The wheel is built by the real back end, in a temporary directory and without the network.
+The wheel is built offline by the real build backend, in a temporary directory.
 """
 
 import os
@@ -40,7 +40,7 @@ SERVER_ONLY = {
     "structlog": "structlog",
     "uvloop": "uvloop",
 }
-"""What the extra adds, and the module each is imported as."""
+"""The distributions that the ``server`` extra adds, mapped to their import names."""
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +65,7 @@ def metadata(wheel: ZipFile) -> Message:
     return Parser().parsestr(wheel.read(name).decode())
 
 
-def test_the_wheel_has_the_four_packages_and_nothing_else(wheel: ZipFile) -> None:
+def test_wheel_contains_only_the_four_packages(wheel: ZipFile) -> None:
     tops = {name.partition("/")[0] for name in wheel.namelist()}
     assert {top for top in tops if not top.endswith(".dist-info")} == set(PACKAGES)
     assert len(tops) == len(PACKAGES) + 1
@@ -83,7 +83,7 @@ def test_every_file_of_a_package_is_in_the_wheel(wheel: ZipFile, package: str) -
     assert {f"{package}/__init__.py", f"{package}/py.typed"} <= files
 
 
-def test_generated_modules_come_with_their_types_and_their_source(wheel: ZipFile) -> None:
+def test_wheel_includes_proto_sources_and_type_stubs(wheel: ZipFile) -> None:
     stems = {path.stem for path in (ROOT / "proto/kvorum_proto").glob("*.proto")}
     expected = {
         f"kvorum_proto/{s}{end}" for s in stems for end in (".proto", "_pb2.py", "_pb2.pyi")
@@ -91,14 +91,14 @@ def test_generated_modules_come_with_their_types_and_their_source(wheel: ZipFile
     assert expected <= set(wheel.namelist())
 
 
-def test_the_commands_are_installed(wheel: ZipFile) -> None:
+def test_wheel_declares_console_scripts(wheel: ZipFile) -> None:
     (name,) = (name for name in wheel.namelist() if name.endswith("entry_points.txt"))
     text = wheel.read(name).decode()
     assert "kvorum = kvorum_cli.main:main" in text
     assert "kvorum-server = kvorum_server.__main__:main" in text
 
 
-def test_the_metadata_tells_version_licence_and_python(metadata: Message) -> None:
+def test_metadata_has_version_license_and_python_requirement(metadata: Message) -> None:
     version = re.search(r'"(.+)"', (ROOT / "client/kvorum/_version.py").read_text().split("=")[1])
     assert version is not None
     assert metadata["Version"] == version[1]
@@ -107,16 +107,16 @@ def test_the_metadata_tells_version_licence_and_python(metadata: Message) -> Non
     assert metadata["Requires-Python"] == ">=3.11"
 
 
-def test_the_node_is_an_extra(metadata: Message) -> None:
+def test_server_dependencies_are_in_extra(metadata: Message) -> None:
     required = [Requirement(text) for text in metadata.get_all("Requires-Dist", [])]
     base = {needed.name for needed in required if "extra" not in str(needed.marker)}
     assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "rich"}
     assert {needed.name for needed in required} - base == set(SERVER_ONLY)
     assert all(needed.specifier for needed in required)
-    assert not any("==" in str(needed.specifier) for needed in required), "ranges, not pins"
+    assert not any("==" in str(needed.specifier) for needed in required), "use ranges, not pins"
 
 
-def test_the_sdk_and_the_command_line_run_without_the_node_and_its_dependencies() -> None:
+def test_sdk_and_cli_import_without_server_dependencies() -> None:
     absent = [*SERVER_ONLY.values(), "kvorum_server"]
     program = (
         f"import sys; sys.modules.update(dict.fromkeys({absent}))\n"
@@ -131,7 +131,7 @@ def test_the_sdk_and_the_command_line_run_without_the_node_and_its_dependencies(
 
 
 @pytest.mark.parametrize("arguments", [[], ["verify", "--data", "x"]])
-def test_the_node_says_when_the_extra_is_missing(arguments: list[str], tmp_path: Path) -> None:
+def test_server_reports_missing_extra(arguments: list[str], tmp_path: Path) -> None:
     assert {*SERVER_ONLY.values(), "kvorum_server"} == set(MODULES)
     program = (
         f"import sys; sys.modules.update(dict.fromkeys({[*SERVER_ONLY.values()]}))\n"

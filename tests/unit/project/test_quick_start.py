@@ -1,4 +1,4 @@
-"""What programs import that should be there at once: by name, because time differs by machine."""
+"""Tests that startup avoids slow imports, checked by module name because timings vary."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ SLOW = (
     *("aiohappyeyeballs", "aiohttp", "attr", "cryptography", "dns", "greenlet", "grpc"),
     *("prometheus_client", "pygments", "rich", "rocksdict", "structlog"),
 )
-"""Dependencies with many modules, or large ones, which few programs use at their start."""
+"""Large dependencies that few programs need at startup."""
 
 OF_ONE_VERB = ("kvorum_cli.commands.backup", "kvorum_cli.local", "kvorum_cli.guarded")
 RARE_PARTS = (
@@ -22,7 +22,7 @@ RARE_PARTS = (
 
 
 def loaded(program: str) -> set[str]:
-    """The modules that a program has loaded at its end."""
+    """Run `program` and return the names of the modules that it imported."""
     code = f"import json, sys\n{program}\nprint(json.dumps(sorted(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     return set(json.loads(done.stdout.splitlines()[-1]))
@@ -52,6 +52,6 @@ def loaded(program: str) -> set[str]:
     ],
     ids=["help of a verb", "help", "get", "library", "node"],
 )
-def test_a_quick_start_loads_nothing_slow(program: str, unwanted: tuple[str, ...]) -> None:
+def test_startup_imports_no_slow_modules(program: str, unwanted: tuple[str, ...]) -> None:
     found = loaded(program)
     assert [name for name in unwanted if name in found] == []

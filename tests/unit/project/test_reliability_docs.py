@@ -45,28 +45,28 @@ def functions(path: Path) -> frozenset[str]:
     )
 
 
-def test_every_test_that_is_named_exists() -> None:
+def test_documented_tests_exist() -> None:
     named = re.findall(r"`([\w/]+/test_\w+\.py)::(\w+)`", KNOWN_BUGS.read_text(encoding="utf-8"))
     assert len(named) > 40
     for module, function in named:
         assert function in functions(ROOT / "tests" / module), f"{module} has no {function}"
 
 
-def test_every_script_that_is_named_exists() -> None:
+def test_documented_scripts_exist() -> None:
     named = re.findall(r"`(\w+\.txt)`", section(KNOWN_BUGS, "Bugs that others shipped"))
     assert len(named) > 20
     for name in named:
         assert (ROOT / "tests/scripts/consensus" / name).exists(), name
 
 
-def test_every_mutant_that_is_named_exists() -> None:
+def test_documented_mutants_exist() -> None:
     text = KNOWN_BUGS.read_text(encoding="utf-8") + TESTING.read_text(encoding="utf-8")
     named = set(re.findall(r"(?:bug|mutant)\s+`(\w+)`", text))
     assert len(named) > 20
     assert named <= {mutant.name for mutant in (*MUTANTS, *CORE_MUTANTS)}
 
 
-def test_every_fault_has_its_row() -> None:
+def test_every_fault_is_documented() -> None:
     text = section(TESTING, "Fault coverage")
     periodic = [option.name for option in fields(Options) if option.name.endswith("_every")]
     missing = [

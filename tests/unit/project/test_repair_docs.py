@@ -1,4 +1,4 @@
-"""The page on repair explains every message with which a node stops, in its own words."""
+"""Tests that the repair guide quotes and explains every fatal error message of a node."""
 
 import re
 from pathlib import Path
@@ -33,11 +33,11 @@ SAMPLES: tuple[errors.StorageError, ...] = (
 )
 
 NEVER_SHOWN = {errors.CorruptRecord}
-"""Always caught and told as damage of the log."""
+"""Errors that are always caught and reported as log corruption."""
 
 
 def rows() -> list[re.Pattern[str]]:
-    """The first column of the table of messages, as patterns."""
+    """Return the first column of the message table as regular expressions."""
     _, _, section = TEXT.partition("## Messages")
     section, _, _ = section.partition("\n## ")
     shown = re.findall(r"^\| `([^`]+)` \|", section, re.MULTILINE)
@@ -45,16 +45,16 @@ def rows() -> list[re.Pattern[str]]:
 
 
 @pytest.mark.parametrize("error", SAMPLES, ids=lambda error: type(error).__name__)
-def test_every_message_has_a_row_of_its_own(error: errors.StorageError) -> None:
+def test_every_fatal_message_is_documented(error: errors.StorageError) -> None:
     found = [row for row in rows() if row.match(str(error))]
     assert found, f"{PAGE.name} does not explain: {error}"
 
 
-def test_no_row_explains_a_message_that_does_not_exist() -> None:
+def test_every_documented_message_exists() -> None:
     for row in rows():
         assert any(row.match(str(error)) for error in SAMPLES), row.pattern
 
 
-def test_every_error_that_stops_a_node_is_sampled() -> None:
+def test_every_fatal_error_class_has_sample() -> None:
     explained = {type(error) for error in SAMPLES} | NEVER_SHOWN
     assert set(errors.StorageError.__subclasses__()) <= explained

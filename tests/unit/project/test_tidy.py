@@ -1,12 +1,11 @@
-"""The house rules that a machine can judge, over the source text of the project.
+"""Automated checks of the project's source code conventions.
 
-Each rule is a function from one parsed file, or from all of them, to complaints; a complaint says
-where it is, what is wrong and what to do about it. The first test runs every rule over the tree.
-The second shows every rule something that it must refuse, because a rule that cannot object guards
-nothing.
+Each rule is a function that takes one parsed file, or all of them, and yields violations. A
+violation states the location, the problem and the fix. The tests run every rule over the project,
+and also over an example violation to prove that the rule can fail.
 
-What other tools judge is not repeated here: layout and style (ruff), types (mypy), which module may
-import which (import-linter).
+Checks that other tools perform are not repeated here: formatting and style (ruff), types (mypy) and
+import layering (import-linter).
 """
 
 import ast
@@ -31,10 +30,10 @@ ENTRY_POINTS = {
     "kvorum_server.native_value",
     "kvorum_server.storage.memory",
 }
-"""Modules that others import or start: users, pip's scripts, compiled code, the simulator."""
+"""Modules imported or run externally: by users, console scripts, compiled code or the simulator."""
 
 RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
-"""Modules whose tests start them instead of importing them."""
+"""Modules whose tests run them as a process instead of importing them."""
 
 MAY_SKIP = {
     "tests/chaos/permission.py",
@@ -45,9 +44,9 @@ MAY_SKIP = {
     "tests/integration/node_js.py",
     "tests/integration/released.py",
 }
-"""The files that may skip a test, each for one reason: a machine that forbids network namespaces,
-one without Chromium, `dig`, nghttpx, Node.js, Prometheus, systemd or `kubectl`, and a clone without
-the commit of the release before.
+"""The files that may skip a test. Each has one reason: network namespaces are not permitted;
+Chromium, `dig`, nghttpx, Node.js, Prometheus, systemd or `kubectl` is missing; or the clone lacks
+the commit of the previous release.
 """
 
 HOMES: dict[str, tuple[str, ...]] = {
@@ -72,7 +71,7 @@ HOMES: dict[str, tuple[str, ...]] = {
     "structlog": ("kvorum_server.node.logs",),
     "uvloop": ("kvorum_server.__main__", "kvorum_cli.commands.load"),
 }
-"""Where each dependency lives: it can be replaced there, and is missed nowhere else."""
+"""The only modules that may import each dependency, so that it stays easy to replace."""
 
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -104,7 +103,7 @@ class Source:
 
     @cached_property
     def nodes(self) -> list[ast.AST]:
-        """All of the tree: every rule goes through them."""
+        """All AST nodes, cached because every rule iterates over them."""
         return list(ast.walk(self.tree))
 
     @property
@@ -121,7 +120,7 @@ class Source:
         return self.module if self.path.name == "__init__.py" else self.module.rpartition(".")[0]
 
     def imports(self) -> set[str]:
-        """Every module named by an import; for ``from a import b`` both ``a`` and ``a.b``."""
+        """Return the imported modules; ``from a import b`` gives both ``a`` and ``a.b``."""
         names: set[str] = set()
         for node in self.nodes:
             if isinstance(node, ast.Import):
@@ -144,23 +143,23 @@ TreeRule = Callable[[Sequence[Source]], Iterator[str]]
 
 
 def dotted(node: ast.AST) -> str:
-    """``time.sleep`` for the expression of that spelling; empty for others."""
+    """Return the source of a name or attribute, such as ``time.sleep``, or else ""."""
     return ast.unparse(node) if isinstance(node, ast.Name | ast.Attribute) else ""
 
 
-# --- Rules about one file ---
+# --- Per-file rules ---
 
 
 def functions_are_short(source: Source) -> Iterator[str]:
     for function in source.functions:
         length = (function.end_lineno or function.lineno) - function.lineno + 1
-        if ast.get_docstring(function):  # only code counts
+        if ast.get_docstring(function):  # the docstring does not count
             length -= (function.body[0].end_lineno or 0) - function.body[0].lineno + 1
         if length > FUNCTION_LINES_MAX:
             yield source.at(
                 function,
-                f"{function.name} has {length} lines, at most {FUNCTION_LINES_MAX}: "
-                "keep the branches here and move straight lines into functions",
+                f"{function.name} has {length} lines, the limit is {FUNCTION_LINES_MAX}: keep the "
+                "branches here and extract straight-line code into functions",
             )
 
 
@@ -168,13 +167,13 @@ def nothing_is_left_to_do(source: Source) -> Iterator[str]:
     for number, line in enumerate(source.lines, 1):
         if re.search(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", line):
             yield source.at(
-                number, "a note of unfinished work: do it, or say what is left out and why"
+                number, "marker of unfinished work: finish it, or explain the limitation"
             )
 
 
 def module_says_what_it_is(source: Source) -> Iterator[str]:
     if source.tree.body and not ast.get_docstring(source.tree):
-        yield source.at(1, "a module begins with a sentence on what it is")
+        yield source.at(1, "missing module docstring")
 
 
 def exceptions_are_named(source: Source) -> Iterator[str]:
@@ -188,14 +187,14 @@ def exceptions_are_named(source: Source) -> Iterator[str]:
         if caught in {"everything", "Exception", "BaseException"} and goes_on and not reason:
             yield source.at(
                 node,
-                f"catches {caught} and goes on: name the exceptions, end with a raise, "
-                "or say in a comment on this line where the failure goes",
+                f"catches {caught} and continues: catch specific exceptions, re-raise, or explain "
+                "in a comment on this line how the failure is handled",
             )
 
 
 def nothing_sleeps(source: Source) -> Iterator[str]:
     if source.path.parts[0] == "bench":
-        return  # measures, judges nothing, and may pace itself
+        return  # benchmarks assert nothing and may sleep to pace the load
     for node in source.nodes:
         if isinstance(node, ast.Call) and dotted(node.func) in {"time.sleep", "sleep"}:
             yield source.at(node, "sleeps: wait for the event itself, with a deadline")
@@ -214,7 +213,8 @@ def nothing_is_a_stub(source: Source) -> Iterator[str]:
         if id(function) not in promised and not overloaded and rest and all(map(is_nothing, rest)):
             yield source.at(
                 function,
-                f"{function.name} is a stub: write it, or leave a docstring that says why not",
+                f"{function.name} is a stub: implement it, or explain in a docstring why it is "
+                "empty",
             )
 
 
@@ -230,9 +230,7 @@ def is_nothing(statement: ast.stmt) -> bool:
 def nothing_is_mocked(source: Source) -> Iterator[str]:
     for name in sorted(source.imports()):
         if source.is_test and name.split(".")[-1] in {"mock", "pytest_mock", "Mock", "patch"}:
-            yield source.at(
-                1, f"imports {name}: test our own code through the seam production uses"
-            )
+            yield source.at(1, f"imports {name}: use a production interface instead of a mock")
 
 
 def no_test_is_skipped(source: Source) -> Iterator[str]:
@@ -241,9 +239,7 @@ def no_test_is_skipped(source: Source) -> Iterator[str]:
     for node in source.nodes:
         name = dotted(node).removeprefix("pytest.").removeprefix("mark.")
         if isinstance(node, ast.Attribute) and name in {"skip", "xfail", "importorskip"}:
-            yield source.at(
-                node, "a test that does not run proves nothing: make it run or remove it"
-            )
+            yield source.at(node, "skipped test: make it run or remove it")
 
 
 def every_test_asserts(source: Source) -> Iterator[str]:
@@ -269,7 +265,7 @@ def judges_itself(function: Function) -> bool:
 
 
 def calls(function: Function) -> set[str]:
-    """Last names of everything that a function calls: ``pytest.raises`` gives ``raises``."""
+    """Return the last name of each callee: ``pytest.raises`` gives ``raises``."""
     made = [node.func for node in ast.walk(function) if isinstance(node, ast.Call)]
     return {dotted(func).rpartition(".")[2] for func in made}
 
@@ -278,14 +274,14 @@ def dependencies_are_at_home(source: Source) -> Iterator[str]:
     for dependency in sorted({name.partition(".")[0] for name in source.imports()} & set(HOMES)):
         homes = HOMES[dependency]
         if source.is_product and not any(is_within(source.module, home) for home in homes):
-            yield source.at(1, f"imports {dependency}, which lives in {', '.join(homes)} only")
+            yield source.at(1, f"imports {dependency}, allowed only in {', '.join(homes)}")
 
 
 def is_within(module: str, package: str) -> bool:
     return f"{module}.".startswith(f"{package}.")
 
 
-# --- Rules about the whole tree ---
+# --- Project-wide rules ---
 
 
 def every_module_is_alive(sources: Sequence[Source]) -> Iterator[str]:
@@ -300,7 +296,7 @@ def every_module_is_alive(sources: Sequence[Source]) -> Iterator[str]:
     for source in sources:
         alive = source.module in imported | packages | ENTRY_POINTS
         if source.is_product and source.path.name != "__init__.py" and not alive:
-            yield source.at(1, f"nobody imports {source.module}: delete it or use it")
+            yield source.at(1, f"{source.module} is never imported: delete it or use it")
 
 
 def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
@@ -309,7 +305,7 @@ def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
         has_code = any(True for _ in source.functions)
         wanted = source.is_product and has_code and source.module not in RUN_AS_A_PROCESS
         if wanted and source.module not in imported:
-            yield source.at(1, f"no test imports {source.module}: give it a module in tests/")
+            yield source.at(1, f"no test imports {source.module}: add a test module in tests/")
 
 
 FILE_RULES: tuple[Rule, ...] = (
@@ -329,7 +325,7 @@ TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_teste
 
 @cache
 def project() -> tuple[Source, ...]:
-    gc.disable()  # it would look through all trees again and again, while nothing is given back
+    gc.disable()  # collections would repeatedly scan all ASTs without freeing anything
     paths = (
         path for top in (*PRODUCT, "tests", "bench") for path in sorted((ROOT / top).rglob("*.py"))
     )
@@ -344,13 +340,13 @@ def project() -> tuple[Source, ...]:
 
 
 @pytest.mark.parametrize("rule", FILE_RULES, ids=lambda rule: rule.__name__)
-def test_every_file_keeps_the_rule(rule: Rule) -> None:
+def test_every_file_follows_rule(rule: Rule) -> None:
     complaints = [complaint for source in project() for complaint in rule(source)]
     assert not complaints, "\n".join(["", *complaints])
 
 
 @pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
-def test_the_tree_keeps_the_rule(rule: TreeRule) -> None:
+def test_project_follows_rule(rule: TreeRule) -> None:
     complaints = list(rule(project()))
     assert not complaints, "\n".join(["", *complaints])
 
@@ -374,15 +370,15 @@ OFFENCES: tuple[tuple[Rule, str, str], ...] = (
 @pytest.mark.parametrize(
     ("rule", "path", "text"), OFFENCES, ids=lambda value: getattr(value, "__name__", None)
 )
-def test_every_rule_about_a_file_can_object(rule: Rule, path: str, text: str) -> None:
+def test_file_rule_detects_violation(rule: Rule, path: str, text: str) -> None:
     assert list(rule(Source.of(path, text)))
 
 
-def test_no_rule_is_without_an_offence() -> None:
+def test_every_file_rule_has_violation_example() -> None:
     assert {rule for rule, _, _ in OFFENCES} == set(FILE_RULES)
 
 
-def test_a_module_that_nobody_imports_is_found() -> None:
+def test_unused_and_untested_modules_are_detected() -> None:
     alone = Source.of("server/kvorum_server/alone.py", "def f(): return 1")
     user = Source.of("server/kvorum_server/__main__.py", "from kvorum_server import used")
     used = Source.of("server/kvorum_server/used.py", "def f(): return 1")
@@ -395,6 +391,6 @@ def test_a_module_that_nobody_imports_is_found() -> None:
     ]
 
 
-def test_relative_imports_are_understood() -> None:
+def test_relative_imports_are_resolved() -> None:
     source = Source.of("server/kvorum_server/kv/x.py", "from . import y\nfrom ..types import Z")
     assert {"kvorum_server.kv.y", "kvorum_server.types"} <= source.imports()

@@ -1,4 +1,4 @@
-"""Backup files: what is written is read, and whatever a disk or a hand has changed is refused."""
+"""Tests for the backup file format: round trips and detection of corrupt or modified files."""
 
 import io
 import itertools
@@ -78,7 +78,7 @@ GOLDEN = """
     0a090801100318a60120020a020802
     2380f3d15005e863eab6c69c9d5c55d0
 """
-"""Preamble; then for each block its head (kind, count, length), payload and digest."""
+"""The preamble, then the head (kind, count, length), payload and digest of each block."""
 
 GOLDEN_OF_FORMAT_1 = """
 934b564f52554d0a 00000001
@@ -104,7 +104,7 @@ GOLDEN_OF_FORMAT_1 = """
     0a070801100318a6010a020802
     a87bc97b1824e63b468757b2735187e7
 """
-"""The same without leases, as it was written before there were any."""
+"""The same backup in format 1, which has no leases."""
 
 
 def items_payload(items: Sequence[BackupItem]) -> bytes:
@@ -112,7 +112,7 @@ def items_payload(items: Sequence[BackupItem]) -> bytes:
 
 
 def written(blocks: Sequence[Sequence[BackupItem]] = (ITEMS[:2], ITEMS[2:])) -> bytes:
-    """A file of two groups: the first with leases and the blocks, the second empty."""
+    """Return a backup file with two groups: one with leases and `blocks`, and one empty."""
     file = io.BytesIO()
     writer = BackupWriter(file.write)
     writer.begin(HEADER)
@@ -153,7 +153,7 @@ def refused(data: bytes) -> BackupError:
 
 
 def block_starts(data: bytes) -> list[int]:
-    """Where each block begins, and where the last one ends."""
+    """Return the start offset of each block, followed by the end offset of the last one."""
     starts = [PREAMBLE.size]
     while starts[-1] < len(data):
         _, _, length = BLOCK_HEAD.unpack_from(data, starts[-1])
@@ -162,13 +162,13 @@ def block_starts(data: bytes) -> list[int]:
 
 
 def block(before: bytes, kind: int, count: int, payload: bytes) -> bytes:
-    """A block with the digest that it must have after a file that ends like ``before``."""
+    """Return a block with a valid chained digest for appending to `before`."""
     head = BLOCK_HEAD.pack(kind, count, len(payload))
     chained = before[-DIGEST_BYTES:] if len(before) > PREAMBLE.size else checksum_of(before)
     return head + payload + checksum_of(chained + head + payload)
 
 
-def test_what_is_written_is_read() -> None:
+def test_backup_round_trips() -> None:
     reader, contents = read(written())
     assert reader.header == HEADER
     assert contents == (list(GROUPS), list(LEASES), list(ITEMS))
@@ -187,24 +187,24 @@ ITEM = st.builds(
 
 @given(st.lists(st.lists(ITEM, max_size=5), max_size=4))
 @settings(max_examples=60, deadline=None)
-def test_any_items_come_back_as_they_were(blocks: list[list[BackupItem]]) -> None:
+def test_arbitrary_items_round_trip(blocks: list[list[BackupItem]]) -> None:
     _, (groups, _, items) = read(written(blocks))
     assert groups == list(GROUPS)
     assert items == [item for block in blocks for item in block]
 
 
-def test_the_bytes_of_a_file_never_change() -> None:
-    """The layout is a promise to every backup that was ever saved."""
+def test_written_file_matches_golden_bytes() -> None:
+    """The layout must stay stable so that existing backups remain readable."""
     data = written()
     assert data == bytes.fromhex(GOLDEN)
 
 
-def test_a_file_of_an_older_format_is_read() -> None:
+def test_format_1_file_is_readable() -> None:
     _, contents = read(bytes.fromhex(GOLDEN_OF_FORMAT_1))
     assert contents == (list(GROUPS), [], list(ITEMS))
 
 
-def test_the_contents_of_a_file() -> None:
+def test_read_through_returns_summary_and_reports_progress() -> None:
     data = written()
     seen: list[int] = []
     contents = read_through(io.BytesIO(data), "a.kvb", lambda reader: seen.append(reader.offset))
@@ -216,7 +216,7 @@ def test_the_contents_of_a_file() -> None:
     assert seen == block_starts(data)[2:-1]
 
 
-def test_every_flipped_bit_is_found_in_its_block() -> None:
+def test_flipped_bit_is_reported_at_its_block() -> None:
     data = written()
     starts = [0, *block_starts(data)]
     for offset in range(len(data)):
@@ -231,7 +231,7 @@ def test_every_flipped_bit_is_found_in_its_block() -> None:
                 assert f"a.kvb is damaged at byte {begin}: " in str(error)
 
 
-def test_every_file_that_was_cut_is_refused() -> None:
+def test_truncated_file_is_rejected() -> None:
     data = written()
     starts = block_starts(data)
     for size in range(len(data)):
@@ -246,7 +246,7 @@ def test_every_file_that_was_cut_is_refused() -> None:
             assert "the file ends here, before its trailer" in str(error)
 
 
-def test_what_follows_the_end_is_refused() -> None:
+def test_trailing_bytes_are_rejected() -> None:
     data = written()
     assert str(refused(data + b"\n")).startswith(
         f"a.kvb is damaged at byte {len(data)}: 1 bytes follow the end"
@@ -254,7 +254,7 @@ def test_what_follows_the_end_is_refused() -> None:
     assert refused(data + data).offset == len(data)
 
 
-def test_blocks_that_were_lost_doubled_or_moved_are_found() -> None:
+def test_missing_duplicated_or_reordered_blocks_are_detected() -> None:
     data = written([ITEMS[:1], ITEMS[1:2], ITEMS[2:]])
     starts = block_starts(data)
     blocks = [data[a:b] for a, b in itertools.pairwise(starts)]
@@ -264,21 +264,21 @@ def test_blocks_that_were_lost_doubled_or_moved_are_found() -> None:
         assert "does not have its checksum" in str(refused(moved))
 
 
-def test_a_block_of_another_backup_is_found() -> None:
+def test_block_from_another_backup_is_detected() -> None:
     ours, theirs = written([ITEMS[:1]]), written([(ITEMS[0]._replace(value=b"2"),)])
     starts = block_starts(ours)
     mixed = ours[: starts[4]] + theirs[starts[4] :]
     assert refused(mixed).offset == starts[4]
 
 
-def test_what_is_no_backup_is_called_so() -> None:
+def test_other_file_type_raises_not_a_backup() -> None:
     for data in (b"", b"hello", b"\x89PNG\r\n\x1a\n" + bytes(100), MAGIC.replace(b"\n", b"\r\n")):
         error = refused(data)
         assert isinstance(error, NotABackup)
         assert str(error) == "a.kvb is no backup of kvorum; check the name"
 
 
-def test_a_newer_format_asks_for_a_newer_program() -> None:
+def test_newer_format_error_suggests_upgrade() -> None:
     data = PREAMBLE.pack(MAGIC, FORMAT + 1) + b"who knows"
     error = refused(data)
     assert isinstance(error, NewerBackup)
@@ -313,7 +313,7 @@ IN_GROUP = BEGUN + block(BEGUN, BlockKind.GROUP, 0, GROUP)
         ),
     ],
 )
-def test_a_file_that_contradicts_itself_is_refused_for_all_its_checksums(
+def test_inconsistent_file_with_valid_checksums_is_rejected(
     before: bytes, kind: int, payload: bytes, reason: str
 ) -> None:
     error = refused(before + block(before, kind, 0, payload))
@@ -331,21 +331,19 @@ def test_a_file_that_contradicts_itself_is_refused_for_all_its_checksums(
         (1, encode_item(*ITEMS[0]) + b"x", len(encode_item(*ITEMS[0]))),
     ],
 )
-def test_items_that_are_none_are_refused_where_they_lie(
-    count: int, payload: bytes, offset: int
-) -> None:
+def test_malformed_items_are_reported_with_offset(count: int, payload: bytes, offset: int) -> None:
     with pytest.raises(DamagedBackup) as raised:
         list(ItemsBlock("a.kvb", 100, count, payload).items())
     assert raised.value.offset == 100 + offset
 
 
-def test_leases_that_are_none_are_refused() -> None:
+def test_malformed_leases_are_rejected() -> None:
     with pytest.raises(DamagedBackup, match="bytes that are no lease"):
         LeasesBlock("a.kvb", 100, 2, encode_lease(*LEASES[0])).leases()
 
 
 @given(st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
-def test_arbitrary_bytes_are_refused_and_nothing_else(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_backup_error(data: bytes) -> None:
     for start in (b"", PLAIN, BEGUN):
         assert isinstance(refused(start + data), BackupError)

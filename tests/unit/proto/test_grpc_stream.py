@@ -1,4 +1,4 @@
-"""Streams over gRPC behave as those over TCP: what arrives, how they end, and why."""
+"""Tests that gRPC streams deliver frames and report errors in the same way as TCP streams."""
 
 import contextlib
 from collections.abc import AsyncIterator
@@ -16,7 +16,7 @@ from tests.unit.proto.test_stream import ECHO, echo
 
 @contextlib.asynccontextmanager
 async def serving() -> AsyncIterator[str]:
-    """A gRPC server with the method ECHO; where."""
+    """Run a gRPC server with the `ECHO` method and yield its address."""
     server = grpc.aio.server()
     service, _, method = ECHO.partition("/")
     handlers = {method: grpc.stream_stream_rpc_method_handler(echo)}
@@ -32,7 +32,7 @@ async def serving() -> AsyncIterator[str]:
         await server.stop(None)
 
 
-async def test_frames_come_back_and_the_stream_ends_well() -> None:
+async def test_frames_are_echoed_and_stream_closes_cleanly() -> None:
     async with serving() as address:
         stream = await dial(address, ECHO)
         for frame in (b"", b"a", b"b" * 300_000):
@@ -43,7 +43,7 @@ async def test_frames_come_back_and_the_stream_ends_well() -> None:
             await stream.write(b"too late")
 
 
-async def test_the_other_side_says_why_it_ends_a_stream() -> None:
+async def test_server_abort_reports_status_and_reason() -> None:
     async with serving() as address:
         stream = await dial(address, ECHO)
         await stream.write(b"refuse")
@@ -58,7 +58,7 @@ async def test_the_other_side_says_why_it_ends_a_stream() -> None:
         await unknown.close()
 
 
-async def test_a_server_that_goes_has_not_said_anything() -> None:
+async def test_server_shutdown_breaks_stream_without_status() -> None:
     async with serving() as address:
         stream = await dial(address, ECHO)
         await stream.write(b"a")
@@ -69,11 +69,11 @@ async def test_a_server_that_goes_has_not_said_anything() -> None:
     await stream.close()
 
 
-async def test_nobody_answers() -> None:
+async def test_dial_without_listener_raises_stream_broken() -> None:
     with pytest.raises(StreamBroken, match="no connection by gRPC"):
         await dial(NOBODY, ECHO)
 
 
-def test_a_transport_that_does_not_exist_is_refused() -> None:
+def test_unknown_transport_is_rejected() -> None:
     with pytest.raises(InvalidRequest, match="must be one of 'frames', 'grpc'"):
         AsyncClient(NOBODY, transport="http")  # type: ignore[arg-type]

@@ -1,7 +1,7 @@
-"""The generated protobuf modules against the files they come from, and against every runtime.
+"""Tests that the generated protobuf modules match their sources and work with supported runtimes.
 
-``make check`` compares them byte by byte with what the compiler writes. This test needs no
-compiler: it reads the ``.proto`` files and looks every message, field and number up in the
+``make check`` compares the modules byte by byte with the compiler's output. These tests need no
+compiler: they parse the ``.proto`` files and look up every message, field and number in the
 descriptors.
 """
 
@@ -36,7 +36,7 @@ def generated(proto: Path) -> ModuleType:
 
 
 def written(proto: Path) -> set[str]:
-    """``Message.field = 3`` for every field, enum value and (without number) method of a file."""
+    """Return the fields and enum values (``Message.field = 3``) and the methods in `proto`."""
     text = re.sub(r"//[^\n]*", "", proto.read_text(encoding="utf-8"))
     found: set[str] = set()
     path: list[str | None] = []
@@ -52,12 +52,12 @@ def written(proto: Path) -> set[str]:
                 found.add(f"{scope}.{words[1]}")
             case "field" | "value":
                 found.add(f"{scope}.{words[-2]} = {words[-1]}")
-    assert not path, f"{proto.name}: a brace is open at the end"
+    assert not path, f"{proto.name}: unclosed brace at end of file"
     return found
 
 
 def described(file: FileDescriptor) -> set[str]:
-    """The same, from a descriptor."""
+    """Return the declarations in a file descriptor, in the same format as `written`."""
     found = {
         f"{service.name}.{method.name}"
         for service in file.services_by_name.values()
@@ -85,20 +85,20 @@ def described_enum(enum: EnumDescriptor, scope: str) -> set[str]:
 
 
 @pytest.mark.parametrize("proto", PROTOS, ids=lambda path: path.name)
-def test_the_generated_module_says_what_the_file_says(proto: Path) -> None:
+def test_generated_module_matches_proto_file(proto: Path) -> None:
     assert described(generated(proto).DESCRIPTOR) == written(proto), "run `make proto`"
     assert written(proto)
 
 
 @pytest.mark.parametrize("proto", PROTOS, ids=lambda path: path.name)
-def test_the_generated_module_runs_under_every_runtime_of_our_range(proto: Path) -> None:
+def test_generated_module_supports_oldest_protobuf_runtime(proto: Path) -> None:
     text = (DIRECTORY / f"{proto.stem}_pb2.py").read_text(encoding="utf-8")
-    assert "# Protobuf Python Version: 4.25." in text, "made by another protoc: run `make proto`"
+    assert "# Protobuf Python Version: 4.25." in text, "wrong protoc version: run `make proto`"
     assert "ValidateProtobufRuntimeVersion" not in text
     assert (DIRECTORY / f"{proto.stem}_pb2.pyi").exists()
 
 
-def test_no_generated_module_has_lost_its_file() -> None:
+def test_every_generated_module_has_proto_file() -> None:
     stems = {path.stem.removesuffix("_pb2") for path in DIRECTORY.glob("*_pb2.py*")}
     assert stems == {path.stem for path in PROTOS}
 
@@ -108,7 +108,7 @@ def test_no_generated_module_has_lost_its_file() -> None:
     [(EncodedReplies, Replies), (EncodedServerFrame, ServerFrame)],
     ids=["replies", "frame"],
 )
-def test_the_encoded_twins_have_the_fields_of_their_originals(
+def test_encoded_message_variants_have_same_fields_as_originals(
     encoded: type[Message], plain: type[Message]
 ) -> None:
     assert {(field.name, field.number) for field in encoded.DESCRIPTOR.fields} == {
@@ -116,7 +116,7 @@ def test_the_encoded_twins_have_the_fields_of_their_originals(
     }
 
 
-def test_results_that_were_encoded_once_are_read_as_results() -> None:
+def test_pre_encoded_results_parse_as_results() -> None:
     results = [Result(), Result.FromString(b"")]
     encoded = EncodedServerFrame(table_version=7)
     encoded.replies.add(

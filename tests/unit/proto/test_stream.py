@@ -1,4 +1,4 @@
-"""Streams of frames over real sockets: what arrives, what breaks one, and who has to wait."""
+"""Tests for frame streams over real sockets: delivery, errors and backpressure."""
 
 import asyncio
 import contextlib
@@ -32,7 +32,7 @@ PIECES = 5
 
 
 async def echo(_: object, context: ServicerContext) -> None:
-    """Returns every frame; ``refuse`` is refused."""
+    """Echo every frame, but abort the stream on ``refuse``."""
     while isinstance(frame := await context.read(), bytes):
         if frame == b"refuse":
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
@@ -40,7 +40,7 @@ async def echo(_: object, context: ServicerContext) -> None:
 
 
 def with_stream(story: Callable[[Stream], Awaitable[None]]) -> None:
-    """Runs a story at the dialling end of a stream to ``echo``."""
+    """Run `story` with the client end of a stream to an `echo` server."""
 
     async def run() -> None:
         async with listening({ECHO: echo}) as address:
@@ -53,7 +53,7 @@ def with_stream(story: Callable[[Stream], Awaitable[None]]) -> None:
     uvloop.run(run())
 
 
-def test_how_far_the_other_side_is_can_be_asked_after_the_end() -> None:
+def test_round_trip_time_after_close_is_none() -> None:
     async def story(stream: Stream) -> None:
         await stream.write(b"a")
         await stream.read()
@@ -78,7 +78,9 @@ def test_frames_arrive_whole_and_in_order() -> None:
 
 
 @given(st.lists(st.binary(max_size=20), max_size=8), st.integers(1, 9))
-async def test_however_the_network_cuts_them(frames: list[bytes], piece: int) -> None:
+async def test_frames_are_reassembled_from_any_fragmentation(
+    frames: list[bytes], piece: int
+) -> None:
     stream = Stream(answer=ANSWER)
     data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames)
     for begin in range(0, len(data), piece):
@@ -86,7 +88,7 @@ async def test_however_the_network_cuts_them(frames: list[bytes], piece: int) ->
     assert [await stream.read() for _ in frames] == frames
 
 
-def test_both_sides_may_end_in_peace() -> None:
+def test_end_closes_both_directions_cleanly() -> None:
     async def story(stream: Stream) -> None:
         await stream.write(b"the last word")
         stream.end()
@@ -99,7 +101,7 @@ def test_both_sides_may_end_in_peace() -> None:
     with_stream(story)
 
 
-def test_a_refusal_says_why() -> None:
+def test_abort_reports_status_and_reason() -> None:
     async def story(stream: Stream) -> None:
         await stream.write(b"refuse")
         with pytest.raises(StreamBroken, match="not for you") as refused:
@@ -109,11 +111,11 @@ def test_a_refusal_says_why() -> None:
     with_stream(story)
 
 
-def test_a_frame_that_is_too_large_ends_its_stream_and_both_sides_know_why() -> None:
+def test_oversized_frame_breaks_stream_with_reason_on_both_sides() -> None:
     heard: list[str] = []
 
     async def shout(_: object, context: ServicerContext) -> None:
-        """Sends a frame that is too large, or takes one."""
+        """Send an oversized frame on request, and record why the stream broke."""
         try:
             if await context.read() == b"shout":
                 await context.write(b"x" * (MESSAGE_BYTES_MAX + 1))
@@ -134,8 +136,8 @@ def test_a_frame_that_is_too_large_ends_its_stream_and_both_sides_know_why() -> 
     assert heard == ["a frame has 8,388,609 bytes; at most 8,388,608"] * 2
 
 
-async def test_a_host_is_reached_although_its_first_address_is_dead() -> None:
-    """Behind the first address nobody takes connections: the system lets them wait in vain."""
+async def test_dial_falls_back_to_second_address() -> None:
+    """The first address has a full listen backlog, so connection attempts to it hang."""
 
     loop = asyncio.get_running_loop()
     async with listening({ECHO: echo}) as address:
@@ -161,7 +163,7 @@ async def test_a_host_is_reached_although_its_first_address_is_dead() -> None:
             await stream.close()
 
 
-def test_a_method_that_nobody_has() -> None:
+def test_unknown_method_returns_unimplemented() -> None:
     async def run() -> None:
         async with listening({}) as address:
             stream = await dial(address, "KV/Sing")
@@ -175,7 +177,7 @@ def test_a_method_that_nobody_has() -> None:
 
 @contextlib.asynccontextmanager
 async def somebody_else(first_words: bytes) -> AsyncIterator[str]:
-    """A server that is no node and says something; where."""
+    """Run a non-kvorum server that sends `first_words`, and yield its address."""
 
     async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(first_words)
@@ -189,7 +191,7 @@ async def somebody_else(first_words: bytes) -> AsyncIterator[str]:
 
 
 @pytest.mark.parametrize("words", [b"HTTP/1.1 400 Bad Request\r\n", b"\x00\x00\x18\x04\x00"])
-def test_who_is_no_node_is_recognised(words: bytes) -> None:
+def test_non_kvorum_server_is_detected(words: bytes) -> None:
     async def run() -> None:
         async with somebody_else(words) as address:
             stream = await dial(address, ECHO)
@@ -200,8 +202,8 @@ def test_who_is_no_node_is_recognised(words: bytes) -> None:
     uvloop.run(run())
 
 
-def test_who_reads_nothing_holds_up_the_writer_and_loses_nothing() -> None:
-    """Little is in memory on both sides; the rest waits with the one who writes."""
+def test_stalled_reader_blocks_writer_without_data_loss() -> None:
+    """Buffers on both sides stay bounded, and the writer waits to send the rest."""
     frame = b"x" * 100_000
 
     async def story(stream: Stream) -> None:
@@ -228,7 +230,7 @@ def test_who_reads_nothing_holds_up_the_writer_and_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize("words", [b"", b"kvorum/1 ", b"kvorum/1 " + b"x" * 100])
-def test_who_never_says_what_it_wants_is_shown_out(
+def test_connection_with_incomplete_preamble_is_closed(
     words: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
@@ -244,7 +246,7 @@ def test_who_never_says_what_it_wants_is_shown_out(
     uvloop.run(run())
 
 
-def test_a_handler_may_take_longer_for_its_first_answer_than_somebody_to_ask(
+def test_preamble_timeout_does_not_apply_to_slow_handler(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
@@ -266,7 +268,7 @@ def test_a_handler_may_take_longer_for_its_first_answer_than_somebody_to_ask(
     uvloop.run(run())
 
 
-def test_frames_are_taken_as_they_come_until_one_cannot_be() -> None:
+def test_deliver_to_stops_when_callback_raises() -> None:
     async def story(stream: Stream) -> None:
         taken: list[bytes] = []
 
@@ -288,7 +290,7 @@ def test_frames_are_taken_as_they_come_until_one_cannot_be() -> None:
     with_stream(story)
 
 
-def test_who_no_longer_takes_frames_can_read_them() -> None:
+def test_read_works_after_callback_is_removed() -> None:
     async def story(stream: Stream) -> None:
         taken: list[bytes] = []
         stream.deliver_to(taken.append)
@@ -301,7 +303,7 @@ def test_who_no_longer_takes_frames_can_read_them() -> None:
 
 
 class Flood(QueuedStream[bytes]):
-    """Sends what it is given, piece by piece."""
+    """A stream that sends each queued piece as one frame."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -316,8 +318,8 @@ class Flood(QueuedStream[bytes]):
         yield from self.take()
 
 
-def test_a_stream_that_is_driven_loses_nothing_to_a_slow_reader() -> None:
-    """Pieces are larger than what a connection takes at once, so the task has to go on."""
+def test_driven_stream_with_slow_reader_loses_no_frames() -> None:
+    """The pieces fill the send buffer, so the driving task must resume sending later."""
 
     async def story(stream: Stream) -> None:
         flood = Flood()

@@ -1,4 +1,4 @@
-"""Streams over TLS: they behave as plain ones, and say in one clause why there is none."""
+"""Tests that TLS streams behave like plaintext streams and report handshake failures briefly."""
 
 import asyncio
 import contextlib
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.parametrize(
 
 
 class Accepted:
-    """Streams that a server with TLS has accepted, and the first lines that came over them."""
+    """The streams that a test server accepted, and their preambles."""
 
     def __init__(self) -> None:
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()
@@ -37,7 +37,7 @@ class Accepted:
 
 
 class Opening(asyncio.Protocol):
-    """Reads the first line of a stream."""
+    """A protocol that reads the preamble and then hands the connection to a `Stream`."""
 
     def __init__(self, accepted: Accepted) -> None:
         self._accepted = accepted
@@ -64,7 +64,7 @@ class Opening(asyncio.Protocol):
 
 @contextlib.asynccontextmanager
 async def serving(files: TlsFiles | None) -> AsyncIterator[tuple[str, Accepted]]:
-    """A server of streams, with TLS or without; where."""
+    """Run a stream server, with TLS if `files` is given; yield its address and accepted streams."""
     accepted = Accepted()
     context = Tls(files).server() if files is not None else None
     server = await asyncio.get_running_loop().create_server(
@@ -78,7 +78,7 @@ async def serving(files: TlsFiles | None) -> AsyncIterator[tuple[str, Accepted]]
 
 @pytest.fixture(autouse=True)
 def nobody_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who leaves is heard, and not dropped after a while."""
+    """Raise the close timeout so that a graceful close cannot finish by timing out."""
     monkeypatch.setattr(stream_module, "LEAVE_SECONDS_MAX", 1000.0)
 
 
@@ -88,11 +88,11 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def client(authority: Authority) -> Tls:
-    """Of somebody without a certificate."""
+    """Return a client TLS configuration without a client certificate."""
     return Tls(TlsFiles(ca=authority.ca))
 
 
-async def test_frames_arrive_and_the_last_word_is_heard(loop: str, authority: Authority) -> None:
+async def test_frames_and_final_status_are_delivered(loop: str, authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority), token="abc")
         other = await accepted.streams.get()
@@ -114,7 +114,7 @@ async def _write(stream: Stream, frames: list[bytes]) -> None:
         await stream.write(frame)
 
 
-async def test_both_may_leave_at_once(loop: str, authority: Authority) -> None:
+async def test_simultaneous_close_completes(loop: str, authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority))
         other = await accepted.streams.get()
@@ -125,8 +125,8 @@ async def test_both_may_leave_at_once(loop: str, authority: Authority) -> None:
         assert other.lost.done()
 
 
-async def test_a_refusal_is_heard_by_who_goes_on_sending(loop: str, authority: Authority) -> None:
-    """A frame that is too large is refused while most of it is still on its way."""
+async def test_rejection_reaches_sender_during_write(loop: str, authority: Authority) -> None:
+    """An oversized frame is rejected while most of it is still in flight."""
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority))
         other = await accepted.streams.get()
@@ -141,7 +141,7 @@ async def test_a_refusal_is_heard_by_who_goes_on_sending(loop: str, authority: A
         await stream.close()
 
 
-async def test_who_is_dialled_has_to_be_who_was_meant(loop: str, authority: Authority) -> None:
+async def test_server_certificate_must_match_server_name(loop: str, authority: Authority) -> None:
     tls = Tls(authority.node("n3"))
     async with serving(authority.node("n1", ["db1"])) as (address, _):
         for name in (node_host("n1"), "db1", ANY_NODE):
@@ -158,7 +158,9 @@ async def test_who_is_dialled_has_to_be_who_was_meant(loop: str, authority: Auth
             await dial(address, "Test/Echo", tls=tls, server_name=ANY_NODE)
 
 
-async def test_why_there_is_no_stream(loop: str, authority: Authority, tmp_path: Path) -> None:
+async def test_invalid_server_certificate_reports_reason(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     tls = client(authority)
     stranger = Authority(tmp_path / "other")
     for files, reason in (
@@ -170,7 +172,7 @@ async def test_why_there_is_no_stream(loop: str, authority: Authority, tmp_path:
                 await dial(address, "Test/Echo", tls=tls)
 
 
-async def test_one_side_speaks_tls_and_the_other_does_not(loop: str, authority: Authority) -> None:
+async def test_tls_plaintext_mismatch_is_reported(loop: str, authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, _):
         stream = await dial(address, "Test/Echo")
         with pytest.raises(StreamBroken):
@@ -188,7 +190,7 @@ async def test_one_side_speaks_tls_and_the_other_does_not(loop: str, authority: 
 
 @contextlib.asynccontextmanager
 async def somebody(words: bytes) -> AsyncIterator[str]:
-    """A server that answers everything with these words and hangs up; where."""
+    """Run a server that replies with `words` and disconnects; yield its address."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1000)
@@ -202,7 +204,7 @@ async def somebody(words: bytes) -> AsyncIterator[str]:
         server.close()
 
 
-async def test_a_refused_certificate_is_told(
+async def test_rejected_client_certificate_is_reported(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     stranger = Authority(tmp_path / "other").user("ann")
@@ -217,7 +219,7 @@ async def test_a_refused_certificate_is_told(
             await stream.close()
 
 
-async def test_the_server_knows_whose_certificate_it_is(loop: str, authority: Authority) -> None:
+async def test_server_reads_user_from_client_certificate(loop: str, authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=Tls(authority.user("ann")))
         other = await accepted.streams.get()
@@ -225,7 +227,7 @@ async def test_the_server_knows_whose_certificate_it_is(loop: str, authority: Au
         await stream.close()
 
 
-async def test_by_grpc(loop: str, authority: Authority, tmp_path: Path) -> None:
+async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_path: Path) -> None:
     seen: list[str] = []
 
     async def echo(_: object, context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:

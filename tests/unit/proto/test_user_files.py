@@ -1,4 +1,4 @@
-"""Files as editors and shells save them, and ``~`` where no shell has replaced it."""
+"""Tests for decoding user-edited files and for expanding ``~`` in paths."""
 
 import json
 from pathlib import Path
@@ -27,17 +27,17 @@ TEXT = "name = 'n1' # Größe 日本\n"
         TEXT.encode("utf-16-be"),
     ],
 )
-def test_what_is_certain_is_read(data: bytes) -> None:
+def test_unambiguous_encodings_are_decoded(data: bytes) -> None:
     assert decode_text(data) == TEXT
 
 
-def test_lines_may_end_as_they_did_on_old_macs() -> None:
+def test_classic_mac_line_endings_are_converted() -> None:
     assert decode_text(b"then\r put a 1\r") == "then\n put a 1\n"
     assert decode_text(b'then\r\n put a "1\r2"\r\n') == 'then\r\n put a "1\r2"\r\n'
 
 
 @pytest.mark.parametrize("data", [b"", b"\xef\xbb\xbf", b"\xff\xfe"])
-def test_an_empty_file_is_an_empty_text(data: bytes) -> None:
+def test_empty_file_decodes_to_empty_string(data: bytes) -> None:
     assert decode_text(data) == ""
 
 
@@ -48,12 +48,12 @@ def test_an_empty_file_is_an_empty_text(data: bytes) -> None:
         ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-16; save the file as UTF-8"),
     ],
 )
-def test_what_is_not_certain_is_named(data: bytes, complaint: str) -> None:
+def test_undecodable_file_error_names_line(data: bytes, complaint: str) -> None:
     with pytest.raises(ValueError, match=f"^{complaint}$"):
         decode_text(data)
 
 
-def test_the_manifest_of_up_may_have_been_edited(tmp_path: Path) -> None:
+def test_cluster_manifest_with_bom_is_loaded(tmp_path: Path) -> None:
     content = {
         "format": 1,
         "nodes": [{"name": "n1", "address": "127.0.0.1:7400"}],
@@ -68,19 +68,19 @@ def test_the_manifest_of_up_may_have_been_edited(tmp_path: Path) -> None:
         assert manifest.endpoints == "127.0.0.1:7400"
 
 
-# --- The home directory ---
+# --- Home directory expansion ---
 
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The home directory of the user, who is somewhere else."""
+    """Return a temporary home directory that differs from the working directory."""
     (tmp_path / "work").mkdir()
     monkeypatch.chdir(tmp_path / "work")
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     return tmp_path / "home"
 
 
-def test_a_path_may_begin_with_the_home_directory(home: Path) -> None:
+def test_leading_tilde_expands_to_home(home: Path) -> None:
     warnings: list[str] = []
     assert expand_home("~/kv", warnings.append) == home / "kv"
     assert expand_home("~", warnings.append) == home
@@ -89,7 +89,7 @@ def test_a_path_may_begin_with_the_home_directory(home: Path) -> None:
     assert not warnings
 
 
-def test_a_folder_of_that_name_goes_on_being_used(home: Path) -> None:
+def test_existing_literal_tilde_directory_is_used_with_warning(home: Path) -> None:
     Path("~/kv").mkdir(parents=True)
     warnings: list[str] = []
     assert expand_home("~/kv", warnings.append) == Path("~/kv")
@@ -99,9 +99,7 @@ def test_a_folder_of_that_name_goes_on_being_used(home: Path) -> None:
     assert expand_home("~/other", warnings.append) == home / "other"
 
 
-def test_every_program_knows_the_home_directory(
-    home: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_server_and_cli_expand_tilde(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     home.mkdir()
     (home / "node.toml").write_text("data = '~/kv'\n")
     assert load(["--config=~/node.toml"], {}).data == home / "kv"
