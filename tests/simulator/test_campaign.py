@@ -1,4 +1,4 @@
-"""The campaign: what it counts, what it writes down, and that nothing of it stays behind."""
+"""Tests of the campaign's totals, reports and worker cleanup."""
 
 import json
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.simulator.workers import Hunt, Outcome, run_one, workers
 
 
 def outcome(seed: int, failure: str = "") -> Outcome:
-    """A run of one virtual hour."""
+    """Return the outcome of a run of one virtual hour."""
     return Outcome(
         seed=seed,
         failure=failure,
@@ -28,9 +28,9 @@ def outcome(seed: int, failure: str = "") -> Outcome:
     )
 
 
-def test_a_small_campaign(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_small_campaign_writes_reports(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = tmp_path / "campaign"
-    seeds = ["--first", "2", "--seeds", "4"]  # the last of them performs a scenario
+    seeds = ["--first", "2", "--seeds", "4"]  # the last seed runs a scenario
     limits = ["--histories", "3", "--jobs", "2", "--no-mutants"]
     arguments = [*seeds, *limits, "--report", str(report)]
     assert main(arguments) == 0
@@ -48,7 +48,7 @@ def test_a_worker_gives_the_same_run_as_any_other_process() -> None:
     assert not first.failure
 
 
-def test_workers_are_gone_when_the_block_has_failed() -> None:
+def test_workers_exit_after_exception() -> None:
     def interrupted() -> None:
         with workers(1) as pool:
             futures = [pool.submit(run_one, seed) for seed in range(1, 100)]
@@ -59,14 +59,14 @@ def test_workers_are_gone_when_the_block_has_failed() -> None:
         interrupted()
 
 
-def test_hours_take_the_place_of_a_number_of_seeds() -> None:
+def test_hours_option_replaces_seed_count() -> None:
     seeds, count = seeds_of(parse_arguments(["--hours", "1", "--first", "7"]))
     assert (next(seeds), next(seeds), count) == (7, 8, None)
     over, _ = seeds_of(parse_arguments(["--hours", "0"]))
     assert list(over) == []
 
 
-def test_a_report_names_what_failed_and_what_went_unnoticed() -> None:
+def test_report_lists_failures_and_undetected_mutants() -> None:
     totals = Totals()
     totals.add(outcome(1))
     totals.add(outcome(5, "Violation: a count is wrong"))

@@ -1,4 +1,4 @@
-"""Consensus cores alone: hundreds of random histories, and mistakes that they must notice."""
+"""Tests of the consensus cores in isolation, with random histories and mutants."""
 
 import pytest
 
@@ -10,24 +10,24 @@ from tests.simulator.cores.run import failures, run_cores
 BATCHES = [range(first, first + 50) for first in range(1, 151, 50)]
 
 FOUND = [("raft", 900848), ("raft", 7250195)]
-"""Histories that have failed: each has a cause of its own."""
+"""Seeds that once failed, each for a different reason."""
 
 pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.mark.parametrize("seeds", BATCHES, ids=lambda seeds: f"{seeds[0]}-{seeds[-1]}")
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_no_promise_is_broken(protocol: str, seeds: range) -> None:
+def test_random_histories_violate_no_invariant(protocol: str, seeds: range) -> None:
     assert not failures(protocol, seeds), f"python -m tests.simulator.cores --protocol {protocol}"
 
 
 @pytest.mark.parametrize(("protocol", "seed"), FOUND)
-def test_what_was_found_once_stays_mended(protocol: str, seed: int) -> None:
+def test_regression_seed_passes(protocol: str, seed: int) -> None:
     assert not run_cores(seed, protocol).failure
 
 
 @pytest.mark.parametrize("broken", MUTANTS, ids=lambda broken: broken.name)
-def test_the_histories_notice(broken: CoreMutant) -> None:
+def test_core_mutant_is_detected(broken: CoreMutant) -> None:
     caught = next((seed for seed in broken.seeds() if broken.run(seed).failure), None)
     assert caught is not None, f"{broken.name} went unnoticed through {SEEDS_MAX} seeds"
     print(f"{broken.name}: seed {caught}")
@@ -43,7 +43,7 @@ def test_a_seed_gives_the_same_history_twice() -> None:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_histories_are_not_idle(protocol: str) -> None:
-    """They elect, commit, read and change members; otherwise they would prove nothing."""
+    """Histories must contain elections, commits, reads and membership changes to be useful."""
     reports = [run_cores(seed, protocol) for seed in range(1, 21)]
     assert sum(report.leaders for report in reports) > 60
     assert sum(report.committed for report in reports) > 300
@@ -51,7 +51,7 @@ def test_histories_are_not_idle(protocol: str) -> None:
     assert sum(report.changes for report in reports) > 30
 
 
-def test_the_command_line_tells_the_course_of_a_history(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_prints_history_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--protocol", "raft", "--seed", "1"]) == 0
     assert "leader of" in capsys.readouterr().out
     assert main(["--mutant", "forget_the_vote", "--seeds", "20"]) == 1

@@ -1,4 +1,4 @@
-"""Whole clusters under faults: fixed seeds, and the promises of runs."""
+"""Tests of whole clusters under faults with fixed seeds, and of their determinism."""
 
 import os
 import subprocess
@@ -26,13 +26,13 @@ SEEDS = [
 
 @pytest.fixture(scope="module")
 def outcomes(request: pytest.FixtureRequest) -> Iterator[dict[tuple[int, str], Future[Outcome]]]:
-    """The runs of all seeds that this session has selected, under way on all cores at once."""
+    """Start the runs of all selected seeds on all CPU cores."""
     with workers(usable_cores()) as pool:
         yield {place: pool.submit(run_one, *place) for place in selected(request, "place")}
 
 
 @pytest.mark.parametrize("place", SEEDS, ids=lambda place: f"{place[0]}-{place[1]}")
-def test_no_promise_is_broken(
+def test_fixed_seed_violates_no_invariant(
     place: tuple[int, str], outcomes: dict[tuple[int, str], Future[Outcome]]
 ) -> None:
     outcome = outcomes[place].result()
@@ -48,7 +48,7 @@ def test_a_seed_gives_the_same_run_twice() -> None:
 
 
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
-    """Not even the order of sets and of hashes may leak into a run."""
+    """A run must not depend on set order or hash randomization."""
 
     def run(hash_seed: str) -> str:
         done = subprocess.run(
@@ -65,7 +65,7 @@ def test_a_seed_gives_the_same_run_in_every_process() -> None:
     assert run("1") == run("2")
 
 
-def test_the_timeline_tells_who_led_and_what_broke(capsys: pytest.CaptureFixture[str]) -> None:
+def test_timeline_shows_starts_leaders_and_convergence(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "7", "--trace"]) == 0
     timeline = capsys.readouterr().out
     assert "start, boot 1" in timeline

@@ -1,7 +1,7 @@
-"""A row changes by itself in one replica of a busy cluster: it is found, the replica rebuilt.
+"""Test that a silently corrupted row in a busy cluster is detected and its replica is rebuilt.
 
-The network loses, doubles, delays and parts as the seed has it; machines pause. They do not crash:
-that could lose the changed row again.
+The seed determines message loss, duplication, delays, partitions and pauses. Nodes do not crash,
+because a crash could discard the corrupt row.
 """
 
 from dataclasses import replace
@@ -19,12 +19,12 @@ SEEDS = range(6)
 
 
 def busy(seed: int) -> Options:
-    """The options of a seed, with comparisons often and without faults that heal or spread rot."""
+    """Return options with frequent hash checks and no faults that fix or spread corruption."""
     options = draw_options(seed)
     config = replace(
         options.config,
         state_hash_interval_ms=300,
-        # A snapshot of the changed state would bring the row to others.
+        # A snapshot would copy the corrupt row to other replicas.
         checkpoint_entries=1 << 30,
         checkpoint_bytes=1 << 30,
         checkpoint_age_ms=1 << 30,
@@ -52,7 +52,7 @@ def busy(seed: int) -> Options:
 
 
 def unfound(cluster: Cluster) -> list[str]:
-    """The members that still have the row; who was removed has taken it along."""
+    """Return the names of the current members that still have the corrupt row."""
     numbers = {number for number, _ in cluster.rotten}
     return [one.name for one in cluster.nodes if one.number in numbers and not one.was_removed]
 

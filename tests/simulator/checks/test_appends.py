@@ -1,4 +1,4 @@
-"""The judge of list-append histories is judged: each anomaly in a history made by hand."""
+"""Tests of the list-append checker, with a handwritten history for each anomaly."""
 
 import random
 
@@ -11,7 +11,7 @@ from tests.simulator.checks.checkers import Violation
 def one(
     name: str, *steps: Read | Append, begin: int = 0, end: int = 100, outcome: Outcome = "committed"
 ) -> Transaction:
-    """A transaction that runs at the same time as all others unless told otherwise."""
+    """Return a transaction that, by default, is concurrent with all others."""
     return Transaction(name=name, begin=begin, end=end, steps=steps, outcome=outcome)
 
 
@@ -32,7 +32,7 @@ def add_y(value: int) -> Append:
 
 
 def anomaly(*history: Transaction) -> str:
-    """What is wrong, in one line; empty if nothing is."""
+    """Return the first line of the violation, or an empty string if there is none."""
     try:
         check_appends(history)
     except Violation as violation:
@@ -40,7 +40,7 @@ def anomaly(*history: Transaction) -> str:
     return ""
 
 
-def test_what_happened_in_some_order_is_no_anomaly() -> None:
+def test_serializable_history_has_no_anomaly() -> None:
     assert not anomaly()
     assert not anomaly(
         one("A", x(), add_x(1), x(1), add_x(2), y(), end=10),
@@ -110,8 +110,8 @@ def test_an_anomaly_is_found_and_named(name: str) -> None:
     assert anomaly(*ANOMALIES[name]) == name
 
 
-def test_writes_in_a_circle_are_worse_than_what_was_read() -> None:
-    """Without what they have read: two lists were changed by the same two in different orders."""
+def test_write_cycle_is_reported_before_read_anomalies() -> None:
+    """Two transactions append to the same two lists in different orders."""
     history = (
         one("A", x(), add_x(1), y(4), add_y(2)),
         one("B", x(1), add_x(3), y(), add_y(4)),
@@ -119,7 +119,7 @@ def test_writes_in_a_circle_are_worse_than_what_was_read() -> None:
     assert anomaly(*history).startswith("dirty write (G0)")
 
 
-def test_an_unknown_outcome_is_settled_by_whoever_has_seen_it() -> None:
+def test_unknown_outcome_is_resolved_by_later_reads() -> None:
     unknown = one("A", x(), add_x(1), end=10, outcome="unknown")
     assert not anomaly(unknown, one("B", x(), begin=20, end=30)), "it may not have happened"
     assert not anomaly(
@@ -129,7 +129,7 @@ def test_an_unknown_outcome_is_settled_by_whoever_has_seen_it() -> None:
     assert anomaly(unknown, seen, late).startswith("stale read")
 
 
-def test_the_shortest_circle_is_told_with_all_that_was_done_in_it() -> None:
+def test_violation_reports_shortest_cycle_with_its_operations() -> None:
     others = [one(f"T{n}", x(*range(n)), add_x(n), begin=10 * n, end=10 * n + 9) for n in range(50)]
     late = one("late", x(*range(20)), begin=600, end=601)
     with pytest.raises(Violation) as raised:
@@ -141,7 +141,7 @@ def test_the_shortest_circle_is_told_with_all_that_was_done_in_it() -> None:
 
 
 def test_serial_histories_pass_and_a_swapped_read_does_not() -> None:
-    """Random transactions that really ran one after the other, seen by sloppy clocks."""
+    """The random transactions run serially, but their recorded times are imprecise."""
     generator = random.Random(1)
     lists: dict[str, list[int]] = {key: [] for key in "abcde"}
     history = []

@@ -1,7 +1,7 @@
-"""The watch over replicas can object: every promise of Raft is broken once, by hand.
+"""Tests of the replica checkers: each Raft invariant is violated once by hand.
 
-A cluster of three replicas, told record by record. ``Cluster`` says what honest nodes would say;
-each test lets one of them lie.
+``Cluster`` reports the records of three correct replicas to the checkers. Each test makes one
+replica misbehave.
 """
 
 from dataclasses import dataclass, replace
@@ -50,7 +50,7 @@ def change(index: int, term: int = 1) -> Entry:
 
 
 def recovered(identity: int, *replicas: RecoveredReplica) -> Recovered:
-    """What a node finds when it starts."""
+    """Return the state that a node recovers at startup."""
     return Recovered(
         fresh=not replicas,
         torn_bytes=0,
@@ -73,24 +73,24 @@ class Cluster:
             self.write(replica, ReplicaCreated(GROUP, replica, 1, THREE))
 
     def append(self, replica: int, *records: Record) -> None:
-        """Handed to the log, not synced."""
+        """Append records without syncing them."""
         self.checkers.appended(NODES[replica - 1], records)
 
     def sync(self, replica: int) -> None:
-        """Everything is durable."""
+        """Make all appended records durable."""
         self.checkers.synced(NODES[replica - 1], 99)
 
     def write(self, replica: int, *records: Record) -> None:
-        """Handed to the log and durable."""
+        """Append and sync records."""
         self.append(replica, *records)
         self.sync(replica)
 
     def log(self, replica: int, *entries: Entry) -> None:
-        """Entries, durable."""
+        """Append and sync entries."""
         self.write(replica, EntriesAppended(GROUP, replica, entries))
 
     def send(self, replica: int, message: Message, target: int = 1) -> None:
-        """A message leaves."""
+        """Report an outgoing message."""
         self.checkers.promised(NODES[replica - 1], Envelope(GROUP, replica, target, message))
 
     def look(
@@ -106,7 +106,7 @@ class Cluster:
         revision: int = 1,
         compacted_revision: int = 0,
     ) -> None:
-        """A node has taken a turn and says where it stands."""
+        """Report the status of a replica after a turn."""
         status = Status(
             replica=replica,
             role=Role.LEADER if leads else Role.FOLLOWER,
@@ -126,7 +126,7 @@ class Cluster:
         self.checkers.looked(NODES[replica - 1], GROUP, status, machine)
 
     def restart(self, replica: int, *entries: Entry, hard_state: HardState = HardState()) -> None:
-        """A node finds this log again."""
+        """Restart a node so that it recovers `entries`."""
         self.checkers.started(
             f"n{replica}",
             recovered(
@@ -147,7 +147,7 @@ class Cluster:
 
 
 def agreed(commit: int = 2) -> Cluster:
-    """Replicas 1 and 2 hold entries durably, and 1 has committed them as leader of term 1."""
+    """Return a cluster in which leader 1 has committed entries held by replicas 1 and 2."""
     cluster = Cluster()
     entries = [entry(index) for index in range(1, commit + 1)]
     for replica in (1, 2):
@@ -156,7 +156,7 @@ def agreed(commit: int = 2) -> Cluster:
     return cluster
 
 
-def test_an_honest_cluster_is_left_in_peace() -> None:
+def test_correct_cluster_passes() -> None:
     cluster = agreed()
     cluster.send(2, AppendResponse(1, True, matched_index=2))
     cluster.look(2, commit=2, applied=2)
@@ -167,7 +167,7 @@ def test_an_honest_cluster_is_left_in_peace() -> None:
 # --- Terms, votes, leaders ---
 
 
-def test_two_leaders_in_one_term() -> None:
+def test_two_leaders_in_one_term_are_detected() -> None:
     cluster = Cluster()
     cluster.look(1, leads=True)
     with pytest.raises(Violation, match="election safety"):
@@ -182,14 +182,14 @@ def test_two_leaders_in_one_term() -> None:
         (HardState(2, 1, 1), "the commit index fell"),
     ],
 )
-def test_a_hard_state_that_goes_back(new: HardState, complaint: str) -> None:
+def test_hard_state_regression_is_detected(new: HardState, complaint: str) -> None:
     cluster = Cluster()
     cluster.write(1, HardStateChanged(GROUP, 1, HardState(2, 1, 2)))
     with pytest.raises(Violation, match=complaint):
         cluster.append(1, HardStateChanged(GROUP, 1, new))
 
 
-def test_a_vote_that_leaves_before_it_is_durable() -> None:
+def test_vote_sent_before_sync_is_detected() -> None:
     cluster = Cluster()
     cluster.append(2, HardStateChanged(GROUP, 2, HardState(1, 1, 0)))
     with pytest.raises(Violation, match="gave a vote in term 1 before"):
@@ -198,13 +198,13 @@ def test_a_vote_that_leaves_before_it_is_durable() -> None:
     cluster.send(2, VoteResponse(1, True))
 
 
-def test_a_vote_for_oneself_that_is_not_durable() -> None:
+def test_vote_request_sent_before_sync_is_detected() -> None:
     cluster = Cluster()
     with pytest.raises(Violation, match="asked for votes in term 1 before"):
         cluster.send(1, VoteRequest(1, 0, 0), target=2)
 
 
-def test_a_vote_forgotten_in_a_restart() -> None:
+def test_vote_lost_in_restart_is_detected() -> None:
     cluster = Cluster()
     cluster.write(1, HardStateChanged(GROUP, 1, HardState(3, 2, 0)))
     with pytest.raises(Violation, match="recovered"):
@@ -214,14 +214,14 @@ def test_a_vote_forgotten_in_a_restart() -> None:
 # --- Logs ---
 
 
-def test_an_acknowledgement_before_the_sync() -> None:
+def test_acknowledgement_before_sync_is_detected() -> None:
     cluster = Cluster()
     cluster.append(2, EntriesAppended(GROUP, 2, (entry(1),)))
     with pytest.raises(Violation, match="acknowledged entry 1 before it was durable"):
         cluster.send(2, AppendResponse(1, True, matched_index=1))
 
 
-def test_an_acknowledgement_of_what_was_replaced_meanwhile() -> None:
+def test_acknowledgement_of_replaced_entry_is_detected() -> None:
     cluster = Cluster()
     cluster.log(2, entry(1, term=1))
     cluster.append(2, EntriesAppended(GROUP, 2, (entry(1, term=2),)))
@@ -229,8 +229,8 @@ def test_an_acknowledgement_of_what_was_replaced_meanwhile() -> None:
         cluster.send(2, AppendResponse(2, True, matched_index=1))
 
 
-def test_a_promise_may_leave_with_the_turn_that_retires_its_replica() -> None:
-    """It speaks of the log that is still there, and of no more than that log holds."""
+def test_retiring_replica_may_acknowledge_durable_entries() -> None:
+    """The log still exists in that turn, and only its entries may be acknowledged."""
     cluster = Cluster()
     cluster.log(2, entry(1))
     cluster.append(2, ReplicaRetired(GROUP, 2))
@@ -239,20 +239,20 @@ def test_a_promise_may_leave_with_the_turn_that_retires_its_replica() -> None:
         cluster.send(2, AppendResponse(1, True, matched_index=2))
 
 
-def test_one_entry_with_two_contents() -> None:
+def test_entry_with_two_payloads_is_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1, payload=b"this"))
     with pytest.raises(Violation, match="log matching"):
         cluster.log(2, entry(1, payload=b"that"))
 
 
-def test_a_gap_in_a_log() -> None:
+def test_log_gap_is_detected() -> None:
     cluster = Cluster()
     with pytest.raises(Violation, match="leaves a gap"):
         cluster.log(1, entry(2))
 
 
-def test_a_synced_entry_lost_in_a_restart() -> None:
+def test_synced_entry_lost_in_restart_is_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1), entry(2))
     with pytest.raises(Violation, match="recovered"):
@@ -270,14 +270,14 @@ def test_an_entry_that_was_not_synced_may_be_lost_or_kept() -> None:
 # --- Commits ---
 
 
-def test_a_commit_that_no_quorum_holds() -> None:
+def test_commit_without_quorum_is_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1))
     with pytest.raises(Violation, match=r"only the replicas \[1\] hold durably"):
         cluster.look(1, commit=1, leads=True)
 
 
-def test_a_commit_that_a_quorum_holds_but_not_durably() -> None:
+def test_commit_without_durable_quorum_is_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1))
     cluster.append(2, EntriesAppended(GROUP, 2, (entry(1),)))
@@ -295,7 +295,7 @@ def test_a_joint_configuration_needs_both_halves() -> None:
         cluster.look(1, commit=1, leads=True, configuration=joint)
 
 
-def test_a_learner_is_no_part_of_a_quorum() -> None:
+def test_learner_does_not_count_toward_quorum() -> None:
     configuration = replace(THREE, voters=(1, 2), learners=(3,))
     cluster = Cluster()
     for replica in (1, 3):
@@ -304,7 +304,7 @@ def test_a_learner_is_no_part_of_a_quorum() -> None:
         cluster.look(1, commit=1, leads=True, configuration=configuration)
 
 
-def test_what_a_lost_disk_held_counts_no_more() -> None:
+def test_lost_disk_does_not_count_toward_quorum() -> None:
     cluster = Cluster()
     for replica in (1, 2):
         cluster.log(replica, entry(1))
@@ -313,41 +313,41 @@ def test_what_a_lost_disk_held_counts_no_more() -> None:
         cluster.look(1, commit=1, leads=True)
 
 
-def test_two_entries_committed_at_one_index() -> None:
+def test_two_entries_committed_at_one_index_are_detected() -> None:
     cluster = agreed(1)
     cluster.log(3, entry(1, term=2))
     with pytest.raises(Violation, match="state machine safety"):
         cluster.look(3, term=2, commit=1)
 
 
-def test_a_leader_without_a_committed_entry() -> None:
+def test_leader_missing_committed_entry_is_detected() -> None:
     cluster = agreed()
     cluster.log(3, entry(1))
     with pytest.raises(Violation, match=r"leader completeness.*without the committed entry 2"):
         cluster.look(3, term=2, leads=True)
 
 
-def test_a_leader_that_believes_too_much() -> None:
+def test_unacknowledged_match_index_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="matched index of replica 3 is 2, which that replica"):
         cluster.look(1, commit=2, leads=True, matched={1: 2, 2: 2, 3: 2})
 
 
-def test_a_matched_index_that_falls_within_a_term() -> None:
+def test_match_index_decrease_within_term_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="matched index of replica 2 fell from 2 to 1"):
         cluster.look(1, commit=2, leads=True, matched={1: 2, 2: 1})
 
 
-def test_a_second_change_of_the_configuration_before_the_first_is_committed() -> None:
+def test_overlapping_configuration_changes_are_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1), change(2), change(3))
     with pytest.raises(Violation, match=r"in entry 3 while \[2\] were not committed"):
         cluster.look(1, leads=True)
 
 
-def test_an_id_that_is_given_again() -> None:
-    """The replica that had it may have left long ago, and its messages be on their way."""
+def test_reused_replica_id_is_detected() -> None:
+    """Messages of the removed replica with that ID may still be in flight."""
     cluster = Cluster()
     without = replace(THREE, voters=(1, 2), members=THREE.members[:2])
     again = replace(THREE, members=(*without.members, Member(3, 44)))
@@ -362,7 +362,7 @@ def test_an_id_that_is_given_again() -> None:
             cluster.look(1, commit=place, leads=True, configuration=without)
 
 
-def test_a_change_after_the_last_one_was_committed() -> None:
+def test_configuration_change_after_previous_commit_passes() -> None:
     cluster = Cluster()
     for replica in (1, 2):
         cluster.log(replica, change(1))
@@ -372,12 +372,12 @@ def test_a_change_after_the_last_one_was_committed() -> None:
     assert len(cluster.checkers.log(GROUP)) == 1
 
 
-# --- What is applied ---
+# --- Applied state ---
 
 
 @dataclass(frozen=True)
 class Figures:
-    """Where a replica stands."""
+    """The progress counters of a replica."""
 
     term: int = 2
     commit: int = 2
@@ -386,7 +386,7 @@ class Figures:
     compacted_revision: int = 2
 
     def show(self, cluster: Cluster) -> None:
-        """Replica 2 says so."""
+        """Report these counters for replica 2."""
         cluster.look(
             2,
             term=self.term,
@@ -407,27 +407,27 @@ class Figures:
         (Figures(compacted_revision=1), "compacted_revision"),
     ],
 )
-def test_a_figure_that_falls(figures: Figures, name: str) -> None:
+def test_decreasing_counter_is_detected(figures: Figures, name: str) -> None:
     cluster = agreed()
     Figures().show(cluster)
     with pytest.raises(Violation, match=f"{name} fell from 2 to 1"):
         figures.show(cluster)
 
 
-def test_something_applied_that_is_not_committed() -> None:
+def test_applying_uncommitted_entry_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="applied more than is committed"):
         cluster.look(2, commit=1, applied=2)
 
 
-def test_replicas_that_differ_at_the_same_index() -> None:
+def test_different_status_at_same_index_is_detected() -> None:
     cluster = agreed()
     cluster.look(1, commit=2, applied=2, leads=True, revision=3)
     with pytest.raises(Violation, match="node n1 and node n2 differ after the same entries"):
         cluster.look(2, commit=2, applied=2, revision=4)
 
 
-def test_rows_that_differ_at_the_same_index() -> None:
+def test_different_rows_at_same_index_are_detected() -> None:
     cluster = agreed()
     cluster.checkers.check_rows(NODES[0], GROUP, 2, b"these")
     cluster.checkers.check_rows(NODES[1], GROUP, 1, b"those")
@@ -435,23 +435,23 @@ def test_rows_that_differ_at_the_same_index() -> None:
         cluster.checkers.check_rows(NODES[1], GROUP, 2, b"those")
 
 
-# --- Cuts, snapshots, replicas that come and go ---
+# --- Log compaction, snapshots, replica replacement ---
 
 
-def test_a_cut_of_what_is_not_committed() -> None:
+def test_replacing_compacted_entry_is_detected() -> None:
     cluster = agreed()
     cluster.write(2, LogCut(GROUP, 2, 2, 1, 2, THREE))
     with pytest.raises(Violation, match="replaces an entry that was cut"):
         cluster.log(2, entry(2, term=2))
 
 
-def test_a_snapshot_of_what_was_never_committed() -> None:
+def test_snapshot_of_uncommitted_entries_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="3 was kept before it was committed"):
         cluster.write(3, SnapshotInstalled(GROUP, 3, 2, SnapshotMeta(3, 1, 3, THREE)))
 
 
-def test_a_replica_that_follows_a_retired_one_starts_from_nothing() -> None:
+def test_successor_of_retired_replica_starts_empty() -> None:
     cluster = agreed()
     cluster.look(2, commit=2, applied=2)
     cluster.write(2, ReplicaRetired(GROUP, 2))

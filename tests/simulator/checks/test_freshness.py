@@ -1,4 +1,4 @@
-"""Old answers are told apart from answers that may be old: histories of a few calls."""
+"""Tests of the freshness checker, which separates permitted stale reads from violations."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def read(begin: int, end: int, revision: int, staleness: int | None = None) -> C
     return Call(2, begin, end, Get(KEY), Found(revision, ()), staleness=staleness)
 
 
-def test_a_read_may_be_as_new_as_it_likes() -> None:
+def test_read_of_newer_revision_passes() -> None:
     check_freshness([wrote(0, 10, 2), read(20, 30, 2), read(20, 30, 9)], clock_drift=0.0)
 
 
@@ -27,22 +27,22 @@ def test_a_read_that_began_before_the_write_ended_may_miss_it() -> None:
     check_freshness([wrote(0, 10, 2), read(10, 30, 1)], clock_drift=0.0)
 
 
-def test_a_read_that_misses_what_was_acknowledged_before_it_began_is_named() -> None:
+def test_read_missing_acknowledged_write_is_detected() -> None:
     with pytest.raises(Violation, match=r"(?s)client=2.*had been told by Call\(client=1"):
         check_freshness([wrote(0, 10, 2), read(11, 30, 1)], clock_drift=0.0)
 
 
-def test_a_revision_that_falls_between_two_reads_of_a_client_is_found() -> None:
+def test_revision_decrease_between_reads_is_detected() -> None:
     with pytest.raises(Violation, match="shows revision 4; 5 had been told"):
         check_freshness([read(0, 10, 5), read(11, 20, 4)], clock_drift=0.0)
 
 
-def test_an_acknowledgement_with_a_smaller_revision_than_before_is_found() -> None:
+def test_revision_decrease_between_writes_is_detected() -> None:
     with pytest.raises(Violation, match="shows revision 4; 5 had been told"):
         check_freshness([wrote(0, 10, 5), wrote(11, 20, 4)], clock_drift=0.0)
 
 
-def test_a_bound_is_counted_from_the_beginning_of_the_read() -> None:
+def test_staleness_bound_is_measured_from_read_start() -> None:
     bound = 100 * MILLISECOND
     written = wrote(0, SECOND, 2)
     in_time = SECOND + bound + CLOCK_GRAIN
@@ -59,10 +59,10 @@ def test_a_slow_clock_stretches_the_bound() -> None:
         check_freshness(history, clock_drift=0.0)
 
 
-def test_what_a_stale_read_was_told_obliges_nobody() -> None:
+def test_stale_read_does_not_constrain_later_reads() -> None:
     check_freshness([read(0, 10, 5, 0), read(20, 30, 4)], clock_drift=0.0)
 
 
-def test_a_stale_read_without_bound_and_a_lost_write_are_left_alone() -> None:
+def test_unbounded_stale_read_and_unknown_write_are_ignored() -> None:
     lost = Call(1, 20, NEVER, Put(KEY, b""), None)
     check_freshness([wrote(0, 10, 2), read(20, 30, 1, 0), lost], clock_drift=0.0)

@@ -1,4 +1,4 @@
-"""Each rule is broken by hand, and somebody notices."""
+"""Tests of the isolation checks: each rule is violated by hand."""
 
 import pytest
 
@@ -15,20 +15,20 @@ from tests.simulator.checks.isolation import (
 TRANSFERS = [Transfer("a", "b", 5), Transfer("b", "c", 2), Transfer("a", "c", 1)]
 
 
-def test_accounts_have_what_the_transfers_have_left_them() -> None:
+def test_balance_not_matching_transfers_is_detected() -> None:
     check_balances(TRANSFERS, {"a": -6, "b": 3, "c": 3})
     check_balances([], {})
     with pytest.raises(Violation, match="lost update: account a has -5 and not -6"):
         check_balances(TRANSFERS, {"a": -5, "b": 3, "c": 2})
 
 
-def test_half_a_transfer_shows_in_the_sum() -> None:
+def test_partial_transfer_is_detected_in_total() -> None:
     check_total({"a": -6, "b": 3, "c": 3})
     with pytest.raises(Violation, match=r"half a transfer: .* have 2 together"):
         check_total({"a": -6, "b": 5, "c": 3})
 
 
-def test_two_who_take_the_last_place_are_a_phantom() -> None:
+def test_overbooked_room_is_reported_as_phantom() -> None:
     check_room(["ann", "bob"], places=2)
     with pytest.raises(Violation, match="phantom"):
         check_room(["ann", "bob", "eve"], places=2)
@@ -38,13 +38,13 @@ def seen(number: int, begin: int, end: int) -> Sighting:
     return Sighting(number, begin, end, "a read")
 
 
-def test_a_number_that_goes_back_is_half_a_transaction() -> None:
+def test_decreasing_number_is_reported_as_partial_transaction() -> None:
     check_visibility([])
     check_visibility([seen(2, 30, 40), seen(1, 0, 10), seen(2, 11, 12)])
     with pytest.raises(Violation, match=r"number=1, begin=13.* after .*number=2, begin=11"):
         check_visibility([seen(1, 13, 14), seen(2, 11, 12), seen(1, 0, 1)])
 
 
-def test_what_is_read_at_the_same_time_may_differ() -> None:
+def test_concurrent_reads_may_differ() -> None:
     check_visibility([seen(2, 0, 10), seen(1, 10, 20)])
     check_visibility([seen(2, 5, 10), seen(1, 0, 20)])

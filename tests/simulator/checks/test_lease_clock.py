@@ -1,4 +1,4 @@
-"""The judge of leases must be able to say no: to a log that ends them wrongly, or too early."""
+"""Tests of the lease checker, which must detect leases that expire wrongly or too early."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -41,7 +41,7 @@ from tests.simulator.world.world import Times
 
 
 def outcomes(*operations: Operation) -> tuple[Model, list[Outcome]]:
-    """What a model answers to one after the other."""
+    """Apply `operations` to a new model and return the model and the outcomes."""
     model, told = Model.numbered(), []
     for operation in operations:
         model, outcome = model.apply(operation)
@@ -49,7 +49,7 @@ def outcomes(*operations: Operation) -> tuple[Model, list[Outcome]]:
     return model, told
 
 
-def test_the_model_knows_the_keys_of_a_lease() -> None:
+def test_model_tracks_keys_of_lease() -> None:
     guarded = Transaction(((b"b", None),), (Put(b"b", b"2", lease=5),), ())
     model, told = outcomes(
         Grant(5, 100),
@@ -68,7 +68,7 @@ def test_the_model_knows_the_keys_of_a_lease() -> None:
     assert (ended.revision, ended.items, ended.leases, outcome) == (5, (), (), Expired())
 
 
-def test_the_model_ends_a_large_lease_in_steps() -> None:
+def test_model_revokes_large_lease_in_steps() -> None:
     puts = [Put(b"%d" % n, b"", lease=5) for n in range(3)]
     model, told = outcomes(Grant(5, 100), *puts, Revoke(5, 2), KeepAlive((5,)), Expire((5,), 2))
     assert told[4:] == [Revoked(5, 2, is_ending=True), Renewed((0,)), Expired()]
@@ -82,7 +82,7 @@ def test_a_sequential_put_is_named_after_its_revision() -> None:
     assert model.items == (Item(key, b"1", 2, 2, 1),)
 
 
-def test_what_is_told_of_leases_names_a_revision_if_keys_went() -> None:
+def test_lease_outcome_has_revision_only_if_keys_were_deleted() -> None:
     assert revision_of(Revoked(7, 1, is_ending=False)) == 7
     assert revision_of(Renewed((1,))) is None
     assert without_revisions(Revoked(7, 1, is_ending=False)) == Revoked(0, 1, is_ending=False)
@@ -92,7 +92,7 @@ def test_what_is_told_of_leases_names_a_revision_if_keys_went() -> None:
 
 
 def log(*steps: tuple[int, Operation | Sequence[int]]) -> list[Entry]:
-    """Entries of one command each, with their stamps; numbers are leases that a leader expires."""
+    """Return one entry per (stamp, step) pair. A list of IDs is a lease expiry command."""
     entries = []
     for index, (stamp, step) in enumerate(steps, 1):
         if isinstance(step, Sequence):
@@ -108,7 +108,7 @@ def judged(entries: list[Entry]) -> Replay:
     return replay(1, Config(), entries, {})
 
 
-def test_only_what_was_due_has_ended() -> None:
+def test_expiry_command_ends_only_overdue_leases() -> None:
     put = Put(b"a", b"1", ttl_ms=100)
     private = 3 << 10
     replayed = judged(
@@ -126,8 +126,8 @@ def test_only_what_was_due_has_ended() -> None:
     assert replayed.model.leases == ()
 
 
-def test_a_private_lease_that_ended_in_its_own_entry_gives_its_name_to_no_other() -> None:
-    """The next put of that entry has put the key under lease 5."""
+def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> None:
+    """The second put in the entry attaches the key to lease 5."""
     grant, expire = log((0, Grant(5, 1000)), (1000, [5]))
     batch = wire.CommandBatch(
         submissions=map(submission_of, (Put(b"a", b"1", ttl_ms=5000), Put(b"a", b"2", lease=5)))
@@ -147,7 +147,7 @@ def test_a_private_lease_keeps_its_name_when_its_key_is_incremented_in_the_same_
     assert replayed.model.items == ()
 
 
-def test_a_product_that_does_not_look_again_is_out_of_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expiry_of_renewed_lease_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = log((0, Grant(5, 100)), (50, KeepAlive((5,))), (100, [5]))
     assert judged(entries).model.leases
     end_what_was_renewed(monkeypatch)
@@ -161,7 +161,7 @@ def test_a_product_that_does_not_look_again_is_out_of_step(monkeypatch: pytest.M
 def check(
     elapsed_ms: float, *, clock_drift: float = 0.0, jumps: Sequence[int] = (), terms: int = 0
 ) -> None:
-    """A lease of 100 ms expires so long after its renewal."""
+    """Check a 100 ms lease that expires `elapsed_ms` after its renewal."""
     first = Entry(1, 1, EntryKind.COMMANDS, 0, 1, b"")
     last = Entry(2, 1 + terms, EntryKind.COMMANDS, 0, 1, b"")
     end = int(elapsed_ms * MILLISECOND)
@@ -173,7 +173,7 @@ def check(
     )
 
 
-def test_a_lease_that_ended_too_early_is_found() -> None:
+def test_early_lease_expiry_is_detected() -> None:
     check(100)
     check(98)
     with pytest.raises(Violation, match="lease 5 of 100 ms"):
@@ -182,7 +182,7 @@ def test_a_lease_that_ended_too_early_is_found() -> None:
         check(60, jumps=[200])
 
 
-def test_what_clocks_may_do_is_allowed_for() -> None:
+def test_clock_drift_and_jumps_are_tolerated() -> None:
     check(90, clock_drift=0.1)
     check(58, jumps=[30])
     check(94, terms=2)

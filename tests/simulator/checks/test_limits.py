@@ -1,4 +1,4 @@
-"""A queue that is too long is named: honest replicas are measured with limits not their own."""
+"""Tests of the queue limit checker, which check correct replicas against lowered limits."""
 
 from dataclasses import replace
 
@@ -15,7 +15,7 @@ def check(machine: Machine, config: Config) -> None:
 
 
 def busy() -> Machine:
-    """A leader with commands that wait for its disk, and reads that wait for a quorum."""
+    """Return a leader with commands that wait for its disk and reads that wait for a quorum."""
     leader = trio().machines[0]
     for number in range(100):
         leader.propose(put(b"%d" % number))
@@ -24,18 +24,18 @@ def busy() -> Machine:
     return leader
 
 
-def test_commands_that_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_pending_commands_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.simulator.checks.limits.CONCLUSIONS_MAX", 1)
     with pytest.raises(Violation, match="n1, group 1: 100 pending commands, at most 51"):
         check(busy(), replace(CONFIG, pending_commands_max=50))
 
 
-def test_queries_that_wait() -> None:
+def test_too_many_waiting_queries_are_detected() -> None:
     with pytest.raises(Violation, match="100 waiting queries, at most 95"):
         check(busy(), replace(CONFIG, pending_commands_max=95))
 
 
-def test_a_log_that_is_not_cut() -> None:
+def test_oversized_log_is_detected() -> None:
     machine = alone()
     for number in range(200):
         machine.propose(put(b"%d" % number))

@@ -1,4 +1,4 @@
-"""The judge itself is judged: histories made by hand whose verdict is known."""
+"""Tests of the linearizability checker, using histories with known verdicts."""
 
 import random
 
@@ -75,7 +75,7 @@ def test_a_read_during_a_write_may_see_either_state() -> None:
     assert verdict(write, call(1, 2, Get(A), found(2, b"1", 2)))
 
 
-def test_two_reads_may_not_see_a_write_come_and_go() -> None:
+def test_write_that_disappears_between_reads_is_detected() -> None:
     write = call(0, 10, Put(A, b"1"), Written(2))
     new, old = call(1, 2, Get(A), found(2, b"1", 2)), call(3, 4, Get(A), Found(1, ()))
     assert verdict(write, new, old) is False
@@ -129,7 +129,7 @@ def test_two_compare_and_sets_from_one_value_cannot_both_win() -> None:
 
 
 def test_write_skew_over_two_keys_is_found() -> None:
-    """Each key alone looks right; only the history as a whole convicts."""
+    """The history of each key is valid, but the combined history is not."""
     one = Transaction(((A, None),), (Put(B, b"1"),), ())
     two = Transaction(((B, None),), (Put(A, b"1"),), ())
     history = [
@@ -147,13 +147,13 @@ def test_a_scan_sees_one_state_of_all_keys() -> None:
     assert verdict(*writes, whole)
 
 
-def test_a_revision_given_twice_is_found() -> None:
+def test_duplicate_revision_is_detected() -> None:
     assert (
         verdict(call(0, 9, Put(A, b"1"), Written(2)), call(0, 9, Put(B, b"1"), Written(2))) is False
     )
 
 
-def test_a_revision_that_goes_back_is_found() -> None:
+def test_decreasing_revision_is_detected() -> None:
     assert (
         verdict(call(0, 1, Put(A, b"1"), Written(3)), call(2, 3, Put(B, b"1"), Written(2))) is False
     )
@@ -177,34 +177,34 @@ def test_a_range_delete_counts_what_it_deleted() -> None:
     assert verdict(*writes, call(4, 5, DeleteRange(A, b"z", 9), Deleted(4, 1))) is False
 
 
-def test_a_refusal_must_have_its_reason() -> None:
+def test_rejection_without_cause_is_detected() -> None:
     text = call(0, 1, Put(A, b"words"), Written(2))
     refused = call(2, 3, Increment(A, 1), Refused(NOT_AN_INTEGER))
     assert verdict(text, refused)
     assert verdict(refused) is False
 
 
-def test_a_search_that_costs_too_much_is_undecided() -> None:
+def test_search_over_step_limit_is_undecided() -> None:
     puzzle = [unknown(number, Put(A, b"%d" % number)) for number in range(12)]
     impossible = call(99, 100, Get(A), found(2, b"never written", 2))
     assert search([*puzzle, impossible], Model.unnumbered(), steps_max=100).linearizable is None
 
 
-def test_the_explanation_names_what_could_not_follow() -> None:
+def test_explanation_names_key_and_expected_outcome() -> None:
     history = [call(0, 1, Put(A, b"1"), Written(2)), call(2, 3, Get(A), Found(1, ()))]
     explanation = check_history(history).explanation
     assert "key b'a' alone" in explanation
     assert "expected Found" in explanation
 
 
-def test_keys_are_judged_apart_unless_an_operation_ties_them_together() -> None:
+def test_keys_are_partitioned_unless_an_operation_spans_them() -> None:
     puts = [call(0, 1, Put(key, b"1"), Written(2 + n)) for n, key in enumerate((A, B, b"c"))]
     tie = call(2, 3, Transaction(((A, None),), (Put(B, b"2"),), ()), Decided(4, False, ()))
     assert [keys for keys, _ in partition(puts)] == [(A,), (B,), (b"c",)]
     assert [keys for keys, _ in partition([*puts, tie])] == [(A, B), (b"c",)]
 
 
-def test_a_violation_that_needs_two_keys_is_found_where_they_are_tied() -> None:
+def test_violation_across_linked_keys_is_detected() -> None:
     one = Transaction(((A, None),), (Put(B, b"1"),), ())
     two = Transaction(((B, None),), (Put(A, b"1"),), ())
     history = [
@@ -214,7 +214,7 @@ def test_a_violation_that_needs_two_keys_is_found_where_they_are_tied() -> None:
     assert check_keys(history).linearizable is False
 
 
-def test_revisions_alone_convict_where_values_would_not() -> None:
+def test_violation_visible_only_in_revisions_is_detected() -> None:
     """Both orders of two equal writes explain the read; the revisions allow only one."""
     history = [
         call(0, 9, Put(A, b"1"), Written(3)),
@@ -224,13 +224,13 @@ def test_revisions_alone_convict_where_values_would_not() -> None:
     assert check_keys(history).linearizable is False
 
 
-def test_reads_of_the_past_are_nobodys_business_here() -> None:
+def test_historical_reads_are_ignored() -> None:
     history = [call(0, 1, Put(A, b"1"), Written(2)), call(2, 3, Get(A, 1), Found(2, ()))]
     assert verdict(*history)
 
 
 def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
-    """Twelve clients at once, for long: without the order of revisions no search would end."""
+    """With twelve concurrent clients, the search finishes only because revisions order it."""
     generator = random.Random(1)
     model = Model.numbered()
     history: list[Call] = []
@@ -244,7 +244,7 @@ def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_executed_histories_pass_and_forged_ones_do_not(seed: int) -> None:
-    """What the model executed, with overlapping calls, passes; one forged answer fails."""
+    """Overlapping calls that the model executed pass, and one forged response fails."""
     generator = random.Random(seed)
     model = Model.numbered()
     history: list[Call] = []

@@ -1,4 +1,4 @@
-"""The judge of watches finds what it is there for."""
+"""Tests of the watch delivery checker."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from tests.simulator.clients.watcher import Diary
 
 
 def event(revision: int, key: bytes = b"a") -> WatchEvent:
-    """A put that replaces one of the revision before."""
+    """Return a put event that replaces the value of the previous revision."""
     item = Item(key=key, value=b"%d" % revision, mod_revision=revision, version=revision)
     old = Item(key=key, value=b"%d" % (revision - 1), mod_revision=revision - 1)
     return WatchEvent(item=item, previous=old)
@@ -22,7 +22,7 @@ HAPPENED = [event(revision) for revision in range(2, 8)]
 
 
 def diary(*revisions: int) -> Diary:
-    """A watch from revision 2 on that was told of these, and has had everything up to 7."""
+    """Return a watch from revision 2 that received `revisions` and progress up to 7."""
     one = Diary(WatchCreate(key=b"a", previous=True), begin=2, since=2)
     for revision in revisions:
         one.hear(event(revision))
@@ -30,7 +30,7 @@ def diary(*revisions: int) -> Diary:
     return one
 
 
-def test_a_watch_that_was_told_everything_is_content() -> None:
+def test_watch_with_all_events_passes() -> None:
     check_telling([diary(2, 3, 4, 5, 6, 7)], HAPPENED, compacted_revision=0)
     gap = diary()
     gap.gaps.append((0, 5))
@@ -63,7 +63,7 @@ def claim_a_gap(one: Diary) -> None:
         ((2, 3, 4, 5, 6, 7), claim_a_gap, "only 3 was"),
     ],
 )
-def test_what_was_told_wrongly_is_found(
+def test_wrong_watch_delivery_is_detected(
     revisions: tuple[int, ...], spoil: Callable[[Diary], None] | None, complaint: str
 ) -> None:
     one = diary(*revisions)
@@ -73,7 +73,7 @@ def test_what_was_told_wrongly_is_found(
         check_telling([one], HAPPENED, compacted_revision=3)
 
 
-def test_what_is_told_again_must_be_what_was_told() -> None:
+def test_redelivered_event_must_match_original() -> None:
     one = diary(2, 3)
     one.since, one.seen = 3, 1
     assert one.resume(1).from_revision == 3

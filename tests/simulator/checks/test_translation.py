@@ -1,4 +1,4 @@
-"""What a client sends is what the log is read as: every operation there and back again."""
+"""Tests of the translation between model operations and wire messages."""
 
 import random
 
@@ -27,7 +27,7 @@ from tests.simulator.options import draw_options
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_everything_that_the_workload_asks_for_survives_the_wire(seed: int) -> None:
+def test_workload_operations_round_trip(seed: int) -> None:
     options = draw_options(seed)
     workload = Workload(options, random.Random(seed), random.Random(-seed))
     limit = options.config.range_keys_max
@@ -40,7 +40,7 @@ def test_everything_that_the_workload_asks_for_survives_the_wire(seed: int) -> N
             assert operation_of_submission(submission_of(operation), limit) == operation
 
 
-def test_what_is_no_operation_of_a_client_is_left_alone() -> None:
+def test_non_client_submission_has_no_operation() -> None:
     assert operation_of_submission(Submission(session_open=SessionOpen()), 9) is None
     compact = Submission(compact=CompactMessage(revision=4))
     assert operation_of_submission(compact, 9) == Compact(4)
@@ -62,7 +62,7 @@ def test_a_page_backwards_begins_after_its_next_key() -> None:
     assert [item.key for item in outcome.items] == [b"b", b"c"]
 
 
-def test_ends_of_ranges() -> None:
+def test_range_ends_are_translated() -> None:
     whole = Submission()
     whole.delete_range.key, whole.delete_range.range_end = b"a", b"\0"
     assert operation_of_submission(whole, 9) == DeleteRange(b"a", AFTER_ALL_KEYS, 9)
@@ -72,13 +72,13 @@ def test_ends_of_ranges() -> None:
     assert operation_of_submission(single, 9) == read
 
 
-def test_an_answer_to_another_question_is_found() -> None:
+def test_mismatched_response_type_is_detected() -> None:
     with pytest.raises(UnexpectedAnswer):
         outcome_of(Put(b"a", b"1"), Result(range=RangeResult()))
 
 
-def test_every_kind_of_write_comes_up() -> None:
-    """A seed may leave compactions out; over a few of them nothing is missing."""
+def test_workload_generates_every_write_type() -> None:
+    """Several seeds are needed because a seed may disable compactions."""
     kinds = {
         type(workload.choose(0.0)[0]).__name__
         for seed in range(20)

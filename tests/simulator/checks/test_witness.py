@@ -1,7 +1,7 @@
-"""The log as a witness, and the replay that it rests on: both must be able to say no.
+"""Tests of the log witness and the log replay that it depends on.
 
-Each story builds a log from real commands, as a leader would, and a history of what clients were
-told; then one thing in it is made wrong.
+Each test builds a log from real commands and a history of client responses, and then introduces one
+error.
 """
 
 import random
@@ -44,11 +44,11 @@ from tests.simulator.checks.witness import judge
 A, B = b"a", b"b"
 GROUP = 1
 SESSION = 1 << 10
-"""The session that the first entry of a story opens."""
+"""The session opened by the first entry of a ``Story``."""
 
 
 class Story:
-    """A log that grows, and the calls of clients, one after the other in time unless said."""
+    """A committed log and a history of client calls, built step by step."""
 
     def __init__(self) -> None:
         self.log: list[Entry] = []
@@ -58,13 +58,13 @@ class Story:
         self.append(command_pb2.Submission(session_open=command_pb2.SessionOpen()))
 
     def append(self, *submissions: command_pb2.Submission) -> None:
-        """One more committed entry."""
+        """Append a committed entry."""
         payload = command_pb2.CommandBatch(submissions=submissions).SerializeToString()
         index = len(self.log) + 1
         self.log.append(Entry(index, 1, EntryKind.COMMANDS, index, 1, payload))
 
     def commit(self, operation: Operation, sequence: int, session: int = SESSION) -> None:
-        """A client's command is committed."""
+        """Commit a client command."""
         submission = submission_of(operation)
         submission.session, submission.sequence = session, sequence
         self.append(submission)
@@ -72,17 +72,17 @@ class Story:
     def tell(
         self, begin: int, end: int, operation: Operation, outcome: Outcome, sequence: int = 0
     ) -> None:
-        """A client is answered."""
+        """Record a call that received a response."""
         session = SESSION if sequence else 0
         self.history.append(Call(7, begin, end, operation, outcome, session, sequence))
 
     def lose(self, begin: int, operation: Operation, sequence: int = 0) -> None:
-        """A client never hears of its command."""
+        """Record a call whose response was lost."""
         session = SESSION if sequence else 0
         self.history.append(Call(7, begin, NEVER, operation, None, session, sequence))
 
     def check(self) -> None:
-        """Raises Violation unless all fits."""
+        """Raise Violation if the history does not match the log."""
         judge(self.history, replay(GROUP, self.config, self.log, self.seen))
 
 
@@ -95,7 +95,7 @@ def item(key: bytes, value: bytes, revision: int) -> Item:
 
 
 def two_writes() -> Story:
-    """a is written and then b."""
+    """Return a story that writes key a and then key b."""
     story = Story()
     story.commit(Put(A, b"1"), 1)
     story.commit(Put(B, b"2"), 2)
@@ -104,7 +104,7 @@ def two_writes() -> Story:
     return story
 
 
-def test_an_honest_history_passes() -> None:
+def test_correct_history_passes() -> None:
     story = two_writes()
     story.tell(40, 50, Get(A), found(3, item(A, b"1", 2)))
     story.tell(40, 50, Scan(A, b"z"), found(3, item(A, b"1", 2), item(B, b"2", 3)))
@@ -118,34 +118,34 @@ def test_a_read_during_a_write_may_see_either_state() -> None:
         story.check()
 
 
-def test_a_stale_read_is_convicted_and_the_proof_is_named() -> None:
+def test_stale_read_is_reported_with_missed_write() -> None:
     story = two_writes()
     story.tell(40, 50, Get(B), found(2))
     with pytest.raises(Violation, match=r"(?s)not linearizable: read.*saw Found.*write.*key=b'b'"):
         story.check()
 
 
-def test_a_stale_read_that_asked_for_it_is_acquitted() -> None:
+def test_requested_stale_read_passes() -> None:
     story = two_writes()
     story.history.append(Call(7, 40, 50, Get(B), found(2), staleness=0))
     story.check()
 
 
-def test_a_read_of_the_future_is_convicted() -> None:
+def test_read_of_future_write_is_detected() -> None:
     story = two_writes()
     story.tell(0, 5, Get(B), found(3, item(B, b"2", 3)))
     with pytest.raises(Violation, match="not linearizable"):
         story.check()
 
 
-def test_not_even_a_stale_read_sees_what_never_was() -> None:
+def test_stale_read_of_nonexistent_state_is_detected() -> None:
     story = two_writes()
     story.history.append(Call(7, 40, 50, Get(B), found(3, item(B, b"9", 3)), staleness=0))
     with pytest.raises(Violation, match="no state that ever was"):
         story.check()
 
 
-def test_two_reads_may_not_see_a_write_come_and_go() -> None:
+def test_write_that_disappears_between_reads_is_detected() -> None:
     story = Story()
     story.commit(Put(A, b"1"), 1)
     story.tell(0, 100, Put(A, b"1"), Written(2), 1)
@@ -155,21 +155,21 @@ def test_two_reads_may_not_see_a_write_come_and_go() -> None:
         story.check()
 
 
-def test_an_acknowledged_write_that_the_log_lacks_is_lost() -> None:
+def test_acknowledged_write_missing_from_log_is_detected() -> None:
     story = two_writes()
     del story.log[-1]
     with pytest.raises(Violation, match="acknowledged, and not in the log"):
         story.check()
 
 
-def test_an_acknowledged_write_without_a_session_is_missed_as_well() -> None:
+def test_sessionless_write_missing_from_log_is_detected() -> None:
     story = two_writes()
     story.tell(40, 50, Put(A, b"3"), Written(4))
     with pytest.raises(Violation, match="acknowledged, and not in the log"):
         story.check()
 
 
-def test_an_answer_that_differs_from_the_log_is_found() -> None:
+def test_response_differing_from_log_is_detected() -> None:
     story = Story()
     story.commit(Increment(A, 5), 1)
     story.tell(0, 10, Increment(A, 5), Incremented(2, 6), 1)
@@ -177,7 +177,7 @@ def test_an_answer_that_differs_from_the_log_is_found() -> None:
         story.check()
 
 
-def test_a_lost_write_is_found_in_the_log_once_or_never() -> None:
+def test_unknown_write_may_be_in_log_or_absent() -> None:
     for committed in (True, False):
         story = Story()
         if committed:
@@ -186,14 +186,14 @@ def test_a_lost_write_is_found_in_the_log_once_or_never() -> None:
         story.check()
 
 
-def test_a_copy_of_a_command_in_the_log_is_harmless_while_sessions_work() -> None:
+def test_duplicate_command_with_session_passes() -> None:
     story = two_writes()
     story.commit(Put(A, b"1"), 1)
     story.check()
 
 
-def test_a_copy_that_is_executed_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A session table that forgets everything, on all replicas alike."""
+def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The session table of every replica forgets all results."""
     story = two_writes()
     story.commit(Put(A, b"1"), 1)
     monkeypatch.setattr("kvorum_server.kv.session.SessionTable.judge", lambda *_: None)
@@ -221,7 +221,7 @@ def test_two_equal_lost_commands_may_have_had_two_effects() -> None:
     story.check()
 
 
-def test_a_lost_command_has_no_effect_before_it_was_sent() -> None:
+def test_unknown_write_visible_before_it_was_sent_is_detected() -> None:
     story = Story()
     story.commit(Increment(A, 1), 0, session=0)
     story.tell(0, 10, Get(A), found(2, Item(A, b"1", 2, 2, 1)))
@@ -230,14 +230,14 @@ def test_a_lost_command_has_no_effect_before_it_was_sent() -> None:
         story.check()
 
 
-def test_an_effect_whose_client_was_told_that_nothing_was_done_belongs_to_nobody() -> None:
+def test_effect_of_rejected_command_is_detected() -> None:
     story = two_writes()
     del story.history[-1]
     with pytest.raises(Violation, match="its client was told that nothing was done"):
         story.check()
 
 
-def test_the_past_is_read_as_it_was() -> None:
+def test_historical_read_must_match_past_state() -> None:
     story = two_writes()
     story.tell(40, 50, Get(A, 1), found(3))
     story.tell(40, 50, Scan(A, b"z", 2), found(3, item(A, b"1", 2)))
@@ -248,7 +248,7 @@ def test_the_past_is_read_as_it_was() -> None:
         story.check()
 
 
-def test_what_was_compacted_is_refused_from_then_on_and_not_before() -> None:
+def test_read_of_compacted_revision_must_be_rejected() -> None:
     story = two_writes()
     story.commit(Compact(3), 3)
     story.tell(40, 50, Compact(3), Forgotten(3), 3)
@@ -260,7 +260,7 @@ def test_what_was_compacted_is_refused_from_then_on_and_not_before() -> None:
         story.check()
 
 
-def test_a_refusal_for_compaction_before_any_is_found() -> None:
+def test_compacted_error_before_any_compaction_is_detected() -> None:
     story = two_writes()
     story.tell(40, 50, Get(A, 2), Refused(command_pb2.COMPACTED))
     with pytest.raises(Violation, match="no state that ever was"):
@@ -281,7 +281,7 @@ def test_a_lost_compaction_is_not_mistaken_for_the_leaders_own() -> None:
     story.check()
 
 
-def test_a_transaction_inside_a_transaction_is_judged_as_one_step() -> None:
+def test_nested_transaction_is_checked_as_one_step() -> None:
     inner = Transaction(((B, None),), (Increment(B, 2), Scan(A, b"z")), ())
     whole = Transaction(((A, b"1"),), (Put(A, b"9"), inner), (DeleteRange(A, B, 1000),))
     story = Story()
@@ -297,7 +297,7 @@ def test_a_transaction_inside_a_transaction_is_judged_as_one_step() -> None:
         story.check()
 
 
-def test_a_refusal_inside_a_transaction_undoes_all_of_it() -> None:
+def test_error_inside_transaction_rolls_it_back() -> None:
     whole = Transaction((), (Put(A, b"9"), Increment(B, 1)), ())
     story = Story()
     story.commit(Put(B, b"text"), 1)
@@ -308,7 +308,7 @@ def test_a_refusal_inside_a_transaction_undoes_all_of_it() -> None:
     story.check()
 
 
-def test_a_deletion_that_a_limit_cut_is_the_shorter_one() -> None:
+def test_range_delete_truncated_by_limit_passes() -> None:
     story = Story()
     story.config = Config(range_keys_max=1)
     story.commit(Put(A, b"1"), 1)
@@ -332,7 +332,7 @@ def test_a_replica_that_differs_from_the_log_is_found() -> None:
 
 
 def test_a_state_machine_that_computes_wrongly_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All replicas agree, and all are wrong: only the model can tell."""
+    """All replicas compute the same wrong result, so only the model detects it."""
     original = Operations.sum_of
 
     def sum_of(self: Operations, command: command_pb2.Increment) -> tuple[int, int]:
@@ -347,7 +347,7 @@ def test_a_state_machine_that_computes_wrongly_is_found(monkeypatch: pytest.Monk
 
 
 def random_story(generator: random.Random) -> Story:
-    """What a correct server executed, in calls that overlap; some answers were lost."""
+    """Return a correct history with overlapping calls and some lost responses."""
     story = Story()
     model = Model.numbered()
     for number in range(60):
@@ -370,7 +370,7 @@ def random_story(generator: random.Random) -> Story:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_witness_and_the_search_agree(seed: int) -> None:
-    """On what was executed, and on what a read was shifted to; neither knows of the other."""
+    """The independent checkers agree on a correct history and on one with a shifted read."""
     generator = random.Random(seed)
     story = random_story(generator)
     story.check()

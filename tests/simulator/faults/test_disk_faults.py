@@ -1,4 +1,4 @@
-"""The faults of the simulated disk: what is left when an operation does not end as it should."""
+"""Tests of the state that the simulated disk is in after a failed operation."""
 
 import errno
 from collections.abc import Callable
@@ -14,7 +14,7 @@ BROKEN = OSError(errno.EIO, "input/output error")
 
 
 def disk_with_a_file(seed: int = 1) -> tuple[SimulatedDisk, SimulatedFile]:
-    """A disk with one durable file, ``old``."""
+    """Return a disk and its one durable file, which contains ``old``."""
     disk = SimulatedDisk(Random(seed))
     file = disk.create("a", 3)
     file.write(0, b"old")
@@ -31,7 +31,7 @@ def interrupt(disk: SimulatedDisk, operation: str, outcome: Exception) -> None:
     disk.interrupt = strike
 
 
-def test_a_write_that_is_interrupted_has_happened_up_to_some_byte() -> None:
+def test_interrupted_write_leaves_a_prefix() -> None:
     found = set()
     for seed in range(50):
         disk, file = disk_with_a_file(seed)
@@ -42,7 +42,7 @@ def test_a_write_that_is_interrupted_has_happened_up_to_some_byte() -> None:
     assert found == {b"old", b"nld", b"ned", b"new"}
 
 
-def test_a_sync_that_fails_forgets_and_what_is_seen_may_be_old() -> None:
+def test_failed_sync_discards_unsynced_data() -> None:
     found = set()
     for seed in range(50):
         disk, file = disk_with_a_file(seed)
@@ -74,7 +74,7 @@ def test_every_operation_can_be_interrupted_before_it_happens(operation: str) ->
     assert disk.names() == ["a"]
 
 
-def test_a_copy_holds_what_is_durable() -> None:
+def test_disk_copy_contains_only_durable_data() -> None:
     disk, file = disk_with_a_file()
     file.write(0, b"new")
     disk.create("b", 1)
@@ -83,7 +83,7 @@ def test_a_copy_holds_what_is_durable() -> None:
     assert twin.open("a").read(0, 3) == b"old"
 
 
-def test_a_disk_is_damaged_as_long_as_the_flipped_file_is_there() -> None:
+def test_disk_is_corrupt_until_flipped_file_is_removed() -> None:
     disk, _ = disk_with_a_file()
     disk.flip("a", 1)
     assert disk.damaged

@@ -1,9 +1,7 @@
-"""Can the simulator fail? Clusters are broken on purpose, and it has to notice.
+"""Mutation tests, which verify that the simulator detects deliberately introduced bugs.
 
-``mutants.py`` has the mistakes. Each must be noticed within a few seeds of its own profile; a
-simulator that lets one of them live is blind in that eye, whatever else it reports. The control
-comes first: under the same profiles the product as it is keeps every promise, so what is noticed
-is the mistake and not the weather.
+Each mutant in ``mutants.py`` must be detected within a few seeds of its fault profile. Control runs
+use the same profiles without a mutant, to show that the mutant causes the failure.
 """
 
 from collections.abc import Iterator
@@ -30,7 +28,7 @@ WEATHER = [
         | {(each.profile.__name__, each.scenario) for each in MUTANTS if each.scenario}
     )
 ]
-"""Every profile, and what is played under it."""
+"""The (profile, scenario) pairs of the control runs."""
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -43,7 +41,7 @@ def pool() -> Iterator[ProcessPoolExecutor]:
 
 @pytest.fixture(scope="module")
 def hunts(pool: ProcessPoolExecutor, request: pytest.FixtureRequest) -> dict[str, Future[Hunt]]:
-    """All hunts that this session has selected, under way at once."""
+    """Start the searches for all selected mutants concurrently."""
     return {
         each.name: pool.submit(hunt, each.name, tuple(each.seeds()), each.profile.__name__)
         for each in selected(request, "broken")
@@ -54,7 +52,7 @@ def hunts(pool: ProcessPoolExecutor, request: pytest.FixtureRequest) -> dict[str
 def controls(
     pool: ProcessPoolExecutor, request: pytest.FixtureRequest
 ) -> dict[tuple[str, str], list[Future[Outcome]]]:
-    """The runs in every selected weather, without a mistake."""
+    """Start the control runs for all selected profiles."""
     return {
         (name, scenario): [
             pool.submit(run_one, seed, name, scenario=scenario) for seed in CONTROL_SEEDS
@@ -64,7 +62,7 @@ def controls(
 
 
 @pytest.mark.parametrize("weather", WEATHER)
-def test_the_weather_alone_breaks_nothing(
+def test_profile_without_mutant_passes(
     weather: tuple[str, str], controls: dict[tuple[str, str], list[Future[Outcome]]]
 ) -> None:
     name, scenario = weather
@@ -75,7 +73,7 @@ def test_the_weather_alone_breaks_nothing(
 
 
 @pytest.mark.parametrize("broken", BROKEN)
-def test_the_simulator_notices(broken: Mutant, hunts: dict[str, Future[Hunt]]) -> None:
+def test_mutant_is_detected(broken: Mutant, hunts: dict[str, Future[Hunt]]) -> None:
     found = hunts[broken.name].result()
     assert found.seed is not None, (
         f"{broken.name} went unnoticed through {SEEDS_MAX} seeds of {broken.profile.__name__}"
@@ -83,8 +81,8 @@ def test_the_simulator_notices(broken: Mutant, hunts: dict[str, Future[Hunt]]) -
     print(f"{broken.name}: seed {found.seed}, {found.seconds:.1f} s: {found.failure}")
 
 
-def test_a_mutant_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
-    """The command line shows a mistake with its timeline, and that it is gone afterwards."""
+def test_cli_with_mutant_prints_timeline(capsys: pytest.CaptureFixture[str]) -> None:
+    """The patch must also be undone after the run."""
     name = "leader_counts_itself_before_sync"
     assert main(["--mutant", name, "--seed", "1", "--trace"]) == 1
     story = capsys.readouterr().out
@@ -94,7 +92,7 @@ def test_a_mutant_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--profile", "power_losses", "--seed", "1"]) == 0
 
 
-def test_every_mutant_says_what_it_is() -> None:
+def test_every_mutant_has_valid_metadata() -> None:
     assert len({each.name for each in MUTANTS}) == len(MUTANTS)
     for each in MUTANTS:
         assert each.mistake.endswith("."), f"{each.name} needs a sentence as its docstring"

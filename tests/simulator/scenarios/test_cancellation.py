@@ -1,4 +1,4 @@
-"""The fuzzer of cancellations: it finds what is broken, and nothing in what the library does."""
+"""Tests of the cancellation fuzzer: it detects broken code, and the client library passes."""
 
 import asyncio
 import itertools
@@ -43,8 +43,8 @@ def test_writes_may_be_cancelled_anywhere() -> None:
     assert min(attempts) > 4
 
 
-def test_a_client_may_be_cancelled_from_its_first_call_to_the_end_of_its_closing() -> None:
-    """Nothing of it stays behind: the program would not come to its end."""
+def test_client_cancelled_at_any_await_leaves_no_tasks() -> None:
+    """A leaked task would keep the program from finishing."""
     attempts = []
 
     async def program(process: Process) -> None:
@@ -64,7 +64,7 @@ def test_a_client_may_be_cancelled_from_its_first_call_to_the_end_of_its_closing
 
 
 def test_a_broken_semaphore_is_found() -> None:
-    """What has been waited for is lost when the waiter is cancelled in the last moment."""
+    """The token is lost if the waiter is cancelled after it has acquired the token."""
 
     async def program(process: Process) -> None:
         free: asyncio.Queue[str] = asyncio.Queue()
@@ -85,7 +85,7 @@ def test_a_broken_semaphore_is_found() -> None:
     run_processes(program)
 
 
-def test_who_swallows_a_cancellation_is_found() -> None:
+def test_swallowed_cancellation_is_detected() -> None:
     async def program(process: Process) -> None:
         async def swallow() -> str:
             try:
@@ -100,7 +100,7 @@ def test_who_swallows_a_cancellation_is_found() -> None:
     run_processes(program)
 
 
-def test_a_task_that_stays_behind_is_found() -> None:
+def test_leaked_task_is_detected() -> None:
     async def program(process: Process) -> None:
         process.forgotten = asyncio.create_task(asyncio.sleep(10**6))  # type: ignore[attr-defined]
 

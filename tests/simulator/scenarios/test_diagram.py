@@ -1,4 +1,4 @@
-"""The diagrams of ``docs/reference/consensus.md`` are those that simulated clusters give."""
+"""Test that the diagrams in ``docs/reference/consensus.md`` match simulated runs."""
 
 import os
 import re
@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[3] / "docs/reference/consensus.md"
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("story", STORIES)
-def test_the_page_shows_what_happens(story: str, protocol: str) -> None:
+def test_documented_diagram_matches_simulation(story: str, protocol: str) -> None:
     drawn = "".join(f"{line}\n" for line in STORIES[story](protocol))
     page = PAGE.read_text(encoding="utf-8")
     place = re.compile(rf"(<!-- drawn: {story}, {protocol} -->\n```text\n)(.*?)(```)", re.DOTALL)

@@ -1,4 +1,4 @@
-"""Who only reads gets through although others write all the time, and nobody is locked out."""
+"""Tests of early locks, which let read-only transactions finish under constant writes."""
 
 import asyncio
 
@@ -16,7 +16,7 @@ WRITERS = 4
 
 
 async def write_until(over: asyncio.Event, kv: AsyncClient) -> int:
-    """Writes every key again and again; how often."""
+    """Write all keys repeatedly until `over` is set, and return the number of rounds."""
     count = 0
     while not over.is_set():
         count += 1
@@ -24,7 +24,7 @@ async def write_until(over: asyncio.Event, kv: AsyncClient) -> int:
     return count
 
 
-def test_who_only_reads_gets_through_although_others_write_all_the_time() -> None:
+def test_read_only_transaction_under_constant_writes_commits() -> None:
     attempts = 0
 
     async def look(process: Process) -> None:
@@ -54,7 +54,7 @@ def test_who_only_reads_gets_through_although_others_write_all_the_time() -> Non
     assert LATE_READS_MAX < attempts <= LATE_READS_MAX + 3
 
 
-def test_who_writes_after_all_is_not_held_up_by_its_own_locks() -> None:
+def test_writing_transaction_is_not_blocked_by_its_early_locks() -> None:
     async def change(process: Process) -> None:
         async with process.client(timeout=30.0) as kv:
             attempts = 0
@@ -80,7 +80,7 @@ def test_who_writes_after_all_is_not_held_up_by_its_own_locks() -> None:
     run_processes(change, nodes=3, partitions=3, replicas=3)
 
 
-def test_writers_wait_for_those_who_have_locked_early() -> None:
+def test_writers_wait_for_early_locks() -> None:
     async def look(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             table = await kv._caller.table("test", None)
@@ -96,7 +96,7 @@ def test_writers_wait_for_those_who_have_locked_early() -> None:
     run_processes(look, partitions=3)
 
 
-def test_what_is_locked_early_may_have_any_revision() -> None:
+def test_early_locks_accept_any_revision() -> None:
     part = TransactionPart(
         reads=[KeyRead(key=b"a", mod_revision=7), KeyRead(key=b"b")],
         scans=[RangeRead(key=b"c", range_end=b"d", revision=9, count=3)],

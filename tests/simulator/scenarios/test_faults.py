@@ -1,8 +1,7 @@
-"""Stories with a fixed course: one for each fault that random runs deal out, and what these meet
-too rarely.
+"""Scripted tests for each fault that random runs inject, and for cases that they rarely reach.
 
-Every story of a cluster ends like a random run: all is repaired, all clients are served, all
-replicas agree, and the judge finds nothing.
+Each cluster test ends like a random run: all faults are repaired, all clients are served, the
+replicas converge and the checkers pass.
 """
 
 import errno
@@ -35,7 +34,7 @@ CONFIG = Config(checkpoint_entries=10**6)
 
 
 class LonelyNode:
-    """A cluster of one: every turn's write is durable at the next turn."""
+    """A single-node cluster in which the write of each turn is durable by the next turn."""
 
     def __init__(self) -> None:
         self.disk = SimulatedDisk(random.Random(1))
@@ -44,7 +43,7 @@ class LonelyNode:
         self.start()
 
     def start(self) -> None:
-        """A process starts on what the disk holds."""
+        """Start a process from the contents of the disk."""
         self.wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=CONFIG.segment_bytes, new_identity=lambda: IDENTITY
         )
@@ -54,11 +53,11 @@ class LonelyNode:
         self.durable: list[Event] = []
 
     def lose_the_state(self) -> None:
-        """The engine had flushed nothing; the log has everything."""
+        """Discard the engine state, as if it was never flushed. The log is kept."""
         self.engine = SimulatedEngine(random.Random(1))
 
     def turn(self, *events: Event) -> Effects:
-        """One turn, and its write made durable."""
+        """Run one turn and sync its write."""
         effects = self.manager.turn(self.now, [*self.durable, *events])
         self.durable = []
         if effects.append is not None:
@@ -69,7 +68,7 @@ class LonelyNode:
         return effects
 
     def tick_until_it_may_lead(self) -> None:
-        """Its vote for itself is durable, and it has not been told so yet."""
+        """Tick until the node's vote for itself is durable but not yet reported to it."""
         reasons: list[str | int] = []
         while "pre-vote won" not in reasons:
             self.now += CONFIG.tick_ms
@@ -77,14 +76,14 @@ class LonelyNode:
             reasons = [change.details["reason"] for change in changes if change.group == GROUP]
 
     def put(self, value: bytes) -> Proposed:
-        """A command of a client."""
+        """Return the event for a client's put."""
         submission = command_pb2.Submission(put=command_pb2.Put(key=b"key", value=value))
         batch = command_pb2.CommandBatch(submissions=[submission])
         return Proposed(1, GROUP, (1,), batch.SerializeToString())
 
 
-def test_log_time_goes_on_where_the_log_ended_and_not_where_the_state_did() -> None:
-    """A restarted node leads and is asked in one turn, before it has applied what its log holds."""
+def test_log_time_after_restart_continues_from_end_of_log() -> None:
+    """A restarted node becomes leader and gets a command before it has applied its log."""
     node = LonelyNode()
     bootstrap = make_bootstrap(
         cluster_id=b"one",
@@ -137,8 +136,8 @@ def test_a_clogged_link_delivers_nothing_and_then_everything() -> None:
     story.end()
 
 
-def test_a_stream_that_breaks_between_the_two_hellos_is_dialled_again() -> None:
-    """The acceptor has ended it before the dialler hears who has answered."""
+def test_stream_broken_during_handshake_is_redialled() -> None:
+    """The acceptor closes the stream before the dialler receives its hello."""
     slow = replace(STORY_CONFIG, tick_ms=200)
     story = Story(nodes=3, config=slow, delay_min=100 * MILLISECOND, delay_mean=1)
     one, other = story.nodes[:2]
@@ -170,7 +169,7 @@ def test_a_stream_that_breaks_between_the_two_hellos_is_dialled_again() -> None:
     story.end()
 
 
-def test_bytes_that_are_damaged_on_the_wire_break_streams_and_nothing_else() -> None:
+def test_corrupt_bytes_on_wire_only_break_streams() -> None:
     story = Story(corruption=0.05)
     story.run(3000)
     assert story.cluster.faults["streams broken by damaged bytes"] > 20
@@ -178,7 +177,7 @@ def test_bytes_that_are_damaged_on_the_wire_break_streams_and_nothing_else() -> 
     story.end()
 
 
-def test_an_outbox_of_two_frames_overflows_and_the_protocol_repeats() -> None:
+def test_outbox_overflow_is_recovered_by_retransmission() -> None:
     config = replace(STORY_CONFIG, peer_outbox_bytes_max=1)
     story = Story(outbox_frames_max=2, delay_mean=3 * MILLISECOND, config=config)
     story.run(3000)
@@ -190,7 +189,7 @@ def test_an_outbox_of_two_frames_overflows_and_the_protocol_repeats() -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_an_error_of_the_disk_ends_the_process_and_takes_nothing_that_was_promised(
+def test_disk_error_stops_process_without_losing_acknowledged_data(
     operation: str,
 ) -> None:
     story = Story()
@@ -205,7 +204,7 @@ def test_an_error_of_the_disk_ends_the_process_and_takes_nothing_that_was_promis
 
 
 def fail_next(node: Node, operation: str, outcome: OSError | Killed) -> None:
-    """The disk of a node raises this in place of the next operation of this name."""
+    """Make the next `operation` on the node's disk raise `outcome`."""
 
     def interrupt(name: str) -> None:
         if name == operation:
@@ -215,8 +214,8 @@ def fail_next(node: Node, operation: str, outcome: OSError | Killed) -> None:
     node.disk.interrupt = interrupt
 
 
-def test_a_disk_that_is_full_in_the_middle_of_an_append_is_waited_for() -> None:
-    """The next segment cannot be made: nothing has changed, and the write is tried again."""
+def test_append_on_full_disk_is_retried() -> None:
+    """Creating the next segment fails without side effects, so the write can be retried."""
     story = Story()
     victim = story.leader
     full = NoSpaceLeft(errno.ENOSPC, "no space left")
@@ -234,7 +233,7 @@ def test_a_disk_that_is_full_in_the_middle_of_an_append_is_waited_for() -> None:
 
 
 def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
-    """Heartbeats need no disk, so everybody would follow it for ever."""
+    """Heartbeats need no disk, so the followers would never start an election."""
     story = Story()
     leader = story.leader
     leader.stick_disk(60 * SECOND)
@@ -250,12 +249,12 @@ def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
 
 @pytest.mark.parametrize("power_loss", [False, True])
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 5, 8, 13, 21])
-def test_a_crash_in_the_middle_of_a_step(steps: int, power_loss: bool) -> None:
+def test_node_recovers_from_crash_within_a_step(steps: int, power_loss: bool) -> None:
     story = Story()
     victim = story.leader
     victim.ambush = Ambush(steps, Killed(power_loss=power_loss))
     story.run_until(lambda: not victim.alive, "end of the process")
-    # It dies once more, in the middle of its recovery.
+    # Crash the node again during recovery.
     victim.ambush = Ambush(steps // 2, Killed(power_loss=power_loss))
     story.restart(victim)
     story.run(100)
@@ -266,7 +265,7 @@ def test_a_crash_in_the_middle_of_a_step(steps: int, power_loss: bool) -> None:
     story.end()
 
 
-# --- Damage ---
+# --- Corruption ---
 
 
 def test_a_bit_that_flips_in_the_log_is_found_at_the_next_start() -> None:
@@ -282,8 +281,8 @@ def test_a_bit_that_flips_in_the_log_is_found_at_the_next_start() -> None:
     story.end()
 
 
-def test_every_single_place_below_the_claim_is_watched() -> None:
-    """One flip for each hundredth byte of what was claimed: entries, votes, prefixes, claims."""
+def test_bit_flip_anywhere_below_claim_is_detected() -> None:
+    """Flip a bit in every 101st claimed byte, covering entries, votes, prefixes and claims."""
     story = Story(nodes=1, operations_max=60)
     story.run(1500)
     node = story.leader
@@ -297,7 +296,7 @@ def test_every_single_place_below_the_claim_is_watched() -> None:
     story.end()
 
 
-def test_rows_that_rot_are_noticed_when_they_are_read_and_the_state_is_rebuilt() -> None:
+def test_corrupt_rows_are_detected_on_read_and_rebuilt() -> None:
     story = Story()
     story.run(2500)
     victim = story.follower
@@ -311,7 +310,7 @@ def test_rows_that_rot_are_noticed_when_they_are_read_and_the_state_is_rebuilt()
     story.end()
 
 
-def test_files_of_the_state_that_are_lost_are_missed_at_the_next_start() -> None:
+def test_lost_state_files_are_detected_at_startup() -> None:
     story = Story()
     story.run(2500)
     victim = story.follower
@@ -324,7 +323,7 @@ def test_files_of_the_state_that_are_lost_are_missed_at_the_next_start() -> None
     story.end()
 
 
-def test_a_machine_with_an_empty_disk_is_nobody() -> None:
+def test_member_with_empty_disk_is_rejected() -> None:
     story = Story()
     story.run(500)
     victim = story.leader
@@ -339,8 +338,8 @@ def test_a_machine_with_an_empty_disk_is_nobody() -> None:
 
 
 @pytest.mark.parametrize("has_restarted", [False, True])
-def test_an_old_disk_is_not_let_in(has_restarted: bool) -> None:
-    """Whether its peers know a later boot of it, or only that its log had come further."""
+def test_member_with_outdated_disk_is_rejected(has_restarted: bool) -> None:
+    """The peers know either a later boot of the node or only that its log was longer."""
     story = Story()
     story.run(500)
     victim = story.follower
@@ -364,7 +363,7 @@ def test_an_old_disk_is_not_let_in(has_restarted: bool) -> None:
 # --- Processes ---
 
 
-def test_a_slow_machine_and_a_clock_that_jumps() -> None:
+def test_cluster_tolerates_slow_node_and_clock_jumps() -> None:
     story = Story()
     story.leader.slowness = 150.0
     story.run(1000)
@@ -376,7 +375,7 @@ def test_a_slow_machine_and_a_clock_that_jumps() -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_quorum_works_on_its_own_and_the_others_come_back(nodes: int) -> None:
+def test_quorum_progresses_alone_and_other_nodes_rejoin(nodes: int) -> None:
     story = Story(nodes=nodes, core_first=True)
     story.run(500)
     story.end()
@@ -388,7 +387,7 @@ def test_a_quorum_works_on_its_own_and_the_others_come_back(nodes: int) -> None:
 # --- Members ---
 
 
-def test_an_operator_replaces_whoever_is_lost() -> None:
+def test_operator_replaces_lost_node() -> None:
     story = Story(change_every=1000 * SECOND)
     story.run(1000)
     victim = story.leader
@@ -400,7 +399,7 @@ def test_an_operator_replaces_whoever_is_lost() -> None:
     assert victim not in story.cluster.holders(KEYS)
 
 
-def test_members_change_again_and_again_until_none_of_the_first_is_left() -> None:
+def test_cluster_survives_replacement_of_all_initial_members() -> None:
     story = Story(change_every=120 * MILLISECOND, operations_max=300)
     first = set(story.nodes)
     story.run_until(
@@ -410,7 +409,7 @@ def test_members_change_again_and_again_until_none_of_the_first_is_left() -> Non
     assert story.cluster.faults["operator: replace"] >= 1
 
 
-def test_a_removed_node_comes_back_with_its_old_disk_and_leaves_again() -> None:
+def test_removed_node_exits_again_after_restart() -> None:
     story = Story(nodes=4)
     story.run(300)
     victim = story.leader
@@ -421,14 +420,14 @@ def test_a_removed_node_comes_back_with_its_old_disk_and_leaves_again() -> None:
     )
     story.run_until(lambda: not victim.alive, "end of the removed node")
     story.run(500)
-    victim.lost = ""  # Its operator wants to see for himself.
+    victim.lost = ""  # Restart the removed node anyway.
     story.restart(victim)
     story.run_until(lambda: not victim.alive, "second end")
     assert story.told("was removed from the cluster") or victim.was_removed
     story.end()
 
 
-def test_the_address_of_a_member_that_leaves_when_all_is_repaired_leads_to_another() -> None:
+def test_address_of_member_removed_after_repair_routes_to_another_member() -> None:
     story = Story(nodes=4)
     story.run(300)
     nemesis, endpoints = story.simulation.nemesis, story.cluster._world.endpoints
@@ -446,7 +445,7 @@ def test_the_address_of_a_member_that_leaves_when_all_is_repaired_leads_to_anoth
     story.end()
 
 
-def test_a_quiet_world_has_no_faults() -> None:
+def test_without_faults_disables_all_fault_intervals() -> None:
     options = without_faults(draw_options(1))
     assert all(
         getattr(options, name) == 0 for name in type(options).__slots__ if name.endswith("_every")

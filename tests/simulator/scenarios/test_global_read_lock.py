@@ -1,4 +1,4 @@
-"""A moment in which nobody writes, on a quiet cluster with several partitions and in no time."""
+"""Tests of the global read lock on a simulated, fault-free cluster with several partitions."""
 
 import asyncio
 from collections.abc import Sequence
@@ -43,7 +43,7 @@ def test_writers_wait_and_readers_do_not() -> None:
     run_processes(look, partitions=3)
 
 
-def test_who_looks_for_too_long_is_told_that_somebody_may_have_written() -> None:
+def test_global_read_lock_held_too_long_aborts() -> None:
     async def look(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             groups = await groups_of(kv)
@@ -59,7 +59,7 @@ def test_who_looks_for_too_long_is_told_that_somebody_may_have_written() -> None
     run_processes(look, partitions=3)
 
 
-def test_a_round_is_over_when_somebody_refuses() -> None:
+def test_round_ends_when_a_partition_rejects() -> None:
     async def ask(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             first, second, _ = await groups_of(kv)
@@ -84,7 +84,7 @@ def test_a_round_is_over_when_somebody_refuses() -> None:
     run_processes(ask, partitions=3)
 
 
-def test_who_was_paused_for_longer_than_the_cluster_is_old_has_no_time_left() -> None:
+def test_pause_longer_than_cluster_age_leaves_no_transaction_time() -> None:
     async def come_late(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             group, *_ = await groups_of(kv)

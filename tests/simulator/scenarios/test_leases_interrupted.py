@@ -1,4 +1,4 @@
-"""Leases whose beginning was interrupted: they can be used all the same, and nothing is left."""
+"""Tests that a lease whose grant was interrupted remains usable and leaks nothing."""
 
 import asyncio
 
@@ -13,12 +13,12 @@ pytestmark = pytest.mark.timeout(300)
 TTL = 10.0
 
 
-def test_a_partition_that_has_granted_a_lease_and_could_not_say_so() -> None:
-    """The next put with the lease finds it there."""
+def test_lease_with_lost_grant_response_is_usable() -> None:
+    """The next put with the lease finds that the partition has already granted it."""
 
     async def program(process: Process) -> None:
         async with process.client() as kv, kv.lease(ttl=TTL) as lease:
-            await kv.grant_lease(TTL, lease=lease.id)  # as the attempt whose answer was lost
+            await kv.grant_lease(TTL, lease=lease.id)  # simulates the grant with the lost response
             await kv.put("key", "value", lease=lease)
             await asyncio.sleep(2 * TTL)
             assert not lease.lost.is_set()

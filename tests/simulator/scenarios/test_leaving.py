@@ -1,8 +1,7 @@
-"""Somebody gives back what they have, and the cluster does not answer.
+"""Tests of releasing a resource while the cluster is unreachable, in simulated time.
 
-How long that may take is a matter of the lease, not of a client's ``timeout``: when the lease is
-over, nobody waits for us any more, and until then a job that is done can still be told. Time is
-simulated.
+The lease, not the client's ``timeout``, limits the wait. After the lease expires, no other client
+waits for the release. Until then, a finished job can still be acknowledged.
 """
 
 import asyncio
@@ -28,13 +27,13 @@ HELD: dict[str, Callable[[AsyncClient], AbstractAsyncContextManager[Any]]] = {
 
 
 def cut_off(setup: ProcessCluster, process: Process) -> None:
-    """Nothing gets from a process to the nodes, or back."""
+    """Partition `process` from all nodes."""
     nodes = [node.number for node in setup.cluster.members]
     setup.cluster.network.split([process.endpoint], nodes)
 
 
 @pytest.mark.parametrize("held", HELD)
-def test_who_gives_back_waits_no_longer_than_the_lease_lives(held: str) -> None:
+def test_release_waits_at_most_lease_ttl(held: str) -> None:
     with quiet_cluster() as setup:
 
         async def program(process: Process) -> None:
@@ -49,7 +48,7 @@ def test_who_gives_back_waits_no_longer_than_the_lease_lives(held: str) -> None:
         setup.enter(program).start()
 
 
-def test_a_job_that_is_done_is_told_as_long_as_it_is_ours() -> None:
+def test_finished_job_is_acknowledged_while_lease_is_valid() -> None:
     with quiet_cluster() as setup:
 
         async def program(process: Process) -> None:
@@ -65,8 +64,8 @@ def test_a_job_that_is_done_is_told_as_long_as_it_is_ours() -> None:
         setup.enter(program).start()
 
 
-def test_nobody_waits_for_themselves() -> None:
-    """A function that updates the key which it is asked for, as a signal handler may."""
+def test_reentrant_update_of_same_key_is_rejected() -> None:
+    """The update function updates its own key, as a signal handler might."""
 
     async def program(process: Process) -> None:
         async with process.client() as kv:

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.timeout(300)
 TTL = 1.0
 
 
-def test_a_free_lock_is_free_again_whenever_its_taker_is_cancelled() -> None:
+def test_lock_is_released_when_holder_is_cancelled() -> None:
     attempts = []
 
     async def program(process: Process) -> None:
@@ -38,7 +38,7 @@ def test_a_free_lock_is_free_again_whenever_its_taker_is_cancelled() -> None:
     assert attempts[0] > 10
 
 
-def test_a_waiter_may_be_cancelled_anywhere_and_leaves_the_line() -> None:
+def test_cancelled_waiter_leaves_queue() -> None:
     attempts = []
 
     async def program(process: Process) -> None:

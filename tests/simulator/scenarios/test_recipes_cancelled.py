@@ -1,4 +1,4 @@
-"""Recipes, cancelled at every await: nobody waits for who is not there."""
+"""Tests that a recipe cancelled at any await does not block other clients."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -19,13 +19,13 @@ Use = Callable[[AsyncClient], Coroutine[Any, Any, None]]
 
 
 async def lead(kv: AsyncClient) -> None:
-    """Campaigns, proclaims, resigns."""
+    """Campaign, proclaim and resign."""
     async with kv.election("setup", ttl=TTL).campaign("me") as leadership:
         await leadership.proclaim("me again")
 
 
 async def write(kv: AsyncClient) -> None:
-    """Reads and then writes."""
+    """Acquire the read lock and then the write lock."""
     books = kv.read_write_lock("setup", ttl=TTL)
     async with books.read():
         await asyncio.sleep(0.01)
@@ -34,14 +34,13 @@ async def write(kv: AsyncClient) -> None:
 
 
 async def take_both_permits(kv: AsyncClient) -> None:
-    """There are two."""
     tools = kv.semaphore("setup", permits=2, ttl=TTL)
     async with tools.permit(), tools.permit():
         await asyncio.sleep(0.01)
 
 
 async def meet(kv: AsyncClient) -> None:
-    """Takes a step with itself."""
+    """Pass a double barrier with two tasks."""
 
     async def party() -> None:
         async with kv.double_barrier("setup", parties=2, ttl=TTL):
@@ -56,14 +55,14 @@ async def meet(kv: AsyncClient) -> None:
 
 
 async def join(kv: AsyncClient) -> None:
-    """Comes and goes."""
+    """Join and leave a party."""
     party = kv.party("setup", ttl=TTL)
     async with party.join("me"):
         assert len(await party.members()) <= 2, "nobody stays for longer than a ttl"
 
 
 @pytest.mark.parametrize("use", [lead, write, take_both_permits, meet, join])
-def test_nothing_is_left_of_who_was_cancelled(use: Use) -> None:
+def test_cancelled_recipe_does_not_block_others(use: Use) -> None:
     attempts = []
 
     async def program(process: Process) -> None:
@@ -79,7 +78,7 @@ def test_nothing_is_left_of_who_was_cancelled(use: Use) -> None:
     assert attempts[0] > 10
 
 
-def test_a_job_is_done_or_still_there_wherever_its_consumer_is_cancelled() -> None:
+def test_job_of_cancelled_consumer_is_done_or_still_queued() -> None:
     attempts = []
 
     async def program(process: Process) -> None:
@@ -98,7 +97,7 @@ def test_a_job_is_done_or_still_there_wherever_its_consumer_is_cancelled() -> No
 
             async def check() -> None:
                 queue = other.queue("setup", ttl=TTL)
-                await other.put("later", "")  # A job whose sender was cancelled is there by now.
+                await other.put("later", "")  # Any cancelled put has been applied after this.
                 left = []
                 async with asyncio.timeout(TTL + 2):
                     while await queue.size():

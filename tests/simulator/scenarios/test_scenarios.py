@@ -1,4 +1,4 @@
-"""Every scenario on a few seeds, and the proof that a run is a function of its seed."""
+"""Run every scenario with a few seeds, and test that runs are deterministic."""
 
 import asyncio
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.timeout(600)
 
 @pytest.fixture(scope="module")
 def outcomes(request: pytest.FixtureRequest) -> Iterator[dict[str, list[Future[Outcome]]]]:
-    """The runs of all scenarios that this session has selected, under way at once."""
+    """Start the runs of all selected scenarios concurrently."""
     with workers(usable_cores()) as pool:
         yield {
             scenario: [pool.submit(run_one, seed, scenario=scenario) for seed in SEEDS]
@@ -32,7 +32,7 @@ def outcomes(request: pytest.FixtureRequest) -> Iterator[dict[str, list[Future[O
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_a_scenario_ends_well(scenario: str, outcomes: dict[str, list[Future[Outcome]]]) -> None:
+def test_scenario_passes(scenario: str, outcomes: dict[str, list[Future[Outcome]]]) -> None:
     acts = 0
     for future in outcomes[scenario]:
         outcome = future.result()

@@ -1,7 +1,7 @@
-"""Coordinators that give up, or die, at any moment of a transaction over several partitions.
+"""Tests of coordinators that are cancelled or crash during a cross-partition transaction.
 
-Whatever becomes of them, the transaction has happened everywhere or nowhere, others find out within
-its time, and no lock stays.
+The transaction must be applied on all partitions or on none. Other clients must learn the outcome
+within the transaction's timeout, and no lock may remain.
 """
 
 import itertools
@@ -27,7 +27,7 @@ QUIET = Config(tick_ms=50, heartbeat_ticks=2, election_ticks_min=6, election_tic
 
 
 async def write(kv: AsyncClient, number: int, protocol: Protocol) -> None:
-    """Puts a number everywhere."""
+    """Write `number` to all keys in one transaction."""
     async with kv.transaction(protocol=protocol, timeout=0.5) as transaction:
         for key in KEYS[:2]:
             await transaction.get(key)
@@ -36,7 +36,7 @@ async def write(kv: AsyncClient, number: int, protocol: Protocol) -> None:
 
 
 async def read(kv: AsyncClient, keys: Sequence[str] = KEYS) -> int:
-    """The newest number. It appears everywhere at once, while we look perhaps."""
+    """Return the newest number, and assert that it appears on all keys atomically."""
     items = [await kv.get(key, timeout=30.0) for key in (*keys, *keys)]
     numbers = [0 if item is None else int(item.value) for item in items]
     assert numbers == sorted(numbers), f"half a transaction: {numbers}"
@@ -44,7 +44,7 @@ async def read(kv: AsyncClient, keys: Sequence[str] = KEYS) -> int:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_who_is_cancelled_has_written_everywhere_or_nowhere(protocol: Protocol) -> None:
+def test_cancelled_transaction_is_atomic(protocol: Protocol) -> None:
     seen: list[int] = []
 
     async def program(process: Process) -> None:
@@ -62,8 +62,8 @@ def test_who_is_cancelled_has_written_everywhere_or_nowhere(protocol: Protocol) 
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_who_dies_in_a_transaction_holds_nobody_up_for_long(protocol: Protocol) -> None:
-    """It dies a moment later each time, until it gets through."""
+def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> None:
+    """The coordinator crashes one step later in each round, until it finishes."""
     seen: list[int] = []
 
     async def look(process: Process) -> None:
@@ -91,10 +91,10 @@ def test_who_dies_in_a_transaction_holds_nobody_up_for_long(protocol: Protocol) 
 
 
 @pytest.mark.parametrize(("protocol", "is_frozen"), [("2pc", True), ("3pc", False)])
-def test_who_is_suspended_until_all_is_forgotten_is_not_told_that_nothing_happened(
+def test_coordinator_suspended_past_retention_gets_no_false_abort(
     protocol: Protocol, is_frozen: bool
 ) -> None:
-    """It would do everything once more."""
+    """A false abort would make the client apply the transaction twice."""
     counts = [0]
     told: list[set[int]] = []
     config = replace(QUIET, transaction_outcome_retention_ms=500)
@@ -137,8 +137,8 @@ def test_who_is_suspended_until_all_is_forgotten_is_not_told_that_nothing_happen
     assert any(len(possible) > 1 for possible in told), "nobody was in doubt"
 
 
-def test_who_wants_more_time_than_anybody_gets_and_dies_is_not_waited_for() -> None:
-    """The first question ends its transaction; a living one would be refused."""
+def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
+    """The first status query aborts the transaction. A live coordinator would be rejected."""
     waits: list[float] = []
     config = replace(QUIET, transaction_ms_max=2000)
 
@@ -171,7 +171,7 @@ def test_who_wants_more_time_than_anybody_gets_and_dies_is_not_waited_for() -> N
     assert 0.5 < max(waits) < 2, "some had to ask; nobody waits as long as it wanted"
 
 
-def test_who_reads_what_is_compacted_meanwhile_begins_again() -> None:
+def test_transaction_reading_compacted_revision_is_retried() -> None:
     attempts: list[int] = []
 
     async def program(process: Process) -> None:

@@ -1,8 +1,8 @@
-"""Somebody waits for something, and the node that should tell it is cut off from the others.
+"""Tests of waiting clients whose watch is served by a partitioned node.
 
-The node does not know more than before, and for its clients silence looks as if nothing happened.
-So who waits looks for itself, where a quorum is heard. Time is simulated: what is asserted of it
-does not depend on the machine.
+The partitioned node receives no updates, and its clients cannot distinguish that from an idle
+cluster. A waiting client therefore also checks with a quorum read. Time is simulated, so the
+asserted durations do not depend on the machine.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster
 
 LATE_SECONDS = 2.5
-"""A silence, two checks and some calls; the node itself says nothing for 5 s."""
+"""Covers one idle period, two checks and a few calls. The node reports nothing for 5 s."""
 
 Scene = Callable[[AsyncClient], AbstractAsyncContextManager[Any]]
 
@@ -76,11 +76,11 @@ SCENES: list[tuple[Scene, Scene]] = [
     (closed_barrier, open_barrier),
     (empty_queue, job),
 ]
-"""What is there until it ends, and what another client waits for meanwhile."""
+"""Pairs of a state that one client holds and an operation that waits for it to end."""
 
 
 def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
-    """Cuts the node that serves the watches of a client off from the others; False: it leads."""
+    """Partition the node that serves the client's watches. Return False if it is a leader."""
     cluster = setup.cluster
     streams = kv._caller.connections.watches._streams.values()
     (serving,) = {cluster.endpoints[one.link.address] for one in streams if one.feeds}
@@ -93,7 +93,7 @@ def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
 
 
 def lateness(before: Scene, after: Scene, seed: int) -> float | None:
-    """For how long somebody goes on waiting; None when his node leads."""
+    """Return how long the client waits after the release, or None if its node is a leader."""
     found: list[float] = []
 
     with quiet_cluster(seed=seed, nodes=3) as setup:
@@ -120,7 +120,7 @@ def lateness(before: Scene, after: Scene, seed: int) -> float | None:
 
 
 @pytest.mark.parametrize(("before", "after"), SCENES, ids=lambda scene: scene.__name__)
-def test_who_waits_does_not_depend_on_one_node(before: Scene, after: Scene) -> None:
+def test_waiter_on_partitioned_node_still_wakes_up(before: Scene, after: Scene) -> None:
     found = (lateness(before, after, seed) for seed in range(1, 30))
     late = list(islice(filter(None, found), 3))
     assert len(late) == 3

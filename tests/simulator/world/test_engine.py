@@ -1,4 +1,4 @@
-"""The simulated engine is as bad as a real one may be, and no worse."""
+"""Tests that the simulated engine fails in exactly the ways that a real engine can."""
 
 import random
 
@@ -9,13 +9,13 @@ from tests.simulator.world.engine import SimulatedEngine
 
 
 def batch(number: int) -> dict[bytes, bytes | None]:
-    """Batch n sets two rows of its own and one that all batches share."""
+    """Return a batch that sets two rows of its own and one row shared by all batches."""
     mark = str(number).encode()
     return {b"first" + mark: mark, b"second" + mark: mark, b"last": mark}
 
 
 def last(engine: SimulatedEngine) -> int:
-    """The newest batch that the engine holds; checks that it holds it and all before, whole."""
+    """Return the newest batch number, and assert that all batches up to it are complete."""
     number = int(engine.get(b"last") or b"0")
     expected: dict[bytes, bytes | None] = {}
     for earlier in range(1, number + 1):
@@ -26,7 +26,7 @@ def last(engine: SimulatedEngine) -> int:
 
 
 def crashed(seed: int, *, flush_starts: int, flush_ends: int, written: int) -> SimulatedEngine:
-    """An engine after ``written`` batches, of which a flush reached the first, and a crash."""
+    """Return an engine that crashed after `written` batches and at most one flush."""
     engine = SimulatedEngine(random.Random(seed))
     reach = 0
     for number in range(1, written + 1):
@@ -39,17 +39,17 @@ def crashed(seed: int, *, flush_starts: int, flush_ends: int, written: int) -> S
     return engine
 
 
-def test_every_prefix_from_the_last_flush_on_can_come_back_and_no_other() -> None:
+def test_crash_recovers_any_prefix_since_last_flush() -> None:
     found = {last(crashed(seed, flush_starts=3, flush_ends=5, written=9)) for seed in range(200)}
     assert found == {3, 4, 5, 6, 7, 8, 9}
 
 
-def test_a_flush_that_did_not_finish_promises_nothing() -> None:
+def test_unfinished_flush_guarantees_nothing() -> None:
     found = {last(crashed(seed, flush_starts=3, flush_ends=99, written=4)) for seed in range(200)}
     assert found == {0, 1, 2, 3, 4}
 
 
-def test_what_came_back_once_stays() -> None:
+def test_recovered_state_survives_next_crash() -> None:
     for seed in range(50):
         engine = crashed(seed, flush_starts=2, flush_ends=3, written=6)
         number = last(engine)
@@ -57,7 +57,7 @@ def test_what_came_back_once_stays() -> None:
         assert last(engine) == number
 
 
-def test_the_same_seed_loses_the_same() -> None:
+def test_same_seed_loses_same_batches() -> None:
     numbers = [last(crashed(7, flush_starts=1, flush_ends=1, written=50)) for _ in range(3)]
     assert len(set(numbers)) == 1
 
@@ -75,11 +75,11 @@ def test_a_drop_is_lost_or_kept_as_a_whole() -> None:
     assert found == {0, 10}
 
 
-# --- Damage ---
+# --- Corruption ---
 
 
 def rotten_engine() -> SimulatedEngine:
-    """Ten durable rows, none of which can be read."""
+    """Return an engine with ten durable rows that are all corrupt."""
     engine = SimulatedEngine(random.Random(1))
     engine.write({b"\0\0\0\1" + bytes([name]): b"value" for name in range(10)})
     engine.flush()
@@ -87,7 +87,7 @@ def rotten_engine() -> SimulatedEngine:
     return engine
 
 
-def test_rotten_rows_are_never_read_as_if_they_were_whole() -> None:
+def test_reading_corrupt_rows_raises() -> None:
     engine = rotten_engine()
     readers = (
         lambda: engine.get(b"\0\0\0\1\5"),
@@ -101,7 +101,7 @@ def test_rotten_rows_are_never_read_as_if_they_were_whole() -> None:
         assert damage.value.is_rot
 
 
-def test_rot_survives_a_restart_and_ends_when_the_rows_are_replaced() -> None:
+def test_corruption_survives_restart_until_rows_are_dropped() -> None:
     engine = rotten_engine()
     engine.crash()
     assert engine.is_rotten
@@ -124,7 +124,7 @@ def test_lost_files_leave_an_older_durable_state_or_none() -> None:
     assert found == {0, 2}
 
 
-def test_a_copy_holds_what_was_durable_and_goes_its_own_way() -> None:
+def test_engine_copy_has_durable_state_and_is_independent() -> None:
     engine = SimulatedEngine(random.Random(1))
     engine.write(batch(1))
     engine.flush()

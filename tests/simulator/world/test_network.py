@@ -1,4 +1,4 @@
-"""The network and the clock of the simulator, by themselves."""
+"""Unit tests of the simulated network and scheduler."""
 
 import random
 
@@ -35,7 +35,7 @@ def frames(arrivals: list[Arrival]) -> list[int]:
     return [frame for _, _, frame in arrivals]
 
 
-def test_a_calm_link_delivers_everything_in_order_and_not_at_once() -> None:
+def test_healthy_link_delivers_in_order_after_delay() -> None:
     scheduler, network, arrivals = make()
     send_hundred(network)
     scheduler.run(until=9)
@@ -44,7 +44,7 @@ def test_a_calm_link_delivers_everything_in_order_and_not_at_once() -> None:
     assert arrivals == [(1, 2, number) for number in range(100)]
 
 
-def test_loss_loses_some() -> None:
+def test_lossy_link_drops_some_frames() -> None:
     scheduler, network, arrivals = make(loss=0.3)
     send_hundred(network)
     scheduler.run(until=SECOND)
@@ -52,7 +52,7 @@ def test_loss_loses_some() -> None:
     assert network.statistics.lost + len(arrivals) == 100
 
 
-def test_duplication_repeats_some_but_never_what_must_not_be_repeated() -> None:
+def test_duplication_affects_only_repeatable_frames() -> None:
     scheduler, network, arrivals = make(duplication=0.3)
     send_hundred(network)
     for number in range(100, 200):
@@ -82,7 +82,7 @@ def test_a_one_way_cut_stops_one_direction() -> None:
     assert not network.connected(2, 1)
 
 
-def test_a_frame_on_its_way_does_not_survive_a_cut_that_was_mended() -> None:
+def test_in_flight_frame_is_lost_in_brief_partition() -> None:
     scheduler, network, arrivals = make()
     network.send(1, 2, 12)
     network.cut(1, 2)
@@ -104,7 +104,7 @@ def test_a_split_separates_sides_and_leaves_each_side_whole() -> None:
     assert network.connected(1, 3)
 
 
-def test_a_clogged_link_stands_and_delivers_everything_at_once_in_the_end() -> None:
+def test_clogged_link_delivers_held_frames_when_unclogged() -> None:
     scheduler, network, arrivals = make()
     network.clog(1, 2)
     send_hundred(network)
@@ -119,7 +119,7 @@ def test_a_clogged_link_stands_and_delivers_everything_at_once_in_the_end() -> N
     assert network.on_the_way(1, 2) == 0
 
 
-def test_a_cut_takes_what_a_clog_has_held_back() -> None:
+def test_partition_drops_frames_held_by_clog() -> None:
     scheduler, network, arrivals = make()
     network.clog(1, 2)
     send_hundred(network)
@@ -130,7 +130,7 @@ def test_a_cut_takes_what_a_clog_has_held_back() -> None:
     assert arrivals == []
 
 
-def test_a_broken_stream_loses_what_is_on_its_way_and_nothing_more() -> None:
+def test_broken_stream_loses_only_in_flight_frames() -> None:
     scheduler, network, arrivals = make()
     send_hundred(network)
     network.break_stream(1, 2)
@@ -139,7 +139,7 @@ def test_a_broken_stream_loses_what_is_on_its_way_and_nothing_more() -> None:
     assert frames(arrivals) == [100]
 
 
-def test_damaged_frames_go_to_those_who_know_what_damage_means() -> None:
+def test_corrupt_frames_go_to_damaged_callback() -> None:
     damaged: list[int] = []
     scheduler = Scheduler()
     arrivals: list[int] = []
@@ -159,7 +159,7 @@ def test_damaged_frames_go_to_those_who_know_what_damage_means() -> None:
     assert network.statistics.damaged == len(damaged)
 
 
-def test_a_part_of_the_network_is_mended_alone() -> None:
+def test_mend_among_repairs_only_given_endpoints() -> None:
     _, network, _ = make()
     network.split((1,), (2, 3))
     network.clog(2, 3)
@@ -171,7 +171,7 @@ def test_a_part_of_the_network_is_mended_alone() -> None:
     assert not network.is_clogged(2, 3)
 
 
-def test_a_calm_network_has_no_faults_left() -> None:
+def test_calm_removes_all_faults() -> None:
     scheduler, network, arrivals = make(loss=1.0, duplication=1.0, reordering=1.0)
     network.corruption = 1.0
     network.split((1,), (2,))
@@ -191,7 +191,7 @@ def test_a_seed_gives_the_same_network_twice() -> None:
     assert run() == run()
 
 
-def test_things_of_one_instant_happen_in_the_order_in_which_they_were_asked_for() -> None:
+def test_simultaneous_events_run_in_scheduling_order() -> None:
     scheduler = Scheduler()
     seen: list[int] = []
     for number in range(5):

@@ -1,4 +1,4 @@
-"""Streams over the simulated network: once, in order, or broken."""
+"""Tests that a simulated stream delivers frames once and in order, or breaks."""
 
 import random
 
@@ -10,7 +10,7 @@ LEFT, RIGHT = 1, 2
 
 
 class Pair:
-    """Two ends of one stream, and what each of them got."""
+    """Both ends of a stream and the frames that each has received."""
 
     def __init__(
         self, *, loss: float = 0.0, duplication: float = 0.0, reordering: float = 0.0
@@ -31,7 +31,7 @@ class Pair:
         self.ends = {LEFT: self.end(LEFT, RIGHT), RIGHT: self.end(RIGHT, LEFT)}
 
     def end(self, here: int, there: int, accepted_at: int = 0) -> Stream:
-        """One end."""
+        """Create one end of the stream."""
         return Stream(
             number=7,
             scheduler=self.scheduler,
@@ -42,11 +42,11 @@ class Pair:
         )
 
     def run(self, duration: int) -> None:
-        """Lets time pass."""
+        """Advance simulated time by `duration`."""
         self.scheduler.run(until=self.scheduler.now + duration)
 
 
-def test_whatever_the_network_does_frames_arrive_once_and_in_order() -> None:
+def test_frames_on_faulty_network_arrive_once_and_in_order() -> None:
     pair = Pair(loss=0.3, duplication=0.3, reordering=0.3)
     frames = [b"%d" % number for number in range(50)]
     for frame in frames:
@@ -71,7 +71,7 @@ def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
         assert pair.reasons[LEFT] == ([] if stands else ["nothing is confirmed any more"])
 
 
-def test_an_end_that_closes_tells_the_other() -> None:
+def test_closing_one_end_notifies_the_other() -> None:
     pair = Pair()
     pair.ends[LEFT].close()
     pair.run(SECOND)
@@ -86,8 +86,8 @@ def test_an_empty_frame_is_confirmed_and_delivers_nothing() -> None:
     assert pair.got[RIGHT] == []
 
 
-def test_an_opener_keeps_to_the_end_that_it_has_heard_first() -> None:
-    """Its first frame reached two processes: one that died at once, and the next one."""
+def test_opener_stays_bound_to_first_responding_end() -> None:
+    """The first frame reaches two processes: one that crashes, and its successor."""
     pair = Pair()
     old, new = (pair.end(RIGHT, LEFT, accepted_at=moment) for moment in (1, 2))
     pair.ends[RIGHT] = old

@@ -1,4 +1,4 @@
-"""The event loop of simulated processes: asyncio as it is, in no time, and always the same."""
+"""Tests of the deterministic, virtual-time asyncio event loop."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ def new_loop(seed: int = 1, *, rate: float = 1.0) -> VirtualLoop:
 
 
 def run(program: Callable[[], Coroutine[Any, Any, None]], seconds: int = 100) -> VirtualLoop:
-    """Runs a program to its end."""
+    """Run `program` to completion and return its loop."""
     loop = new_loop()
     task = loop.create_task(program())
     loop.scheduler.run(until=seconds * SECOND)
@@ -69,7 +69,7 @@ def test_timeouts_groups_queues_and_threadsafe_calls_work() -> None:
     assert seen == [0, 1, 2, "late"]
 
 
-def test_who_never_waits_does_not_stop_the_time() -> None:
+def test_busy_task_does_not_stop_time() -> None:
     loop = new_loop()
 
     async def program() -> None:
@@ -85,7 +85,7 @@ def test_who_never_waits_does_not_stop_the_time() -> None:
     assert task.cancelled()
 
 
-def test_a_paused_loop_reads_what_has_arrived_before_it_looks_at_the_clock() -> None:
+def test_resumed_loop_runs_ready_callbacks_before_timers() -> None:
     loop = new_loop()
     seen: list[str] = []
     loop.call_later(1, seen.append, "timer")
@@ -100,14 +100,14 @@ def test_a_paused_loop_reads_what_has_arrived_before_it_looks_at_the_clock() -> 
     assert seen == ["arrived", "timer"]
 
 
-def test_what_asyncio_would_only_log_is_raised() -> None:
+def test_callback_exception_is_raised_not_logged() -> None:
     loop = new_loop()
     loop.call_soon(lambda: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         loop.scheduler.run(until=SECOND)
 
 
-def test_an_exception_that_nobody_looks_at_is_found() -> None:
+def test_unretrieved_exception_is_reported() -> None:
     async def fail() -> None:
         raise ValueError("nobody cares")
 
@@ -140,7 +140,7 @@ def test_a_generator_that_was_left_in_the_middle_cleans_up() -> None:
     assert seen == ["clean"]
 
 
-def test_the_outside_is_out_of_reach() -> None:
+def test_threads_and_sockets_are_unavailable() -> None:
     async def program() -> None:
         with pytest.raises(NotImplementedError):
             await asyncio.to_thread(print)
