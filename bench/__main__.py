@@ -1,23 +1,23 @@
-"""``python -m bench``: speed, fail-over and size of three nodes on this machine.
+"""``python -m bench``: measure the speed, failover time and size of a local cluster.
 
-    python -m bench [throughput]   operations a second, latencies, CPU for each; beside etcd
-    python -m bench counters       additions a second to one counter in each mode; beside etcd
-    python -m bench coordination   locks, watches, leases and a counter; beside etcd
-    python -m bench failover       the outage after a kill -9 of the leader; beside etcd
-    python -m bench disturbed      puts beside checkpoints, a snapshot, ten times the keys
-    python -m bench size           memory, restart and a hot key with a million keys
-    python -m bench watches        what watches cost under full load, and how soon they hear
-    python -m bench partitions     puts over 1, 4, 16 and 64 partitions: what many groups cost
-    python -m bench protocols      Raft, Multi-Paxos, write quorums; with slow followers too
-    python -m bench idle           what nodes cost that nobody uses, with few and many groups
-    python -m bench start          what a command and a node take to begin, beside their imports
-    python -m bench hops           what it costs to send a frame there and back, by transport
-    python -m bench transactions   transactions over 1, 2 and 4 partitions, by both protocols
-    python -m bench growth         puts a second of 3, 5 and 7 nodes, a share of a core each
-    python -m bench rebalancing    puts while partitions move to a new node
+    python -m bench [throughput]   operations per second, latency and CPU time, compared with etcd
+    python -m bench counters       additions per second to one counter in each mode, and in etcd
+    python -m bench coordination   locks, watches, leases and a counter, compared with etcd
+    python -m bench failover       the outage after a kill -9 of the leader, compared with etcd
+    python -m bench disturbed      puts during checkpoints or a snapshot, or with 10 times the keys
+    python -m bench size           memory, restart time and a hot key, with a million keys
+    python -m bench watches        the cost and latency of watches under full load
+    python -m bench partitions     the overhead of many groups: puts on 1, 4, 16 and 64 partitions
+    python -m bench protocols      Raft, Multi-Paxos and write quorums, also with slow followers
+    python -m bench idle           the CPU use of idle nodes, with few and many groups
+    python -m bench start          the startup time of a command and a node, relative to imports
+    python -m bench hops           the round-trip time of one frame, by transport
+    python -m bench transactions   transactions on 1, 2 and 4 partitions, with both protocols
+    python -m bench growth         puts per second on 3, 5 and 7 CPU-limited nodes
+    python -m bench rebalancing    put latency while partitions move to a new node
 
-``--json FILE`` keeps everything that was measured, ``--picture DIR`` draws the throughput.
-docs/develop/benchmarks.md tells how to read it.
+``--json FILE`` saves all measurements, and ``--picture DIR`` draws the throughput charts.
+docs/develop/benchmarks.md explains the results.
 """
 
 import argparse
@@ -94,15 +94,15 @@ LOADS = {
     "protocols": ("put", "256,1", KEY_COUNT),
     "coordination": (",".join(row.operation for row in coordination.ROWS), "1", KEY_COUNT),
 }
-"""Operations, calls in flight and keys, unless others are given."""
+"""The default operations, concurrency and key count of each benchmark."""
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Measures, shows, and writes the JSON file."""
+    """Run a benchmark, print the results, and write the requested files."""
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.picture is not None and options.what != "throughput":
-        parser.error("--picture draws throughput and nothing else")
+        parser.error("--picture works only with the throughput benchmark")
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.directory) as name:
         directory = Path(name)
         machine = describe(directory)
@@ -127,7 +127,7 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
         case "failover":
             return await _failover(options, directory)
         case "disturbed":
-            cells = await disturbed.measure(directory, _settings(options), _tell)
+            cells = await disturbed.measure(directory, _settings(options), _log)
             report.show_disturbed(cells)
             return cells
         case "size":
@@ -135,22 +135,22 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
                 KvorumSystem(Cluster(directory)),
                 options.keys or 1_000_000,
                 options.overwrites,
-                _tell,
+                _log,
             )
             report.show_size(found)
             return [found]
         case "watches":
-            told = await delivery.measure(
-                KvorumSystem(Cluster(directory)), WATCHES, options.seconds, _tell
+            deliveries = await delivery.measure(
+                KvorumSystem(Cluster(directory)), WATCHES, options.seconds, _log
             )
-            report.show_deliveries(told)
-            return told
+            report.show_deliveries(deliveries)
+            return deliveries
         case "partitions":
-            cells = await partitions.measure(directory, PARTITIONS, _settings(options), _tell)
+            cells = await partitions.measure(directory, PARTITIONS, _settings(options), _log)
             report.show_cells(cells)
             return cells
         case "protocols":
-            rows = await protocols.measure(directory, _settings(options), options.runs, _tell)
+            rows = await protocols.measure(directory, _settings(options), options.runs, _log)
             print(*protocols.table(rows), sep="\n")
             return rows
         case "idle":
@@ -158,7 +158,7 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             report.show_idle(idle_nodes)
             return idle_nodes
         case "start":
-            starts = await start.measure(directory, options.rounds, _tell)
+            starts = await start.measure(directory, options.rounds, _log)
             print(*(one.describe() for one in starts), sep="\n")
             return starts
         case "hops":
@@ -174,15 +174,15 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
         case "transactions":
             nodes = ["--partitions", str(transactions.PARTITIONS)]
             system = KvorumSystem(Cluster(directory, options=nodes))
-            cases = await transactions.measure(system, seconds, rounds, _tell)
+            cases = await transactions.measure(system, seconds, rounds, _log)
             print(*transactions.table(cases), sep="\n")
             return cases
         case "growth":
-            sizes = await growth.measure(directory, seconds, rounds, _tell)
+            sizes = await growth.measure(directory, seconds, rounds, _log)
             print(*growth.table(sizes), sep="\n")
             return sizes
         case "rebalancing":
-            moved = await rebalancing.measure(directory, options.gigabytes, _tell)
+            moved = await rebalancing.measure(directory, options.gigabytes, _log)
             print(moved.describe())
             return [moved]
     raise AssertionError(options.what)
@@ -190,7 +190,7 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
 
 async def _throughput(options: argparse.Namespace, directory: Path) -> list[throughput.Cell]:
     async with Stage(_systems(options, directory)) as stage:
-        return await throughput.measure(stage, _settings(options), _tell)
+        return await throughput.measure(stage, _settings(options), _log)
 
 
 async def _failover(options: argparse.Namespace, directory: Path) -> list[failover.Outage]:
@@ -198,7 +198,7 @@ async def _failover(options: argparse.Namespace, directory: Path) -> list[failov
     for system in _systems(options, directory):
         assert isinstance(system, KvorumSystem | EtcdSystem), f"{system.name} has no leader to kill"
         client = IMPATIENT if system.name == "etcd" else system.name
-        outages += await failover.measure(system, options.runs, _tell, failover.Kill(), client)
+        outages += await failover.measure(system, options.runs, _log, failover.Kill(), client)
     report.show_outages(outages)
     return outages
 
@@ -207,13 +207,13 @@ async def _coordination(options: argparse.Namespace, directory: Path) -> list[th
     systems = _systems(options, directory)
     systems += [SameNodes(BY_HAND, one) for one in systems if one.name == "etcd"]
     async with Stage(systems) as stage:
-        cells = await coordination.measure(stage, _settings(options), _tell)
+        cells = await coordination.measure(stage, _settings(options), _log)
     print(*coordination.tables(cells), sep="\n")
     return cells
 
 
 def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
-    """Those that were asked for and are installed; a line for each of the others."""
+    """Return the requested systems that are installed, and report the others."""
     systems: list[System] = []
     for name in options.systems or (SYSTEMS if options.what == "throughput" else TO_COORDINATE):
         if name == "kvorum":
@@ -225,7 +225,7 @@ def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
         elif name == "h2load":
             etcd = next((one for one in systems if one.name == "etcd"), None)
             if missing := h2load.missing() or ("" if etcd else "it needs etcd"):
-                _tell(f"without h2load: {missing}")
+                _log(f"without h2load: {missing}")
             elif etcd:
                 systems.append(
                     SameNodes(
@@ -233,7 +233,7 @@ def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
                     )
                 )
         elif missing := OTHERS[name].missing(options.python):
-            _tell(f"without {name}: {missing}")
+            _log(f"without {name}: {missing}")
         else:
             systems.append(OTHERS[name](directory, options.python))
     return systems
@@ -251,7 +251,7 @@ def _settings(options: argparse.Namespace) -> throughput.Settings:
     )
 
 
-def _tell(text: str) -> None:
+def _log(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
@@ -267,23 +267,23 @@ def _parser() -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("what", nargs="?", choices=WHATS, default="throughput")
-    add("--json", type=Path, metavar="FILE", help="write all that was measured")
-    add("--picture", type=Path, metavar="DIR", help="draw the cells of throughput as SVG")
-    add("--directory", type=Path, help="where the data goes; the system's temporary directory")
-    add("--seconds", type=float, default=5.0, help="of a round; of the idle measurement")
-    add("--rounds", type=int, default=3, help="of each cell, the systems in turns")
+    add("--json", type=Path, metavar="FILE", help="write all measurements to this file")
+    add("--picture", type=Path, metavar="DIR", help="write the throughput charts here as SVG")
+    add("--directory", type=Path, help="data directory (default: the temporary directory)")
+    add("--seconds", type=float, default=5.0, help="duration of a round or idle measurement")
+    add("--rounds", type=int, default=3, help="rounds per cell; the systems alternate")
     add("--operations", help="put,get,mixed; for counters add/MODE, add/MODE/each")
-    add("--in-flight", help="calls at the same time, 1,64,256,1024; for counters 64")
+    add("--in-flight", help="concurrent calls (default: 1,64,256,1024; for counters 64)")
     add(
         "--systems",
         type=_words,
         help=f"{','.join(SYSTEMS)}; and guarded: kvorum with TLS and users",
     )
     add("--python", default=sys.executable, help="the interpreter with requirements/bench.txt")
-    add("--keys", type=int, help="how many: 100,000 for throughput, 1,000,000 for size")
-    add("--overwrites", type=int, default=300_000, help="of one key, for size")
-    add("--gigabytes", type=float, default=1.0, help="on every node, for rebalancing")
-    add("--runs", type=int, default=10, help="how often the leader is killed, for failover")
+    add("--keys", type=int, help="key count (default: 100,000; for size 1,000,000)")
+    add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")
+    add("--gigabytes", type=float, default=1.0, help="data per node, for rebalancing")
+    add("--runs", type=int, default=10, help="number of leader kills, for failover")
     return parser
 
 

@@ -1,9 +1,10 @@
-"""How much CPU the state machine takes for a put and for a get, engine included.
+"""Measure the CPU time of the state machine and storage engine for a put and a get.
 
-``python -m bench.apply`` applies entries of 256 puts (256-byte values, sessions on) over
-100,000 keys and writes each entry to the engine as a turn does; then it reads single keys. Times
-are those of the thread that takes the turns, so that a busy machine does not blur them.
-``--profile`` shows where the time goes, ``--engine memory`` leaves RocksDB out."""
+``python -m bench.apply`` applies entries of 256 puts (256-byte values, with sessions) to 100,000
+keys and writes each entry to the engine, then reads single keys. It measures thread CPU time, which
+is insensitive to other load. ``--profile`` prints a profile, and ``--engine memory`` excludes
+RocksDB.
+"""
 
 import argparse
 import cProfile
@@ -35,7 +36,7 @@ VALUE_BYTES = 256
 
 
 def open_engine(name: str, directory: Path) -> Engine:
-    """The engine under the machine."""
+    """Open the named storage engine."""
     if name == "memory":
         return MemoryEngine()
     from kvorum_server.storage.rocksdb import RocksEngine
@@ -44,7 +45,7 @@ def open_engine(name: str, directory: Path) -> Engine:
 
 
 def make_entries(count: int, seed: int) -> list[Entry]:
-    """A session opening and ``count`` entries of puts to random keys."""
+    """Return an entry that opens a session, then `count` entries of puts to random keys."""
     random_source = random.Random(seed)
     opening = CommandBatch(submissions=[Submission(session_open=SessionOpen())])
     entries = [Entry(1, 1, EntryKind.COMMANDS, 0, 1, opening.SerializeToString())]
@@ -65,7 +66,7 @@ def make_entries(count: int, seed: int) -> list[Entry]:
 
 
 def measure(machine: KvMachine, overlay: Overlay, entries: list[Entry]) -> tuple[float, float]:
-    """Microseconds for a put: (apply with parsing, engine write)."""
+    """Return the microseconds per put for apply (including parsing) and for the engine write."""
     applied = written = 0.0
     for entry in entries:
         started = time.thread_time()
@@ -79,7 +80,7 @@ def measure(machine: KvMachine, overlay: Overlay, entries: list[Entry]) -> tuple
 
 
 def measure_gets(machine: KvMachine, count: int) -> float:
-    """Microseconds for a get of a random key."""
+    """Return the microseconds per get of a random key."""
     queries = [Query(get=Get(key=b"key/%09d" % (n * 7919 % KEYS))) for n in range(count)]
     started = time.thread_time()
     for query in queries:
@@ -88,7 +89,7 @@ def measure_gets(machine: KvMachine, count: int) -> float:
 
 
 def main() -> None:
-    """Runs the benchmark and prints one line for each figure."""
+    """Run the benchmark and print one line per measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=("rocksdb", "memory"), default="rocksdb")
     parser.add_argument("--entries", type=int, default=800)

@@ -1,10 +1,10 @@
-"""The client process: ``python -m bench.client SYSTEM ENDPOINTS``, one job a line, JSON.
+"""The client process: ``python -m bench.client SYSTEM ENDPOINTS``.
 
-Each system under test gets such a process, with uvloop and the same loop of ``load``; only the
-connection differs. (``h2load`` brings a loop of its own, in C.) It is started by the interpreter in
-which the system's client library is installed. A job read from standard input is done and its
-measurement written to standard output; at end of file the process ends. Standard input is read in a
-thread, so that the connection stays alive while the other system has its turn.
+Each system under test gets one such process, started by the interpreter that has its client
+library. All use uvloop and the loop in ``load``, except ``h2load``, which has its own. The process
+reads JSON jobs from standard input, one per line, writes each measurement to standard output, and
+exits at end of file. Input is read in a thread, so that the connection stays alive while another
+system is measured.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from bench.load import Connection, Job, Measurement, run
 
 
 def connect(system: str, endpoints: str) -> Connection:
-    """The connection of a system that is named on the command line."""
+    """Return a connection to the named system."""
     match system:
         case "kvorum" | "ceiling":
             from bench.kvorum_client import KvorumConnection
@@ -49,11 +49,11 @@ def connect(system: str, endpoints: str) -> Connection:
             from bench.pysyncobj_client import PySyncObjConnection
 
             return PySyncObjConnection(endpoints)
-    raise ValueError(f"{system} is no system")
+    raise ValueError(f"unknown system: {system}")
 
 
 async def serve(system: str, endpoints: str) -> None:
-    """Does one job after the other until there are no more."""
+    """Connect to the system and run jobs until end of input."""
     if system == "etcd by h2load":
         from bench import h2load
 
@@ -67,7 +67,7 @@ async def serve(system: str, endpoints: str) -> None:
 
 
 async def answer(work: Callable[[Job], Awaitable[Measurement]]) -> None:
-    """Reads jobs and writes measurements."""
+    """Run `work` on each input job and write its measurement."""
     while line := await asyncio.to_thread(sys.stdin.readline):
         measurement = await work(Job.of(line))
         sys.stdout.buffer.write(measurement.line())

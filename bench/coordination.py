@@ -1,11 +1,10 @@
-"""What programs coordinate with: locks, a counter, watches and leases, beside etcd.
+"""Compare locks, counters, watches and leases with etcd.
 
-The rows are loads as ``throughput`` measures them, in rounds and in turns. Where aetcd leaves much
-to be wished for, etcd takes part twice: as the users of aetcd have it, and *by hand*, with the
-recipe of etcd's own library for Go (see ``etcd_client``). The first says what changes for a Python
-program that moves here, the second what the servers are able to do.
+Each row is measured in alternating rounds, as in ``throughput``. Where aetcd's recipe is weak, etcd
+is measured twice: with plain aetcd, which shows what a migrating Python program would see, and *by
+hand* with the recipe of etcd's Go client (see ``etcd_client``), which shows what the server can do.
 
-Keeping leases is measured by what it costs: everybody does it, so there is no ratio of speeds.
+Lease renewal runs at a fixed rate, so it is compared by cost instead of by speed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -18,7 +17,7 @@ from bench.throughput import Cell, Settings, measure_cells
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A load, and whether the recipe by hand differs from what aetcd does."""
+    """A workload. `by_hand` is true if the hand-written etcd recipe differs from aetcd's."""
 
     title: str
     operation: str
@@ -41,20 +40,21 @@ ROWS = (
 )
 
 
-async def measure(stage: Stage, settings: Settings, tell: Callable[[str], None]) -> list[Cell]:
-    """Every row of the operations in ``settings``; "watch" stands for all that begin with it."""
+async def measure(stage: Stage, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
+    """Measure every row whose operation starts with one of the operations in `settings`."""
     found: list[Cell] = []
     for row in ROWS:
         if row.operation.startswith(settings.operations):
             clients = [one for one in stage.clients if row.by_hand or one.system.name != BY_HAND]
-            found += await measure_cells(clients, settings, row.operation, row.in_flight, tell)
+            found += await measure_cells(clients, settings, row.operation, row.in_flight, log)
     return found
 
 
 def tables(cells: Sequence[Cell]) -> Iterator[str]:
-    """The tables of docs/develop/benchmarks.md, line by line.
+    """Yield the lines of the tables in docs/develop/benchmarks.md.
 
-    Values of several systems stand in the order of the heading; ratios are ours to each other one.
+    Values are in the order of the systems in the heading. Ratios compare kvorum with each other
+    system.
     """
     systems = " / ".join(dict.fromkeys(cell.system for cell in cells))
     speeds, upkeep = [], []
@@ -97,5 +97,5 @@ def _upkeep(cells: Sequence[Cell]) -> Iterator[str]:
 
 
 def _share_of_core(cell: Cell, name: str) -> float:
-    """Microseconds for each operation times operations a second, in per cent."""
+    """Return the median CPU use as a percentage of one core."""
     return median(float(getattr(one, name)) * one.per_second / 1e4 for one in cell.rounds)

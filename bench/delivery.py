@@ -1,9 +1,8 @@
-"""What those who watch cost a cluster under full load, and how soon they are told.
+"""Measure the cost and latency of watches on a fully loaded cluster.
 
-A client keeps puts in flight as in ``throughput``. Meanwhile some watches, all on one stream to one
-node, are told every one of them; what they are told is taken from the socket and thrown away.
-Beside that somebody writes a key now and then and watches it: the time from the beginning of such a
-put to its answer, and to its event.
+One client keeps puts in flight, as in ``throughput``. A number of watches on one stream receive
+every put and discard the events. A second client periodically writes and watches one key, and
+measures the time from the start of the put to its response and to its event.
 """
 
 import asyncio
@@ -27,7 +26,7 @@ IN_FLIGHT = 256
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """Puts a second and the servers' CPU for each, with so many watches of everything."""
+    """The put rate, server CPU time and latencies for one number of watches."""
 
     watches: int
     per_second: float
@@ -39,15 +38,15 @@ class Delivery:
 
 
 async def measure(
-    system: KvorumSystem, counts: Sequence[int], seconds: float, tell: Callable[[str], None]
+    system: KvorumSystem, counts: Sequence[int], seconds: float, log: Callable[[str], None]
 ) -> list[Delivery]:
-    """One measurement for each number of watches, on the same cluster."""
+    """Measure each number of watches in `counts`, on the same cluster."""
     async with Stage([system]) as stage:
         (load,) = stage.clients
         await load.run(Job(operation="fill"))
         found = []
         for count in counts:
-            tell(f"{count} watches")
+            log(f"{count} watches")
             job = Job(
                 operation="put",
                 in_flight=IN_FLIGHT,
@@ -75,7 +74,7 @@ async def measure(
 
 @asynccontextmanager
 async def _watched(address: str, count: int) -> AsyncIterator[list[int]]:
-    """So many watches of all that the load writes; the sizes of the frames that came."""
+    """Open `count` watches on all benchmark keys, and provide the list of received frame sizes."""
     taken: list[int] = []
     async with grpc.aio.insecure_channel(address) as channel:
         call = channel.stream_stream(WATCH, None, None)(None)
@@ -99,16 +98,16 @@ async def _watched(address: str, count: int) -> AsyncIterator[list[int]]:
 
 
 async def _probe(endpoints: str, seconds: float) -> tuple[list[int], list[int]]:
-    """Nanoseconds from the beginning of a put to its answer, and to its event; ascending."""
+    """Return the sorted nanoseconds from the start of each put to its response and its event."""
     answers, events = [], []
     async with AsyncClient(endpoints, timeout=30) as client, client.watch(PROBE) as watch:
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             began = time.monotonic_ns()
-            told = asyncio.ensure_future(anext(watch))
+            next_event = asyncio.ensure_future(anext(watch))
             await client.put(PROBE, "")
             answers.append(time.monotonic_ns() - began)
-            await told
+            await next_event
             events.append(time.monotonic_ns() - began)
             await asyncio.sleep(PROBE_PAUSE_SECONDS)
     return sorted(answers), sorted(events)

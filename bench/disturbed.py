@@ -1,12 +1,11 @@
-"""Puts while a cluster has something else to do, beside the same puts in quiet.
+"""Compare puts during background work with puts on an otherwise idle cluster.
 
-Three clusters stand side by side and take turns, so that what happens to the machine happens to
-all: one that has nothing else to do, one that is always at a checkpoint, and one with ten times the
-keys. Then a follower of the second is killed, and kept away until the log no longer has what it
-missed. When it comes back it gets a snapshot, and puts are measured until it has that; checkpoints
-are off meanwhile. The start of its process is part of the disturbance.
+Three clusters are measured in alternation, so that machine noise affects all equally: a baseline,
+one that checkpoints continuously, and one with ten times the keys. A follower of the second is then
+killed and kept down until the log has been truncated past its position. Puts are measured from its
+restart until it has installed a snapshot, with checkpoints disabled.
 
-Quiet is quieter than life: with the defaults a checkpoint comes after every 32 MiB of log.
+The baseline is quieter than a real cluster, which checkpoints after every 32 MiB of log.
 """
 
 from collections.abc import Callable
@@ -28,7 +27,7 @@ MANY_CHECKPOINTS = ("--checkpoint-bytes", "1MiB", "--log-tail-entries", "0")
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """What a cluster is busy with, the options that make it so, and how many times the keys."""
+    """A kind of background work, its node options, and a multiplier for the key count."""
 
     title: str
     options: tuple[str, ...]
@@ -42,26 +41,26 @@ CASES = (
 )
 SNAPSHOT = "a snapshot for a follower"
 SNAPSHOT_SECONDS = 0.5
-"""Length of the measurements while it is on its way."""
+"""The duration of each measurement during the snapshot transfer."""
 IN_FLIGHT = 256
 
 
-async def measure(directory: Path, settings: Settings, tell: Callable[[str], None]) -> list[Cell]:
-    """A cell for each case, in place of a system; quiet is the first."""
+async def measure(directory: Path, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
+    """Return one cell per case, starting with the baseline."""
     systems = [KvorumSystem(_cluster(directory / str(n), case)) for n, case in enumerate(CASES)]
     async with Stage(systems) as stage:
         jobs: list[Job] = []
         for case, system, client in zip(CASES, systems, stage.clients, strict=True):
             keys = settings.keys * case.times_keys
-            tell(f"{case.title}: writing {keys:,} keys")
+            log(f"{case.title}: writing {keys:,} keys")
             await client.run(Job(operation="fill", keys=keys))
             jobs.append(_puts(system, keys, settings.seconds, settings.warm_up_seconds))
         rounds: dict[str, list[Measurement]] = {case.title: [] for case in CASES}
         for number in range(1, settings.rounds + 1):
             for case, client, job in zip(CASES, stage.clients, jobs, strict=True):
-                tell(f"{case.title}: round {number}/{settings.rounds}")
+                log(f"{case.title}: round {number}/{settings.rounds}")
                 rounds[case.title].append(await client.run(job))
-        tell(SNAPSHOT)
+        log(SNAPSHOT)
         rounds[SNAPSHOT] = await _during_snapshot(systems[1], stage.clients[1], settings.keys)
     return [Cell(title, "put", IN_FLIGHT, tuple(found)) for title, found in rounds.items()]
 
@@ -85,7 +84,7 @@ def _puts(system: KvorumSystem, keys: int, seconds: float, warm_up_seconds: floa
 async def _during_snapshot(
     system: KvorumSystem, client: ClientProcess, keys: int
 ) -> list[Measurement]:
-    """Short measurements from the start of a follower until it has its snapshot."""
+    """Measure repeatedly from a follower's restart until it has installed a snapshot."""
     cluster = system.cluster
     leader = await cluster.leader()
     follower, other = (node for node in cluster.nodes if node is not leader)
@@ -105,7 +104,7 @@ async def _during_snapshot(
 
 
 async def _log_of(cluster: Cluster, node: NodeProcess) -> tuple[int, int]:
-    """The first and the last index in a node's log of the partition."""
+    """Return the first and last index of the node's log for partition 1."""
     status = await cluster.status(node)
     assert status is not None, f"{node.name} does not answer"
     group = next(one for one in status.groups if one.group == 1)

@@ -1,10 +1,9 @@
-"""What the engine on disk costs: ``python -m bench.engine``.
+"""Measure the storage engine: ``python -m bench.engine``.
 
-Loads a million rows of 256 random bytes in turns of 1,000, as a node would, then reads, restarts
-and hurts it. Prints a table, or JSON with ``--json``; asserts nothing, because machines differ.
-Microseconds are processor time of the calling thread, so that a busy machine disturbs them little;
-milliseconds are time that passed. A node has the protocol code and gRPC in memory, too: the bytes
-that are ``resident`` here are those of Python and the engine alone.
+The benchmark loads a million rows of 256 random bytes in batches of 1,000, then reads, restarts,
+overwrites and deletes. It prints a table, or JSON with ``--json``. Microseconds are thread CPU
+time, which is insensitive to other load; milliseconds are elapsed time. Resident memory covers only
+Python and the engine, not a whole node.
 """
 
 import argparse
@@ -38,7 +37,7 @@ class Figure:
 
 
 class Bench:
-    """Runs against one directory; every method adds its figures."""
+    """A benchmark run in one directory. Each method appends its measurements."""
 
     def __init__(self, path: Path, rows: int) -> None:
         self.path = path
@@ -52,7 +51,7 @@ class Bench:
         self.figures.append(Figure(name, round(value, 3), unit))
 
     def microseconds(self, name: str, count: int, action: Callable[[], object]) -> None:
-        """Processor time of this thread for each of ``count`` things that ``action`` does."""
+        """Record the thread CPU time of `action`, divided by `count`."""
         start = time.thread_time()
         action()
         self.add(name, (time.thread_time() - start) / count * 1e6, "us")
@@ -123,7 +122,7 @@ class Bench:
         self.add("open, with a first get", (time.perf_counter() - start) * 1e3, "ms")
 
     def write_while_flushing(self) -> None:
-        """How long the loop's thread is held up while another thread flushes a full memtable."""
+        """Measure how long writes block while another thread flushes a full memtable."""
         for _ in range(80):
             self.engine.write(dict.fromkeys(self.some_keys(TURN_ROWS), b"x" * VALUE_BYTES))
         self.microseconds("stats", 1000, lambda: [self.engine.stats() for _ in range(1000)])
@@ -150,7 +149,7 @@ class Bench:
         self.microseconds("scan over it", 5000, lambda: self.scan([victim] * 5000, 1))
 
     def delete(self) -> None:
-        """A scan whose first row comes after a long run of deleted ones."""
+        """Measure scans that must skip a long run of deleted rows."""
         for start in range(0, DELETES, TURN_ROWS):
             self.engine.write(dict.fromkeys(map(key, range(start, start + TURN_ROWS))))
         self.milliseconds(f"first row after {DELETES:,} deleted ones", self.first_row)
@@ -175,7 +174,7 @@ class Bench:
 
 
 def key(number: int) -> bytes:
-    """Rows of one space, as long as those of short user keys."""
+    """Return a row key that is about as long as that of a short user key."""
     return space_prefix(1) + number.to_bytes(16, "big")
 
 
@@ -185,7 +184,7 @@ def exhaust(rows: Iterable[object]) -> None:
 
 
 def resident_megabytes() -> float:
-    """Of this process, as the system counts it."""
+    """Return the resident memory of this process."""
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) / 1024
@@ -193,7 +192,7 @@ def resident_megabytes() -> float:
 
 
 def main() -> None:
-    """Runs in a directory that is removed at the end."""
+    """Run the benchmark in a temporary directory."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=1_000_000, help="rows to load")
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")

@@ -1,15 +1,14 @@
-"""The connections to etcd: aetcd as its users have it, and the best that can be written on it.
+"""Connections to etcd: plain aetcd, and hand-written recipes on top of it.
 
-aetcd's own lock grants a lease for each attempt and leaves it to its ttl. All who wait watch the
-same key, wake together, and try again, so nobody has a turn. It renews nothing by itself, and a
-lease takes a call of its own for each renewal.
+aetcd's lock grants a lease per attempt and lets it expire. All waiters watch the same key and retry
+together, so it is not fair. aetcd does not renew leases automatically, and each renewal is a
+separate call.
 
-``ByHandConnection`` therefore does what etcd's own library for Go does (its package
-``concurrency``): one lease for a client, a key in line for each lock, a watch of the nearest key
-ahead; and one stream for the renewals of all leases. It needs the messages of the protocol for
-that, which aetcd brings along.
+``ByHandConnection`` follows the ``concurrency`` package of etcd's Go client instead: one lease per
+client, one queue key per lock attempt, a watch on the preceding key, and one stream for all
+renewals.
 
-aetcd has no types, and is not installed where our tests run: it is imported when a client connects.
+aetcd is untyped and not installed for the tests, so it is imported when a client connects.
 """
 
 import asyncio
@@ -25,18 +24,21 @@ from bench.load import COUNTER, RENEWALS_PER_TTL, Call, Mismatch
 Client: TypeAlias = Any
 """An ``aetcd.Client``."""
 IMPATIENCE_SECONDS = 0.5
-"""etcd 3.4 leaves a put that meets no leader without an answer for seven seconds, though there is
-a new leader after one or two: who wants to see that must give up and ask again."""
+"""The timeout of the impatient client.
+
+etcd 3.4 holds a put for seven seconds if there is no leader, although an election takes one or two.
+A client must time out and retry to see the shorter outage.
+"""
 LOCK_TTL_SECONDS = 60
-"""The default of aetcd's lock, and of a session in the library for Go."""
+"""The default TTL of aetcd's lock and of a session in the Go client."""
 GRANTS_IN_FLIGHT = 256
 
 
 class EtcdConnection:
-    """aetcd on the leader: a follower would only add a hop.
+    """An aetcd connection to the leader, which avoids an extra hop.
 
-    aetcd knows one host and port. gRPC, to which it hands them, takes a list of addresses as well:
-    the first one is used as long as it answers, then another.
+    aetcd accepts one host and port, but passes them to gRPC, which accepts an address list and uses
+    the first address until it fails.
     """
 
     def __init__(self, endpoints: str, *, patience_seconds: float = 30) -> None:
@@ -59,7 +61,7 @@ class EtcdConnection:
         return None
 
     async def _add(self, client: Client, key: bytes) -> None:
-        """etcd cannot add: this is the loop that aetcd is made for."""
+        """Increment a key with a compare-and-swap loop, because etcd has no increment."""
         while True:
             found = await client.get(key)
             assert found is not None, "it was written before"
@@ -79,12 +81,12 @@ class EtcdConnection:
             await client.close()
 
     def _first(self, clients: int) -> list[Client]:
-        """So many clients, each with a connection of its own."""
+        """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
 
     async def adders(self, mode: str, clients: int, /) -> list[Call]:
-        """Whatever the mode, etcd has one way."""
+        """Return one increment call per client. etcd has no counter modes, so `mode` is ignored."""
         await self.put(COUNTER, b"0")
         return [partial(self._add, client, COUNTER) for client in self._first(clients)]
 
@@ -92,7 +94,7 @@ class EtcdConnection:
         async def take(client: Client, key: bytes) -> None:
             lock = client.lock(key, ttl=LOCK_TTL_SECONDS)
             if not await lock.acquire():
-                raise TimeoutError  # ``async with`` would go on without the lock
+                raise TimeoutError  # ``async with`` would continue without the lock
             await lock.release()
 
         pairs = zip(cycle(self._first(clients)), names, strict=False)
@@ -100,11 +102,11 @@ class EtcdConnection:
 
     @asynccontextmanager
     async def watched(
-        self, key: bytes, watches: int, clients: int, told: Callable[[bytes], None], /
+        self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AsyncIterator[None]:
         async def follow(watch: Any) -> None:
             async for event in watch:
-                told(event.kv.value)
+                on_value(event.kv.value)
 
         each = islice(cycle(self._first(clients)), watches)
         begun = [await client.watch(key) for client in each]
@@ -123,7 +125,7 @@ class EtcdConnection:
         gate = asyncio.Semaphore(GRANTS_IN_FLIGHT)
 
         async def keep() -> None:
-            """A program that does as the documentation of aetcd says."""
+            """Renew one lease, as the aetcd documentation recommends."""
             async with gate:
                 lease = await self._client.lease(ttl_seconds)
             granted.release()
@@ -153,7 +155,7 @@ class EtcdConnection:
 
 
 class ByHandConnection(EtcdConnection):
-    """The recipes of etcd's library for Go, written on aetcd."""
+    """The recipes of etcd's Go client, implemented on aetcd."""
 
     def __init__(self, endpoints: str) -> None:
         super().__init__(endpoints)
@@ -171,7 +173,7 @@ class ByHandConnection(EtcdConnection):
         return calls
 
     async def _take(self, client: Client, session: int, prefix: bytes) -> None:
-        """Takes a lock and gives it back, as ``Mutex.Lock`` and ``Mutex.Unlock`` do."""
+        """Acquire and release a lock, like ``Mutex.Lock`` and ``Mutex.Unlock``."""
         rpc = self._aetcd.rpc
         key, end = b"%s%x" % (prefix, session), prefix[:-1] + b"0"
         owner = rpc.RangeRequest(key=prefix, range_end=end, limit=1)
@@ -192,7 +194,7 @@ class ByHandConnection(EtcdConnection):
         await client.delete(key)
 
     async def _wait(self, client: Client, prefix: bytes, end: bytes, revision: int) -> None:
-        """Until everybody has left who came up to a revision."""
+        """Wait until all lock keys created up to `revision` have been deleted."""
         rpc = self._aetcd.rpc
         nearest = rpc.RangeRequest(key=prefix, range_end=end, limit=1, max_create_revision=revision)
         nearest.sort_order, nearest.sort_target = rpc.RangeRequest.DESCEND, rpc.RangeRequest.CREATE
@@ -207,7 +209,7 @@ class ByHandConnection(EtcdConnection):
     async def kept(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AsyncIterator[None]:
-        """All renewals over one stream, which the protocol offers."""
+        """Keep the leases alive over a single renewal stream."""
         await self._client.connect()
         self._renewals = self._client.leasestub.LeaseKeepAlive()
 

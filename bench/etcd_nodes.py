@@ -1,7 +1,7 @@
-"""etcd as Debian packages it, with all its defaults: three members on this machine.
+"""A local three-member cluster of Debian's etcd, with default settings.
 
-A client is told the leader first, so that no request makes an extra hop, and the others behind it,
-for the day that the leader dies.
+Clients get the leader as their first endpoint, to avoid an extra hop, and the other members for
+failover.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class EtcdSystem:
 
     @staticmethod
     def missing(python: str) -> str:
-        """Why etcd cannot take part; empty when it can."""
+        """Return why etcd cannot be measured, or "" if it can."""
         if shutil.which("etcd") is None:
             return "etcd is not installed (Debian: apt-get install etcd-server)"
         return missing_modules(python, "aetcd")
@@ -71,7 +71,7 @@ class EtcdSystem:
         await eventually(caught_up, "the victim has caught up")
 
     async def _leading(self) -> str:
-        """The address of the member that leads, as it says itself, once there is one."""
+        """Wait for a leader and return its address."""
         found: list[str] = []
 
         async def one_leads() -> bool:

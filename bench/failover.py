@@ -1,11 +1,11 @@
-"""How long a cluster takes no writes after its leader is struck under load.
+"""Measure the write outage after the leader fails under load.
 
-A client keeps puts in flight; the leader gets a kill -9, or what else is to be measured, at a
-random moment; the outage is the longest time from there on in which no put was acknowledged, all
-read from the machine's one monotonic clock. The longest, not the time until the next answer:
-answers of the dead leader may still be on their way. Then the blow is undone, the victim is started
-again if it has to be, and the next run waits until it has caught up. Every run has a client of its
-own, which knows all nodes and begins with the leader.
+A client keeps puts in flight, and the leader is killed (or otherwise disabled) at a random time.
+The outage is the longest later interval without an acknowledged put. The time to the next response
+would be too short, because responses from the old leader may still be in flight.
+
+After each run, the fault is undone and the old leader catches up. Each run uses a new client that
+knows all nodes and connects to the leader first.
 """
 
 import asyncio
@@ -22,13 +22,13 @@ from bench.systems import ClientProcess, SameNodes, Stage, System
 IN_FLIGHT = 64
 LOAD_SECONDS = 8.0
 STRIKE_AFTER_SECONDS = (0.7, 1.3)
-"""Bounds of the random time after which the leader is struck; ticks must not fall into step."""
+"""The range of the random delay before the fault, so that it does not align with ticks."""
 KEYS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """One run: without an acknowledged write for so long; puts that failed for good."""
+    """The result of one run: the outage, the number of failed puts and the put rate."""
 
     system: str
     milliseconds: float
@@ -43,33 +43,33 @@ class Victim(Protocol):
 
     @property
     def running(self) -> bool:
-        """Whether it lives."""
+        """Whether the process is running."""
 
     def signal(self, number: signal.Signals, /) -> None:
-        """Sends a signal."""
+        """Send a signal."""
 
     def kill(self) -> None:
-        """kill -9, and waits until it is gone."""
+        """Send SIGKILL and wait for the process to exit."""
 
 
 class Mortal(System, Protocol):
-    """A system whose leader can be struck."""
+    """A system whose leader can be made to fail."""
 
     async def leader(self) -> Victim:
-        """Who leads."""
+        """Return the leader's process."""
 
     async def whole_again(self) -> None:
-        """Starts who has ended; returns once all know what the leader knows."""
+        """Restart stopped nodes and wait until all have caught up."""
 
 
 class Blow(Protocol):
-    """What is done to a leader, and undone before the next run."""
+    """A fault that is injected into the leader and undone before the next run."""
 
     def strike(self, victim: Victim) -> None:
-        """Makes it useless."""
+        """Inject the fault."""
 
     def undo(self, victim: Victim) -> None:
-        """Lets it come back; a process that has ended is started afterwards."""
+        """Undo the fault. A process that has exited is restarted separately."""
 
 
 class Kill:
@@ -79,20 +79,20 @@ class Kill:
         victim.kill()
 
     def undo(self, victim: Victim) -> None:
-        """Nothing is left to undo: who has ended is started."""
+        """Do nothing; the process is restarted separately."""
 
 
 async def measure(
-    system: Mortal, runs: int, tell: Callable[[str], None], blow: Blow, client: str = ""
+    system: Mortal, runs: int, log: Callable[[str], None], blow: Blow, client: str = ""
 ) -> list[Outage]:
-    """Strikes at the leader ``runs`` times; ``client`` names another client than the usual one."""
+    """Measure `runs` leader failures. `client` selects a non-default client."""
     witness = SameNodes(client or system.name, system)
     outages: list[Outage] = []
     randomness = random.Random()
     async with Stage([system]) as stage:
         await stage.clients[0].run(Job(operation="fill", keys=KEYS))
         for number in range(1, runs + 1):
-            tell(f"{system.name}: run {number} of {runs}")
+            log(f"{system.name}: run {number} of {runs}")
             after_seconds = randomness.uniform(*STRIKE_AFTER_SECONDS)
             outages.append(await _strike(system, witness, blow, after_seconds))
             await system.whole_again()
@@ -124,9 +124,10 @@ async def _strike(system: Mortal, witness: System, blow: Blow, after_seconds: fl
 
 
 def longest_since(moment: int, silences: Iterable[tuple[int, int]]) -> int:
-    """How long the longest silence was, of each only what lies after ``moment``.
+    """Return the longest of the `silences`, counting only their parts after `moment`.
 
-    Of the second only 5 count; the last is a hiccup of the machine, and no outage of 1930.
+    In the example, only 5 of the second interval count, and the gap before the third is not a
+    silence.
 
     >>> longest_since(100, [(0, 90), (70, 105), (2000, 2030)])
     30

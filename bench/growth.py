@@ -1,9 +1,8 @@
-"""What more nodes are good for: puts a second of 3, 5 and 7 nodes, each with a share of a core.
+"""Measure how put throughput scales across 3, 5 and 7 nodes.
 
-This machine has fewer cores than there are nodes. So every node gets the same small share of one,
-by a control group of Linux (needs root): what it may use does not depend on the others, as if each
-had a small machine for itself. The client is not limited. Rates are those of small machines,
-then; what counts is how they grow.
+The machine has fewer cores than nodes, so a Linux cgroup (which needs root) limits each node to the
+same fraction of a core, simulating separate small machines. The client is not limited. Only the
+ratios between cluster sizes are meaningful.
 """
 
 import asyncio
@@ -22,15 +21,15 @@ NODES = (3, 5, 7)
 PARTITIONS = 32
 IN_FLIGHT = 256
 SHARE = 0.15
-"""Of one core, for each node."""
+"""Each node's fraction of one core."""
 PERIOD_US = 10_000
-"""Short, so that a node that has used up its share does not miss an election."""
+"""Short, so that a throttled node does not miss an election timeout."""
 GROUPS = Path("/sys/fs/cgroup/cpu")
 
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """Puts a second of so many nodes, by round."""
+    """The puts per second of each round, for one cluster size."""
 
     nodes: int
     per_second: list[float] = field(default_factory=list)
@@ -38,7 +37,7 @@ class Growth:
 
 @contextlib.contextmanager
 def limited(cluster: Cluster) -> Iterator[None]:
-    """Gives each node of a running cluster its share, for as long as it lives."""
+    """Limit the CPU of each node during the block, then stop the cluster."""
     groups = []
     try:
         for node in cluster.nodes:
@@ -56,9 +55,9 @@ def limited(cluster: Cluster) -> Iterator[None]:
 
 
 async def measure(
-    directory: Path, seconds: float, rounds: int, tell: Callable[[str], None]
+    directory: Path, seconds: float, rounds: int, log: Callable[[str], None]
 ) -> list[Growth]:
-    """The sizes take turns; every round has a new cluster."""
+    """Measure the cluster sizes in alternation, with a new cluster for each round."""
     found = [Growth(nodes) for nodes in NODES]
     for number in range(rounds):
         for growth in found:
@@ -69,12 +68,12 @@ async def measure(
             with limited(cluster):
                 await cluster.ready()
                 growth.per_second.append(await _put(cluster, seconds))
-            tell(f"round {number + 1}: {growth.nodes} nodes, {growth.per_second[-1]:,.0f} puts/s")
+            log(f"round {number + 1}: {growth.nodes} nodes, {growth.per_second[-1]:,.0f} puts/s")
     return found
 
 
 async def _put(cluster: Cluster, seconds: float) -> float:
-    """Puts a second, after everybody has found the leaders."""
+    """Return the puts per second after a warm-up."""
     count = 0
 
     async def put(kv: AsyncClient, number: int) -> None:
@@ -93,7 +92,7 @@ async def _put(cluster: Cluster, seconds: float) -> float:
 
 
 def table(found: list[Growth]) -> Iterator[str]:
-    """The table of docs/develop/benchmarks.md, line by line."""
+    """Yield the lines of the table in docs/develop/benchmarks.md."""
     first = median(found[0].per_second)
     yield "| nodes | puts/s | times the first |"
     yield "|---|---|---|"

@@ -1,12 +1,10 @@
-"""etcd without a Python client: ``h2load``, a load generator in C, speaks its gRPC.
+"""Drive etcd's gRPC API with ``h2load``, a load generator written in C.
 
-A unary gRPC call is an HTTP/2 POST, so a request is encoded once and sent again and again, with so
-many streams in flight. What comes out is about the most that etcd itself can do on this machine,
-beside what Python programs get from it through aetcd.
+A unary gRPC call is an HTTP/2 POST, so one encoded request can be sent repeatedly on many streams.
+The result approximates etcd's own limit on this machine, without a Python client.
 
-h2load sends one body for all requests of a run: every put writes the same key, and every get reads
-it. It counts an answer as a success when HTTP does, and gRPC tells its errors behind that;
-therefore the revision of etcd is read before and after, and has to have risen by every put.
+h2load uses one body per run, so all requests use the same key. It sees only HTTP statuses, not gRPC
+errors, so the benchmark checks that etcd's revision increased once per put.
 """
 
 import asyncio
@@ -27,14 +25,14 @@ HTTP_OK = "200"
 
 
 def missing() -> str:
-    """Why h2load cannot take part; empty when it can."""
+    """Return why h2load cannot be used, or "" if it can."""
     if shutil.which("h2load") is None:
         return "h2load is not installed (Debian: apt-get install nghttp2-client)"
     return ""
 
 
 def field(number: int, content: bytes) -> bytes:
-    """A field of bytes in a protobuf message.
+    """Encode a length-delimited protobuf field.
 
     >>> field(1, b"key")
     b'\\n\\x03key'
@@ -48,7 +46,7 @@ def field(number: int, content: bytes) -> bytes:
 
 
 def call_of(operation: str) -> tuple[str, bytes]:
-    """The method of a call, and its body: an uncompressed gRPC message.
+    """Return the gRPC method and the uncompressed request body for `operation`.
 
     >>> call_of("get")
     ('Range', b'\\x00\\x00\\x00\\x00\\x12\\n\\x10key/000000000000')
@@ -60,7 +58,7 @@ def call_of(operation: str) -> tuple[str, bytes]:
 
 
 def samples_of(log: Iterable[str]) -> Samples:
-    """What h2load has logged: begin (us since 1970), HTTP status, us until the end of the answer.
+    """Parse h2load's log lines: start time (Unix us), HTTP status and duration (us).
 
     >>> samples = samples_of(["1000\\t200\\t250", "1100\\t-1\\t9"])
     >>> samples.began_ns, samples.ended_ns, samples.failures
@@ -80,7 +78,7 @@ def samples_of(log: Iterable[str]) -> Samples:
 
 
 async def run(endpoints: str, job: Job) -> Measurement:
-    """Does a job on the first endpoint."""
+    """Run a job against the first endpoint."""
     address = endpoints.split(",")[0]
     method, body = call_of(job.operation)
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
@@ -109,4 +107,4 @@ async def _load(command: list[str], seconds: float) -> None:
     process = await asyncio.create_subprocess_exec(
         *command, *duration, stdout=asyncio.subprocess.DEVNULL
     )
-    assert await process.wait() == 0, "h2load failed; its complaint is above"
+    assert await process.wait() == 0, "h2load failed; see its error above"

@@ -1,8 +1,7 @@
-"""What a message costs on its way: round trips of one frame between two processes, by transport.
+"""Measure the round-trip time of one frame between two processes, by transport.
 
-Nothing of kvorum but its streams takes part. One process returns what it gets, the other one waits
-for it before it sends again, over a stream of gRPC and over one of ours
-(``kvorum_proto/wire/stream.py``), in turns.
+One process echoes frames, and the other waits for each echo before it sends the next. Rounds
+alternate between gRPC and ``kvorum_proto/wire/stream.py``. No other part of kvorum is involved.
 """
 
 import asyncio
@@ -33,7 +32,7 @@ TRANSPORTS = ("gRPC", "stream")
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """Medians of the rounds of one transport, microseconds for a round trip."""
+    """The round-trip times of one transport in microseconds, as medians of the rounds."""
 
     transport: str
     p50_us: float
@@ -41,13 +40,13 @@ class Hop:
 
 
 async def echo(_: object, context: ServicerContext) -> None:
-    """Returns every frame."""
+    """Echo every frame."""
     while isinstance(frame := await context.read(), bytes):
         await context.write(frame)
 
 
 async def serve(grpc_port: int, stream_port: int) -> None:
-    """The process that returns frames, until it is ended."""
+    """Run the echo server until the process is killed."""
     server = grpc.aio.server()
     service, _, method = METHOD.partition("/")
     handler = grpc.stream_stream_rpc_method_handler(echo)
@@ -114,7 +113,7 @@ async def _measure(ports: dict[str, int]) -> list[Hop]:
 
 
 def measure() -> list[Hop]:
-    """Both transports, in turns."""
+    """Measure both transports in alternation."""
     ports = free_ports(len(TRANSPORTS))
     command = [sys.executable, "-m", "bench.hops", *map(str, ports)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as server:

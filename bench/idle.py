@@ -1,4 +1,4 @@
-"""What a cluster costs that nobody uses: the share of a core that each node takes."""
+"""Measure the CPU use of each node in an idle cluster."""
 
 import asyncio
 import time
@@ -10,19 +10,19 @@ from bench.systems import KvorumSystem
 from tests.kit.cluster import Cluster
 
 SETTLE_SECONDS = 15.0
-"""Leaders spread over the nodes first, and send fewer heartbeats after a while."""
+"""The time for leaders to spread across the nodes and reduce their heartbeat rate."""
 
 
 @dataclass(frozen=True, slots=True)
 class Idleness:
-    """What the nodes of one cluster took, per cent of a core each."""
+    """The CPU use of each node, as a percentage of one core."""
 
     partitions: int
     shares: tuple[float, ...]
 
 
 async def measure(directory: Path, partitions: int, seconds: float) -> Idleness:
-    """Three nodes with so many partitions, over ``seconds`` without any client."""
+    """Measure three nodes with `partitions` partitions and no clients for `seconds`."""
     place = directory / str(partitions)
     place.mkdir()
     system = KvorumSystem(Cluster(place, options=("--partitions", str(partitions))))

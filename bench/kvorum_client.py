@@ -1,7 +1,6 @@
-"""The connection to our own nodes: AsyncClient with all its defaults, but patient.
+"""The connection to kvorum: an AsyncClient with default options and a long timeout.
 
-Everything is done as the documentation tells users to do it. The one thing that they do not have is
-a stream that counts what leaves, to see how many messages it takes to keep leases.
+It uses only documented APIs, except for a stream subclass that counts lease renewal messages.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ PATIENCE_SECONDS = 30
 
 
 class KvorumConnection:
-    """One client, sessions and all; more of them where a job wants each call to have its own."""
+    """A client with sessions enabled, plus more clients for jobs that need one per call."""
 
     def __init__(self, endpoints: str, files: Sequence[str] = ()) -> None:
         self._endpoints = endpoints
@@ -51,7 +50,7 @@ class KvorumConnection:
             await client.close()
 
     def _first(self, clients: int) -> list[kvorum.AsyncClient]:
-        """So many clients, each with a connection of its own."""
+        """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
 
@@ -72,11 +71,11 @@ class KvorumConnection:
 
     @asynccontextmanager
     async def watched(
-        self, key: bytes, watches: int, clients: int, told: Callable[[bytes], None], /
+        self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AsyncIterator[None]:
         async def follow(watch: kvorum.Watch) -> None:
             async for event in watch:
-                told(event.value)
+                on_value(event.value)
 
         following = []
         async with AsyncExitStack() as stack:

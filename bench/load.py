@@ -1,19 +1,16 @@
-"""The load of one client process, the same for every system: what to send, and what came of it.
+"""The load generator of one client process, shared by all systems.
 
-A job keeps a number of calls in flight for a while (a closed loop: each worker waits for its answer
-before it asks again, so latencies are those at the rate that was reached). Keys and values are made
-beforehand and calls come out of a chain of C iterators, so that a worker does little besides the
-call: one reading of the clock and two appends to an array.
+A job keeps a number of calls in flight in a closed loop: each worker waits for its response before
+it sends the next request, so latencies are measured at the achieved rate. Keys and values are
+prepared beforehand and calls come from C iterators, so a worker adds only one clock read and two
+array appends per call.
 
-Two kinds of load are about what comes without being asked for, and their samples are not calls:
-where keys are *watched* a sample is the way of one event, from the sending of its put to one who
-watches; where leases are *kept* it is a message that the client had to send for that.
+For watch jobs, a sample is the time from sending a put to receiving its event. For lease jobs, a
+sample is one renewal message.
 
-What servers and client have cost is read in the same moments as the clock, here, where the window
-of measurement begins and ends. Nothing but the standard library is imported, so that a client can
-live in an interpreter where our own packages are not installed.
-
-Left out: arrivals at a given rate, and several client processes.
+Server and client costs are read at the start and end of the measurement window. The module imports
+only the standard library, so that it runs in interpreters without kvorum. Open-loop load and
+multiple client processes are not supported.
 """
 
 import asyncio
@@ -38,13 +35,13 @@ VALUE_BYTES = 256
 VALUES = 64
 GET_SHARE = 0.9
 PATTERN_LENGTH = 4099
-"""Prime, so that the pattern of a mixed load never falls into step with the keys."""
+"""A prime, so that the pattern of a mixed load does not align with the key cycle."""
 FAILURE_PAUSE_SECONDS = 0.02
 FILL_BATCH = 1_000
 FILL_BATCHES_IN_FLIGHT = 4
 SILENCES = 10
 NUMBERS = 4_000
-"""So many keys are added to by ``increment``."""
+"""The number of keys that ``increment`` uses."""
 COUNTER = b"counter"
 WATCHED = b"watched"
 LEASE_TTL_SECONDS = 15
@@ -55,74 +52,75 @@ Call = Callable[[], Awaitable[object]]
 
 
 class Mismatch(Exception):
-    """The key did not have the value that it was to be replaced from."""
+    """A compare-and-swap found an unexpected value."""
 
 
 class Connection(Protocol):
-    """What a system's client library must offer to store and to read."""
+    """The key-value operations that each system's client must provide."""
 
     passing: tuple[type[Exception], ...]
-    """Errors that a load survives; they are counted."""
+    """Errors that are counted as failures without ending the load."""
 
     async def put(self, key: bytes, value: bytes, /) -> object:
-        """Stores a value, durable on a quorum when it returns."""
+        """Store a value, and return once it is durable on a quorum."""
 
     async def get(self, key: bytes, /) -> object:
-        """Reads a value, linearizable."""
+        """Read a value linearizably."""
 
     async def increment(self, key: bytes, /) -> object:
-        """Adds one to the decimal number under a key."""
+        """Add one to the decimal number in `key`."""
 
     async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
-        """Stores ``new`` if the value is ``old``; else raises one of ``passing``."""
+        """Store `new` if the value is `old`; otherwise raise one of ``passing``."""
 
     async def put_many(self, items: dict[bytes, bytes], /) -> object:
-        """Stores many values, each a write of its own."""
+        """Store many values, each as a separate write."""
 
     async def close(self) -> None:
-        """Ends the connection."""
+        """Close the connection."""
 
 
 @runtime_checkable
 class Coordination(Connection, Protocol):
-    """What it must offer to coordinate, besides."""
+    """The additional operations for the coordination benchmarks."""
 
     async def adders(self, mode: str, clients: int, /) -> "list[Call]":
-        """For each of so many clients a call that adds one to a counter that all share."""
+        """Return one call per client that adds one to a shared counter."""
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> "list[Call]":
-        """For each name a call that takes the lock of that name and gives it back; so many clients
-        take turns."""
+        """Return one call per name that acquires and releases that lock, across `clients`."""
 
     def watched(
-        self, key: bytes, watches: int, clients: int, told: Callable[[bytes], None], /
+        self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AbstractAsyncContextManager[None]:
-        """So many watches of a key, spread over so many clients; ``told`` hears each new value."""
+        """Open `watches` watches of `key` across `clients` clients; `on_value` gets each value."""
 
     def kept(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AbstractAsyncContextManager[None]:
-        """So many leases, renewed RENEWALS_PER_TTL times in their ttl. ``sent`` is called for each
-        message that this takes, ``lost`` at the end for each lease that has not lived so long."""
+        """Keep `leases` leases alive, renewing each RENEWALS_PER_TTL times per TTL.
+
+        Call `sent` for each renewal message, and `lost` at the end for each lease that expired.
+        """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
-    """One load: ``operation`` says what is done, and after a slash how.
+    """One workload. `operation` is one of:
 
-    * put, get, mixed (nine gets for a put); fill
-    * increment: one is added to one of NUMBERS keys
-    * cas: each call in flight has a key of its own, and replaces the value that it wrote last
-    * add/MODE: one is added to a counter
-    * lock: each call in flight takes a lock of its own and gives it back; lock/one: all the same
-    * watch/COUNT: puts to a key that so many watch
-    * lease/COUNT: so many leases are kept
+    * put, get, or mixed (nine gets per put)
+    * fill: write each key once
+    * increment: add one to one of NUMBERS keys
+    * cas: each worker replaces the value that it last wrote to its own key
+    * add/MODE: add one to a counter
+    * lock: each worker acquires and releases its own lock; lock/one: all share one lock
+    * watch/COUNT: put to a key that has COUNT watches
+    * lease/COUNT: keep COUNT leases alive
 
-    With /each at the end every call in flight, or every watch, has its own client.
+    The suffix /each gives every worker or watch its own client.
 
-    Keys are ``keys`` numbers from ``first_key`` on, in an order of their own. The load ends after
-    ``seconds``, or after ``calls_max`` calls (with those to warm up) when that is not 0. A fill
-    writes each key once.
+    The job uses `keys` keys, numbered from `first_key`, in shuffled order. It ends after `seconds`,
+    or after `calls_max` calls (including the warm-up) if that is not 0.
     """
 
     operation: str
@@ -135,22 +133,22 @@ class Job:
     servers: tuple[int, ...] = ()
 
     def line(self) -> bytes:
-        """The job as a line of JSON."""
+        """Encode the job as a line of JSON."""
         return json.dumps(dataclasses.asdict(self)).encode() + b"\n"
 
     @classmethod
     def of(cls, line: str | bytes) -> "Job":
-        """A job from its line."""
+        """Decode a job from a line of JSON."""
         return cls(**json.loads(line))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measurement:
-    """What came of a job. ``cpu_us`` and ``written_bytes`` are for each operation, all servers
-    together; the latter are what went to their disks.
+    """The result of a job.
 
-    ``silences_ns`` are the longest times without an answer, from when until when, on the machine's
-    monotonic clock, which all its processes share.
+    CPU times and `written_bytes` (to disk) are per operation, summed over all servers.
+    `silences_ns` has the start and end of the longest intervals without a response, on the
+    machine-wide monotonic clock.
     """
 
     operations: int
@@ -166,18 +164,18 @@ class Measurement:
     silences_ns: tuple[tuple[int, int], ...]
 
     def line(self) -> bytes:
-        """The measurement as a line of JSON."""
+        """Encode the measurement as a line of JSON."""
         return json.dumps(dataclasses.asdict(self)).encode() + b"\n"
 
     @classmethod
     def of(cls, line: str | bytes) -> "Measurement":
-        """A measurement from its line."""
+        """Decode a measurement from a line of JSON."""
         return cls(**json.loads(line))
 
 
 @dataclass(slots=True)
 class Samples:
-    """When each answered call began and ended, in nanoseconds, and how many failed."""
+    """The start and end of each successful call in nanoseconds, and the number of failures."""
 
     began_ns: "array[int]" = field(default_factory=lambda: array("q"))
     ended_ns: "array[int]" = field(default_factory=lambda: array("q"))
@@ -193,26 +191,26 @@ def key_of(number: int) -> bytes:
 
 
 def cpu_seconds(process: int) -> float:
-    """The processor time that a process has had, all threads, in user mode and in the kernel."""
+    """Return the user and system CPU time of all threads of a process."""
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
 
 
 def written_bytes(process: int) -> int:
-    """What a process has sent to disks so far."""
+    """Return the number of bytes that a process has written to disk."""
     lines = Path(f"/proc/{process}/io").read_text().splitlines()
     return int(dict(line.split(": ") for line in lines)["write_bytes"])
 
 
 def own_cpu_seconds() -> float:
-    """The processor time of this process and of those that it has started and seen end."""
+    """Return the CPU time of this process and its reaped children."""
     uses = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     return sum(use.ru_utime + use.ru_stime for use in uses)
 
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """Seconds that passed, processor time of servers and client, bytes that the servers wrote."""
+    """Elapsed time, server and client CPU time, and the bytes that the servers wrote."""
 
     seconds: float
     servers_seconds: float
@@ -221,7 +219,7 @@ class Costs:
 
     @classmethod
     def until_now(cls, servers: Sequence[int]) -> "Costs":
-        """Since whenever their clocks began: only a difference means something."""
+        """Return the current counters. Only the difference between two readings is meaningful."""
         return cls(
             time.perf_counter(),
             sum(map(cpu_seconds, servers)),
@@ -239,7 +237,7 @@ class Costs:
 
 
 async def run(connection: Connection, job: Job) -> Measurement:
-    """Does a job; the warm-up leaves no trace in what is measured."""
+    """Run a job and return its measurement, excluding the warm-up."""
     match job.operation.split("/"):
         case ["fill"]:
             return await _measured(job, partial(_fill, connection, job))
@@ -256,7 +254,7 @@ async def run(connection: Connection, job: Job) -> Measurement:
 
 
 async def _supplies(connection: Connection, job: Job) -> list[Iterator[Call]]:
-    """For each call in flight, where the next one comes from."""
+    """Return one iterator of calls per worker."""
     kind, *how = job.operation.split("/")
     clients = job.in_flight if "each" in how else 1
     if kind == "cas":
@@ -283,7 +281,7 @@ async def _supplies(connection: Connection, job: Job) -> list[Iterator[Call]]:
 
 
 def _replacements(connection: Connection, key: bytes, values: list[bytes]) -> Iterator[Call]:
-    """Each call replaces what the one before it has written; the first, the first value."""
+    """Return calls that each replace the previous call's value, starting from ``values[0]``."""
     return (partial(connection.replace, key, old, new) for old, new in pairwise(cycle(values)))
 
 
@@ -294,7 +292,7 @@ async def _measured(job: Job, work: Callable[[], Awaitable[Samples]]) -> Measure
 
 
 def measurement_of(samples: Samples, costs: Costs) -> Measurement:
-    """What the samples say, and what each of them has cost."""
+    """Compute the rate, percentiles and per-operation costs."""
     ended = samples.ended_ns
     operations = len(ended)
     latencies = sorted(map(int.__sub__, ended, samples.began_ns)) or [0]
@@ -315,7 +313,7 @@ def measurement_of(samples: Samples, costs: Costs) -> Measurement:
 
 
 def percentile_ms(ordered_ns: list[int], share: float) -> float:
-    """The value of nearest rank.
+    """Return the nearest-rank percentile in milliseconds.
 
     >>> percentile_ms([1_000_000, 2_000_000, 9_000_000], 0.5)
     2.0
@@ -324,7 +322,7 @@ def percentile_ms(ordered_ns: list[int], share: float) -> float:
 
 
 def _calls(connection: Connection, job: Job) -> Iterator[Call]:
-    """An endless supply of calls, ready to be made."""
+    """Return an endless iterator of prepared calls."""
     randomness = random.Random(job.first_key + job.keys)
     keys = [key_of(job.first_key + number) for number in range(job.keys)]
     randomness.shuffle(keys)
@@ -340,13 +338,13 @@ def _calls(connection: Connection, job: Job) -> Iterator[Call]:
             weights = (GET_SHARE, 1 - GET_SHARE)
             pattern = randomness.choices((gets, puts), weights, k=PATTERN_LENGTH)
             return map(next, cycle(pattern))
-    raise ValueError(f"{job.operation} is no operation")
+    raise ValueError(f"unknown operation: {job.operation}")
 
 
 async def _load(
     connection: Connection, supplies: Sequence[Iterator[Call]], seconds: float
 ) -> Samples:
-    """Keeps calls going, one of each supply, until time is up or none are left."""
+    """Run one worker per iterator until `seconds` have passed or the calls run out."""
     samples = Samples()
     until = time.monotonic_ns() + int(seconds * 1e9)
     workers = (_work(connection.passing, calls, until, samples) for calls in supplies)
@@ -376,31 +374,32 @@ async def _work(
 
 
 async def _watch(connection: Coordination, job: Job, watches: int, clients: int) -> Measurement:
-    """Puts that say when they were sent, and when those who watch are told."""
-    heard = Samples()
+    """Measure event latency, using puts whose values contain their send time."""
+    events = Samples()
 
-    def told(value: bytes) -> None:
-        heard.began_ns.append(int(value))
-        heard.ended_ns.append(time.monotonic_ns())
+    def on_value(value: bytes) -> None:
+        events.began_ns.append(int(value))
+        events.ended_ns.append(time.monotonic_ns())
 
     def put() -> Awaitable[object]:
         return connection.put(WATCHED, b"%-*d" % (VALUE_BYTES, time.monotonic_ns()))
 
     async def work() -> Samples:
-        nonlocal heard
-        heard = Samples()
-        heard.failures = (await _load(connection, supplies, job.seconds)).failures
-        return heard
+        nonlocal events
+        events = Samples()
+        events.failures = (await _load(connection, supplies, job.seconds)).failures
+        return events
 
     supplies = [repeat(put)] * job.in_flight
-    async with connection.watched(WATCHED, watches, clients, told):
+    async with connection.watched(WATCHED, watches, clients, on_value):
         await _load(connection, supplies, job.warm_up_seconds)
         return await _measured(job, work)
 
 
 async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
-    """Does nothing but keep leases, for as long as it takes to renew each of them twice: all
-    may be renewed by one message, which a single period can miss.
+    """Measure lease renewal over two renewal periods.
+
+    One period is not enough, because a single message may renew all leases and fall outside it.
     """
     messages = Samples()
     lost: list[None] = []
@@ -421,7 +420,7 @@ async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
 
 
 async def _fill(connection: Connection, job: Job) -> Samples:
-    """Writes every key once, in batches; each batch counts as so many calls of its duration."""
+    """Write every key once, in batches. Each key counts as a call with its batch's duration."""
     samples = Samples()
     end = job.first_key + job.keys
     starts = iter(range(job.first_key, end, FILL_BATCH))

@@ -1,4 +1,4 @@
-"""What a figure depends on besides the program: the machine, its disk, and how it was built."""
+"""Describe the machine, disk and build that a measurement was made with."""
 
 import os
 import platform
@@ -15,7 +15,7 @@ SYNC_BYTES = 4096
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The machine on which a measurement was made; ``load`` is that of the minute before."""
+    """The machine of a measurement. `load` is the load average of the preceding minute."""
 
     processor: str
     cores: int
@@ -23,13 +23,13 @@ class Machine:
     kernel: str
     python: str
     is_compiled: bool
-    """Whether the turns of our nodes are compiled (``hatch_build.py``)."""
+    """Whether the server's core is compiled (see ``hatch_build.py``)."""
     sync_us: float
     load: float
 
 
 def describe(directory: Path) -> Machine:
-    """Looks at this machine, and at the disk below ``directory``."""
+    """Describe this machine and the disk that holds `directory`."""
     processor = _first("/proc/cpuinfo", "model name")
     memory = int(_first("/proc/meminfo", "MemTotal").split()[0])
     return Machine(
@@ -45,7 +45,7 @@ def describe(directory: Path) -> Machine:
 
 
 def resident_megabytes(process: int, *, peak: bool = False) -> float:
-    """Memory of a process that is in RAM, now or at most so far; a megabyte is 1,000,000 bytes."""
+    """Return the current or peak resident memory of a process, in units of 1,000,000 bytes."""
     name = "VmHWM" if peak else "VmRSS"
     return int(_first(f"/proc/{process}/status", name).split()[0]) * 1024 / 1e6
 
@@ -59,7 +59,7 @@ def _first(path: str, name: str) -> str:
 
 
 def _sync_us(directory: Path) -> float:
-    """The median time of an fdatasync after 4 KiB were written into a file of fixed size."""
+    """Return the median time of an fdatasync after a 4 KiB write to a preallocated file."""
     times: list[float] = []
     descriptor = os.open(directory / "sync", os.O_RDWR | os.O_CREAT)
     try:

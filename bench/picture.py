@@ -1,15 +1,14 @@
-"""The figures of ``throughput`` as two pictures, for docs/develop/benchmarks.md.
+"""Draw the results of ``throughput`` as two SVG charts for docs/develop/benchmarks.md.
 
-    python -m bench.picture FILE DIRECTORY    draws what ``--json`` has kept
+    python -m bench.picture FILE DIRECTORY    draw the results saved with ``--json``
 
-* *throughput.svg*: operations a second, a bar for each system and a panel for each operation. Each
-  panel has a scale of its own, because reads would flatten everything else. A thin line goes from
-  the least to the most of the rounds.
-* *latencies.svg*: p50 and p99 over the calls in flight, of puts and gets. The scale is logarithmic:
-  equal distances are equal ratios.
+* *throughput.svg*: operations per second, with one bar per system and one panel per operation. Each
+  panel has its own scale, because reads would dwarf the rest. A thin line shows the range of the
+  rounds.
+* *latencies.svg*: p50 and p99 of puts and gets by concurrency, on a logarithmic scale.
 
-A system has the same colour everywhere. There are colours for light and for dark paper; the
-reader's machine chooses, and the paper comes with them, so that both are legible on any page.
+Each system keeps its colour across charts. The charts have their own background and follow the
+viewer's light or dark colour scheme.
 """
 
 import math
@@ -29,9 +28,9 @@ BAR_HEIGHT, BAR_STEP, NAMES_WIDTH, FIGURE_WIDTH = 14, 21, 96, 52
 CHART_HEIGHT, SCALE_WIDTH, LABELS_WIDTH, LABEL_STEP = 220, 38, 88, 13
 USUAL_IN_FLIGHT = 256
 CURVED_MAX = 2
-"""So many operations have curves, the first ones: those of the others look alike."""
+"""Only the first operations get latency curves, because the others are similar."""
 STEPS = (1, 2, 5)
-"""Of a logarithmic scale, within a power of ten."""
+"""The ticks of a logarithmic scale within one power of ten."""
 
 SYSTEMS = {
     OUR_NAME: ("#0072b2", "#56b4e9"),
@@ -41,7 +40,7 @@ SYSTEMS = {
     "redis": ("#a8427f", "#e79cc8"),
     "pysyncobj": ("#00805c", "#45c9a0"),
 }
-"""Their colours on light and on dark paper."""
+"""Each system's colour in the light and the dark scheme."""
 PAPER, INK, PALE, RULE = (
     ("#ffffff", "#12161c"),
     ("#1f2430", "#e6e9ee"),
@@ -51,14 +50,14 @@ PAPER, INK, PALE, RULE = (
 
 
 def save(directory: Path, cells: Sequence[Cell], facts: str) -> None:
-    """Writes both pictures; ``facts`` stand below their titles."""
+    """Write both charts, with `facts` as their subtitle."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "throughput.svg").write_text(draw_bars(cells, facts), encoding="utf-8")
     (directory / "latencies.svg").write_text(draw_curves(cells, facts), encoding="utf-8")
 
 
 def draw_bars(cells: Sequence[Cell], facts: str) -> str:
-    """Panels for each operation: one call in flight, and the usual number or the largest."""
+    """Draw the bar panels for one call in flight, and for the usual or the largest number."""
     counts = {cell.in_flight for cell in cells}
     many = USUAL_IN_FLIGHT if USUAL_IN_FLIGHT in counts else max(counts)
     operations = dict.fromkeys(cell.operation for cell in cells)
@@ -73,7 +72,7 @@ def draw_bars(cells: Sequence[Cell], facts: str) -> str:
 
 
 def draw_curves(cells: Sequence[Cell], facts: str) -> str:
-    """Two panels for each operation."""
+    """Draw a p50 and a p99 panel for each operation."""
     parts: list[str] = []
     top = float(HEAD_HEIGHT)
     for operation in islice(dict.fromkeys(cell.operation for cell in cells), CURVED_MAX):
@@ -109,7 +108,7 @@ def _picture(title: str, facts: str, height: float, parts: Sequence[str]) -> str
 
 
 def _style(paper: int) -> str:
-    """Colours on light (0) or dark (1) paper. ``color`` is that of the rules."""
+    """Return the CSS for the light (0) or dark (1) scheme. ``color`` is for the grid lines."""
     rules = [
         f"svg{{color:{RULE[paper]}}}.paper{{fill:{PAPER[paper]}}}",
         f"text{{fill:{INK[paper]};font-size:11px}}.pale{{fill:{PALE[paper]}}}",
@@ -130,8 +129,8 @@ def _class(system: str) -> str:
 def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterator[str]:
     yield text(left, top, title, size=13, weight=600)
     rates = [cell.spread("per_second") for cell in cells]
-    room = PANEL_WIDTH - NAMES_WIDTH - FIGURE_WIDTH
-    scale = room / max((rate.most for rate in rates), default=1)
+    bar_space = PANEL_WIDTH - NAMES_WIDTH - FIGURE_WIDTH
+    scale = bar_space / max((rate.most for rate in rates), default=1)
     start = left + NAMES_WIDTH
     for number, (cell, rate) in enumerate(zip(cells, rates, strict=True)):
         y = top + TITLE_HEIGHT / 2 + number * BAR_STEP
@@ -152,7 +151,7 @@ def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterato
 
 
 def ticks_of(least: float, most: float) -> list[float]:
-    """The round numbers from the last one below to the first one above.
+    """Return the round tick values that enclose `least` and `most`.
 
     >>> ticks_of(0.7, 12)
     [0.5, 1.0, 2.0, 5.0, 10.0, 20.0]
@@ -165,7 +164,7 @@ def ticks_of(least: float, most: float) -> list[float]:
 
 
 def apart(places: Sequence[float], step: float) -> list[float]:
-    """The places in their order, moved down as far as needed to stand ``step`` from each other.
+    """Increase the positions as needed to keep them `step` apart, preserving their order.
 
     >>> apart([10, 0, 12], 5)
     [10, 0, 15]
@@ -180,7 +179,7 @@ def apart(places: Sequence[float], step: float) -> list[float]:
 def _curves(
     cells: Sequence[Cell], name: str, ticks: Sequence[float], left: float, top: float
 ) -> Iterator[str]:
-    """One line for each system, from few in flight to many."""
+    """Draw one line per system, by increasing concurrency."""
     counts = sorted({cell.in_flight for cell in cells})
     begin, end = left + SCALE_WIDTH, left + PANEL_WIDTH - LABELS_WIDTH
     bottom = top + CHART_HEIGHT

@@ -1,14 +1,15 @@
-"""Raft beside Multi-Paxos, and small write quorums beside majorities: puts, latency, fail-over.
+"""Compare Raft with Multi-Paxos, and small write quorums with majorities.
 
-Four clusters stand side by side and take turns, so that what happens to the machine happens to all.
-Each is measured with 256 puts in flight, for throughput, and with one, for latency: first in quiet,
-then with slow followers. A slow one is stopped for 20 ms of every 25 by SIGSTOP and SIGCONT: what
-it has to do waits for it, and it stays too lively to be taken for dead. One slow follower is
-nothing to any of them, since a quorum is there without it. When all followers but one are slow a
-cluster of three still does not care, but five with majorities wait for a slow one at every write.
-Five that keep a write on two do not: that is what they are for.
+Four clusters are measured in alternation, so that machine noise affects all equally. Each runs 256
+puts in flight for throughput and one for latency, first with healthy and then with slow followers.
+A slow follower is stopped with SIGSTOP for 20 ms of every 25, which delays it without making it
+appear dead.
 
-At the end each cluster by itself loses its leader again and again, as in ``failover.py``.
+One slow follower affects no cluster. If only one follower is fast, five nodes with majority quorums
+wait for a slow node on every write, whereas three nodes, or five with a write quorum of two, do
+not.
+
+Finally, each cluster's failover time is measured as in ``failover.py``.
 """
 
 import asyncio
@@ -27,13 +28,13 @@ from bench.throughput import Cell, Settings, take_turns
 from tests.kit.cluster import Cluster, NodeProcess
 
 STILL_SECONDS, MOVING_SECONDS = 0.020, 0.005
-"""How long a slow node stands still, and how long it runs in between."""
+"""How long a slow node is stopped, and how long it runs in between."""
 PUT = "put"
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """A cluster: so many nodes, which all hold everything, and how they agree."""
+    """A cluster configuration in which every node holds all data."""
 
     title: str
     nodes: int
@@ -41,7 +42,7 @@ class Contender:
     write_quorum: int = 0
 
     def cluster(self, directory: Path) -> Cluster:
-        """Not started yet."""
+        """Return the cluster, not yet started."""
         place = directory / self.title.replace(" ", "-")
         place.mkdir()
         options = ["--replicas", str(self.nodes), "--consensus", self.protocol]
@@ -59,7 +60,7 @@ CONTENDERS = (
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How quick the followers are; ``spared`` says how many of them stay as they are."""
+    """A follower speed profile. `spared` maps the follower count to the number of fast ones."""
 
     title: str
     spared: Callable[[int], int]
@@ -74,7 +75,7 @@ PACES = (
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One cluster with its followers at one pace."""
+    """The results of one cluster with one follower speed profile."""
 
     contender: str
     followers: str
@@ -83,19 +84,19 @@ class Row:
 
 
 async def measure(
-    directory: Path, settings: Settings, runs: int, tell: Callable[[str], None]
+    directory: Path, settings: Settings, runs: int, log: Callable[[str], None]
 ) -> list[Row | failover.Outage]:
-    """A row for each cluster and pace, then the outages."""
+    """Return one row per cluster and speed profile, followed by the outages."""
     systems = [KvorumSystem(one.cluster(directory)) for one in CONTENDERS]
     rows: list[Row | failover.Outage] = []
     async with Stage(systems) as stage:
         for contender, client in zip(CONTENDERS, stage.clients, strict=True):
-            tell(f"{contender.title}: writing {settings.keys:,} keys")
+            log(f"{contender.title}: writing {settings.keys:,} keys")
             await client.run(Job(operation="fill", keys=settings.keys))
         for pace in PACES:
-            rows += await _at(pace, systems, stage.clients, settings, tell)
+            rows += await _at(pace, systems, stage.clients, settings, log)
     for contender, system in zip(CONTENDERS, systems, strict=True):
-        for outage in await failover.measure(system, runs, tell, failover.Kill()):
+        for outage in await failover.measure(system, runs, log, failover.Kill()):
             rows.append(dataclasses.replace(outage, system=contender.title))
     return rows
 
@@ -105,18 +106,18 @@ async def _at(
     systems: Sequence[KvorumSystem],
     clients: Sequence[ClientProcess],
     settings: Settings,
-    tell: Callable[[str], None],
+    log: Callable[[str], None],
 ) -> list[Row]:
-    """All clusters with many puts in flight, and with one."""
-    tell(f"followers: {pace.title}")
+    """Measure all clusters with many puts in flight and with one."""
+    log(f"followers: {pace.title}")
     named = {one.title: client for one, client in zip(CONTENDERS, clients, strict=True)}
     async with contextlib.AsyncExitStack() as stack:
         for system in systems:
             for node in await _slow_ones(system.cluster, pace):
                 await stack.enter_async_context(slowed(node))
         many, one = settings.in_flight
-        busy = await take_turns(named, settings, PUT, many, tell)
-        alone = await take_turns(named, settings, PUT, one, tell)
+        busy = await take_turns(named, settings, PUT, many, log)
+        alone = await take_turns(named, settings, PUT, one, log)
     return [
         Row(title, pace.title, *cells) for title, *cells in zip(named, busy, alone, strict=True)
     ]
@@ -130,7 +131,7 @@ async def _slow_ones(cluster: Cluster, pace: Pace) -> list[NodeProcess]:
 
 @contextlib.asynccontextmanager
 async def slowed(node: NodeProcess) -> AsyncIterator[None]:
-    """A node that stands still most of the time."""
+    """Keep `node` stopped most of the time during the block."""
 
     async def hold_up() -> None:
         while True:
@@ -149,7 +150,7 @@ async def slowed(node: NodeProcess) -> AsyncIterator[None]:
 
 
 def table(results: Sequence[Row | failover.Outage]) -> Iterator[str]:
-    """The tables of docs/reference/consensus.md, line by line."""
+    """Yield the lines of the tables in docs/reference/consensus.md."""
     yield "| cluster | followers | puts/s, 256 in flight | p50 ms of one alone |"
     yield "|---|---|---|---|"
     for row in results:

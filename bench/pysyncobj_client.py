@@ -1,16 +1,15 @@
-"""PySyncObj with a journal: a node that serves nobody but itself, and the client, which is another.
+"""A PySyncObj node with a journal, and the client, which is itself a node.
 
     python -m bench.pysyncobj_client JOURNAL ADDRESS OTHER OTHER
 
-The library has no client: programs embed a node and call its replicated methods. Ours are those
-that the load needs, on a dictionary, as its README does it. Two nodes run as processes of their
-own, the third is the client process itself. Who leads is left to them.
+PySyncObj has no client: programs embed a node and call its replicated methods. Two nodes run as
+separate processes, and the client process is the third. Any of them may become leader.
 
-Its journal is a mapped file that is never synced, so what is acknowledged survives the death of a
-process and not that of a machine: less than all others here promise. A get reads the dictionary of
-the client's own node, which may be behind; it is not measured.
+The journal is a memory-mapped file that is never synced, so acknowledged writes survive a process
+crash but not a machine crash, a weaker guarantee than the other systems give. Gets read the local,
+possibly stale copy and are not measured.
 
-PySyncObj is not installed where our tests run: it is imported when a node begins.
+PySyncObj is not installed for the tests, so it is imported when a node starts.
 """
 
 import asyncio
@@ -26,15 +25,15 @@ PATIENCE_SECONDS = 5
 
 
 class Refused(Exception):
-    """The node could not get a command through."""
+    """The node failed to commit a command."""
 
 
 def begin(journal: str, address: str, *others: str) -> Any:
-    """A node that runs in a thread of its own, and its replicated items."""
+    """Start a node in its own thread and return its replicated object."""
     library: Any = importlib.import_module("pysyncobj")
 
     class Items(library.SyncObj):  # type: ignore[misc]
-        """What all nodes have in common."""
+        """The replicated dictionary."""
 
         def __init__(self) -> None:
             super().__init__(address, others, library.SyncObjConf(journalFile=journal))
@@ -71,9 +70,7 @@ class PySyncObjConnection:
         self._loop = asyncio.get_running_loop()
 
     async def _done(self, method: Callable[..., object], *arguments: bytes) -> object:
-        """Waits for what the thread of the node says about a replicated call, if it says anything:
-        what is under way when the leader changes may be lost without a word.
-        """
+        """Wait for the result of a replicated call. It may never arrive after a leader change."""
         answer: asyncio.Future[object] = self._loop.create_future()
 
         def settle(result: object, error: int) -> None:
@@ -84,10 +81,10 @@ class PySyncObjConnection:
             else:
                 answer.set_result(result)
 
-        def tell(result: object, error: int) -> None:
+        def on_result(result: object, error: int) -> None:
             self._loop.call_soon_threadsafe(settle, result, error)
 
-        method(*arguments, callback=tell)
+        method(*arguments, callback=on_result)
         async with asyncio.timeout(PATIENCE_SECONDS):
             return await answer
 
@@ -95,7 +92,7 @@ class PySyncObjConnection:
         return await self._done(self._node.put, key, value)
 
     async def _put_at_last(self, key: bytes, value: bytes) -> None:
-        """The same through changes of the leader, which happen under much load."""
+        """Put with retries, because heavy load causes leader changes."""
         while True:
             try:
                 await self.put(key, value)

@@ -1,8 +1,8 @@
-"""What it costs to grow: partitions move to a fourth node while a client goes on writing.
+"""Measure put latency while partitions move to a fourth node.
 
-Three nodes are filled with so many gigabytes. Then a fourth joins and gets its share, by snapshots
-and logs, while puts come at a steady rate that leaves the nodes room. How long a put takes
-meanwhile, beside how long it took before, is the figure that users feel.
+Three nodes are filled with data. A fourth then joins and receives its share through snapshots and
+logs, while a client sends puts at a constant, moderate rate. The latency during the move is
+compared with the latency before it.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ FILL_AT_ONCE = 512
 
 @dataclass(frozen=True, slots=True)
 class Rebalancing:
-    """Milliseconds for puts; bytes as the new node has written them."""
+    """The put latencies before and during the move, and the bytes that the new node wrote."""
 
     stored_gb: float
     seconds: float
@@ -36,7 +36,7 @@ class Rebalancing:
     moving_p99_ms: float
 
     def describe(self) -> str:
-        """One line."""
+        """Summarize the result in one line."""
         return (
             f"{self.stored_gb:.2f} GB on three nodes: the fourth had its share after "
             f"{self.seconds:.0f} s and wrote {self.written_gb:.2f} GB; puts took "
@@ -45,15 +45,15 @@ class Rebalancing:
         )
 
 
-async def measure(directory: Path, gigabytes: float, tell: Callable[[str], None]) -> Rebalancing:
-    """One growth from three to four nodes."""
+async def measure(directory: Path, gigabytes: float, log: Callable[[str], None]) -> Rebalancing:
+    """Measure one growth from three to four nodes."""
     cluster = Cluster(directory, 3, options=["--partitions", str(PARTITIONS)])
     cluster.start()
     try:
         await cluster.ready()
         async with cluster.client() as kv:
             await _fill(kv, int(gigabytes * 1e9 / VALUE_BYTES))
-            tell("filled")
+            log("filled")
             quiet: list[float] = []
             await _write(kv, quiet, asyncio.create_task(asyncio.sleep(QUIET_SECONDS)))
             node, began = await _join(kv, cluster, directory), time.monotonic()
@@ -86,7 +86,7 @@ async def _join(kv: AsyncClient, cluster: Cluster, directory: Path) -> NodeProce
 
 
 async def _settled(kv: AsyncClient) -> None:
-    """Returns when the new node holds what it shall."""
+    """Wait until the new node has its share of the partitions."""
     while True:
         now = await kv.membership()
         held = [group for group in now.groups if "n4" in group.voters]
@@ -96,7 +96,7 @@ async def _settled(kv: AsyncClient) -> None:
 
 
 async def _write(kv: AsyncClient, latencies: list[float], until: "asyncio.Task[None]") -> None:
-    """Puts at a steady rate until something is over; each is timed from when it was due."""
+    """Send puts at a constant rate until `until` is done, timing each from its scheduled start."""
     puts: set[asyncio.Task[None]] = set()
 
     async def put(number: int, due: float) -> None:

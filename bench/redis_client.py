@@ -1,9 +1,8 @@
-"""The connection to Redis: redis-py's asyncio client as its users have it.
+"""The connection to Redis: redis-py's asyncio client with hiredis.
 
-It takes a connection of its own for each command in flight, and parses with hiredis. Redis has no
-compare-and-set; the usual answer is a script, which runs on the server as one step.
-
-redis-py is not installed where our tests run: it is imported when a client connects.
+It uses one connection per command in flight. Redis has no compare-and-set command, so a server-side
+script provides it. redis-py is not installed for the tests, so it is imported when a client
+connects.
 """
 
 import importlib
@@ -12,7 +11,7 @@ from typing import Any
 from bench.load import Mismatch
 
 CONNECTIONS_MAX = 10_000
-"""As many as Redis takes: with redis-py's own limit of 100, commands beyond it fail."""
+"""The Redis server's limit. With redis-py's default of 100, further commands would fail."""
 REPLACE = """
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[1], ARGV[2])

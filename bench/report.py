@@ -1,6 +1,6 @@
-"""Results as tables for people and as JSON for programs; nothing is computed elsewhere.
+"""Format benchmark results as tables and JSON.
 
-Every result also carries the machine and the command, since a figure without them means nothing.
+Saved results always include the machine and the command, which are needed to interpret them.
 """
 
 import dataclasses
@@ -28,7 +28,7 @@ console = Console(highlight=False, width=150)
 def write_json(
     path: Path, machine: Machine, arguments: Sequence[str], results: Sequence[object]
 ) -> None:
-    """Writes results (dataclasses) with what they depend on."""
+    """Write the results (dataclasses) together with the command and the machine."""
     document = {
         "command": shlex.join(["python", "-m", "bench", *arguments]),
         "machine": dataclasses.asdict(machine),
@@ -38,7 +38,7 @@ def write_json(
 
 
 def read_cells(path: Path) -> tuple[list[Cell], str]:
-    """The cells of such a file, and the facts about their machine."""
+    """Return the cells and the machine description from a file written by `write_json`."""
     document = json.loads(path.read_text())
     cells = [
         Cell(
@@ -63,7 +63,7 @@ def _plain(value: object) -> object:
 
 
 def facts_of(machine: Machine) -> str:
-    """One line above every table and picture."""
+    """Describe the machine in one line, for the head of each table and chart."""
     turns = "compiled" if machine.is_compiled else "interpreted"
     return (
         f"{machine.processor}, {machine.cores} cores, {machine.memory_gigabytes} GB, Linux "
@@ -73,7 +73,7 @@ def facts_of(machine: Machine) -> str:
 
 
 def show_cells(cells: Sequence[Cell]) -> None:
-    """A line for each operation, calls in flight and system; all values are medians."""
+    """Print the medians for each operation, concurrency and system."""
     table = Table(
         title="Medians of the rounds; for each operation microseconds of CPU, and bytes that the "
         "servers wrote to disk"
@@ -104,7 +104,7 @@ def show_cells(cells: Sequence[Cell]) -> None:
 
 
 def _with_ratios(cells: Sequence[Cell]) -> Iterator[tuple[Cell, float]]:
-    """Each cell with our operations a second divided by its own; 0 for ours."""
+    """Yield each cell with the ratio of kvorum's rate to its own, or 0 for kvorum itself."""
     ours = {
         (cell.operation, cell.in_flight): cell.spread("per_second").median
         for cell in cells
@@ -117,7 +117,7 @@ def _with_ratios(cells: Sequence[Cell]) -> Iterator[tuple[Cell, float]]:
 
 
 def show_outages(outages: Sequence[Outage]) -> None:
-    """For each system the runs, their median and the worst."""
+    """Print each system's outages, with their median and maximum."""
     for system in dict.fromkeys(outage.system for outage in outages):
         _show_outages(system, [outage for outage in outages if outage.system == system])
 
@@ -129,12 +129,12 @@ def _show_outages(system: str, outages: Sequence[Outage]) -> None:
     console.print(f"{system}, ms without an acknowledged write: {runs}")
     console.print(
         f"median {median(found):.0f} ms, worst {found[-1]:.0f} ms, of {len(found)} runs; "
-        f"{failures} puts failed for good"
+        f"{failures} puts failed"
     )
 
 
 def show_disturbed(cells: Sequence[Cell]) -> None:
-    """A line for each thing that the cluster was busy with, compared with quiet, the first."""
+    """Print one line per kind of background work, relative to the first cell."""
     table = Table(title=f"Puts, {cells[0].in_flight} in flight, beside other work; medians")
     table.add_column("the cluster is busy with")
     for heading in ("per second", "least..most", "of quiet", "p50 ms", "p99 ms", "of quiet"):
@@ -155,7 +155,7 @@ def show_disturbed(cells: Sequence[Cell]) -> None:
 
 
 def show_size(size: Size) -> None:
-    """One line for each figure."""
+    """Print one line per measurement."""
     table = Table(title=f"{size.keys:,} keys", show_header=False)
     table.add_column("figure")
     table.add_column("value", justify="right")
@@ -185,7 +185,7 @@ def _read(read: Read) -> str:
 
 
 def show_deliveries(deliveries: Sequence[Delivery]) -> None:
-    """A line for each number of watches."""
+    """Print one line per number of watches."""
     table = Table(title="Watches of everything on one node, beside puts")
     for heading in ("watches", "puts/s", "servers' CPU, us a put", "told, MB"):
         table.add_column(heading, justify="right")
@@ -205,7 +205,7 @@ def show_deliveries(deliveries: Sequence[Delivery]) -> None:
 
 
 def show_idle(clusters: Sequence[Idleness]) -> None:
-    """A line for each cluster."""
+    """Print one line per cluster."""
     for cluster in clusters:
         text = "  ".join(f"{share:.1f}" for share in cluster.shares)
         console.print(
@@ -215,7 +215,7 @@ def show_idle(clusters: Sequence[Idleness]) -> None:
 
 
 def show_hops(hops: Sequence[Hop]) -> None:
-    """A line for each transport."""
+    """Print one line per transport."""
     for hop in hops:
         console.print(
             f"{hop.transport:>6}: {hop.p50_us:.0f} us there and back, p99 {hop.p99_us:.0f}"

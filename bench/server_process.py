@@ -1,7 +1,6 @@
-"""A server of a system that is not ours, as a process: started, killed, started again, ended.
+"""Manage a third-party server process, as ``NodeProcess`` does for kvorum nodes.
 
-It is what ``NodeProcess`` is for our own nodes. Its output goes to a file beside its data, and it
-is ended by its process id, whatever happens.
+Its output goes to a log file next to its data, and it is always stopped by PID.
 """
 
 import signal
@@ -20,7 +19,7 @@ class ServerProcess:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Starts the process unless it runs."""
+        """Start the process unless it is running."""
         if self.running:
             return
         with self._log_path.open("ab") as log:
@@ -30,7 +29,7 @@ class ServerProcess:
 
     @property
     def running(self) -> bool:
-        """Whether the process lives."""
+        """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
     @property
@@ -40,12 +39,12 @@ class ServerProcess:
         return self._process.pid
 
     def signal(self, number: signal.Signals, /) -> None:
-        """Sends a signal, by process id."""
+        """Send a signal to the process."""
         assert self._process is not None, f"{self.name} was never started"
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """kill -9, and waits until the process is gone. Idempotent."""
+        """Send SIGKILL and wait for the process to exit. Idempotent."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()

@@ -1,9 +1,9 @@
-"""What a million keys cost: memory, time to start again, and the price of a key that never rests.
+"""Measure memory, restart time and the cost of a hot key with a million keys.
 
-Loads the keys in batches, reads the resident memory of every node, stops and kills all nodes and
-times the way back to serving (a linearizable get of a loaded key and a put, from the moment the
-processes are started), then overwrites one key 300,000 times and compares reading it with reading
-another, in turns, because only the comparison is fair to a busy machine.
+The benchmark loads the keys and reads each node's resident memory. After SIGTERM and again after
+SIGKILL, it measures the time from process start until a linearizable get and a put succeed. Finally
+it overwrites one key 300,000 times and compares reads of that key and of another in alternating
+rounds.
 """
 
 import signal
@@ -23,7 +23,7 @@ READS_IN_FLIGHT = 64
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Reading one key again and again: time and processor time of the servers for each read."""
+    """The elapsed time and server CPU time per read of one key."""
 
     elapsed_us: float
     servers_us: float
@@ -31,7 +31,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Size:
-    """What came out. Lists have a figure for each node."""
+    """The results. Each list has one value per node."""
 
     keys: int
     load_seconds: float
@@ -48,25 +48,25 @@ class Size:
 
 
 async def measure(
-    system: KvorumSystem, keys: int, overwrites: int, tell: Callable[[str], None]
+    system: KvorumSystem, keys: int, overwrites: int, log: Callable[[str], None]
 ) -> Size:
-    """Runs everything once."""
+    """Run all measurements once."""
     async with Stage([system]) as stage:
         client = stage.clients[0]
-        tell(f"writing {keys:,} keys")
+        log(f"writing {keys:,} keys")
         loaded = await client.run(Job(operation="fill", keys=keys))
         resident = _resident(system)
-        tell("restarting")
+        log("restarting")
         stopped = await stop_nodes(system.cluster, signal.SIGTERM)
         restarted = await _serving_again(system, keys)
         await stop_nodes(system.cluster, signal.SIGKILL)
         restarted_after_kill = await _serving_again(system, keys)
         resident_again = _resident(system)
-        tell(f"overwriting a key {overwrites:,} times")
+        log(f"overwriting a key {overwrites:,} times")
         hot = await client.run(
             Job(operation="put", keys=1, calls_max=overwrites, seconds=3600, in_flight=256)
         )
-        tell("reading it")
+        log("reading it")
         overwritten: list[Measurement] = []
         other: list[Measurement] = []
         for _ in range(READ_ROUNDS):
@@ -89,7 +89,7 @@ async def measure(
 
 
 async def _serving_again(system: KvorumSystem, keys: int) -> float:
-    """Starts all nodes: the seconds until they serve reads and writes of what was there."""
+    """Start all nodes and return the seconds until they serve a read and a write."""
     started = time.monotonic()
     system.cluster.start()
     async with system.cluster.client() as client:

@@ -1,19 +1,16 @@
-"""The ceiling: what this stack can do when there is nobody who decides.
+"""The ceiling: the throughput of kvorum's I/O and storage stack without consensus.
 
     python -m bench.skeleton DIRECTORY ADDRESS                      a follower
     python -m bench.skeleton DIRECTORY ADDRESS FOLLOWER FOLLOWER    the leader
 
-Three processes do for a write what three nodes do, with the very same parts: the client's stream
-and its frames (``rpc.sessions``), one entry for all that has arrived, parsed once at admission; the
-frame to two followers; the write-ahead log with its sync in a thread, on all three; the state
-machine with its rows (current, event, history, session) in RocksDB, on all three; the answer, when
-one follower and the leader have the entry on disk. One entry is under way at a time: several would
-be smaller, and cost more than they gain. For a read the leader asks one follower, as one has to
-that must know that it still leads, and looks at its rows when that has answered.
+Three processes handle a write with the same components as real nodes: client streams, batching into
+one entry, peer frames, the write-ahead log, and the state machine on RocksDB. The leader responds
+once it and one follower have the entry on disk. Only one entry is in flight, because smaller
+entries would cost more than pipelining gains. For a read, the leader waits for one follower's
+heartbeat response, as in the read index protocol.
 
-Left out is everything else: terms, votes, ticks, retries, limits, turns of a Host, checkpoints and
-cuts of the log. So the distance between a node and this is what agreement, and care, cost.
-It is no bound of nature: whoever makes a shared part faster lifts both.
+Terms, elections, ticks, retries, limits, the ``ReplicaManager``, checkpoints and log truncation are
+omitted, so the gap to a real cluster is their cost. Speeding up a shared component raises both.
 """
 
 import asyncio
@@ -70,16 +67,16 @@ from tests.kit.access import open_access
 
 GROUP, SPACE, TERM, REPLICA = 1, 1, 1, 1
 MEMBERS = Configuration.initial((1,))
-"""Every process takes itself for the only replica: its log asks for one."""
+"""Each process acts as the only replica, because its log requires a configuration."""
 
 
 def fail(error: BaseException) -> None:
-    """Nothing is expected to go wrong."""
+    """Re-raise `error`; no failures are expected."""
     raise error
 
 
 class State:
-    """Log, rows and state machine of one process. ``durable`` hears up to where the log is."""
+    """The log and state machine of one process. `durable` receives the durable index."""
 
     def __init__(self, config: Config, durable: Callable[[int], None]) -> None:
         log = open_log(
@@ -101,19 +98,19 @@ class State:
         )
 
     def append(self, entry: Entry) -> None:
-        """Begins to make an entry durable."""
+        """Start writing an entry to the log."""
         record = EntriesAppended(GROUP, REPLICA, (entry,))
         self._writer.put(Write(entry.index, (record,)))
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Changes the rows; the results for the client."""
+        """Apply an entry and return the encoded results."""
         results = self.machine.apply(entry, submissions)
         self._overlay.flush()
         return results
 
 
 class Follower(QueuedStream[AppendResponse | HeartbeatResponse]):
-    """Appends what the leader sends, says so, and applies it; answers its questions."""
+    """Appends, acknowledges and applies the leader's entries, and responds to heartbeats."""
 
     def __init__(self, config: Config) -> None:
         super().__init__()
@@ -121,11 +118,11 @@ class Follower(QueuedStream[AppendResponse | HeartbeatResponse]):
         self._entries: deque[Entry] = deque()
 
     async def exchange(self, _: object, context: ServicerContext) -> None:
-        """Handler of the stream that the leader opens."""
+        """Handle the stream that the leader opens."""
         await drive(self, context, lambda error: None)
 
     def receive(self, data: bytes) -> None:
-        """The leader has sent entries."""
+        """Handle entries and heartbeats from the leader."""
         for envelope in decode_frame(data):
             if isinstance(envelope.message, HeartbeatRequest):
                 self.put(HeartbeatResponse(TERM), 0)
@@ -136,12 +133,12 @@ class Follower(QueuedStream[AppendResponse | HeartbeatResponse]):
                 self._state.append(entry)
 
     def frames(self) -> list[bytes]:
-        """All answers that wait."""
+        """Return the pending responses as one frame."""
         return [_framed(self.take())]
 
     def _durable(self, index: int) -> None:
         self.put(AppendResponse(term=TERM, accepted=True, matched_index=index), 0)
-        # The answer leaves first: the leader waits for it, and for nothing else of a follower.
+        # Send the response before applying, because the leader waits only for the response.
         asyncio.get_running_loop().call_soon(self._apply, index)
 
     def _apply(self, index: int) -> None:
@@ -154,8 +151,10 @@ def _framed(messages: Sequence[Message]) -> bytes:
 
 
 class Replication(QueuedStream[AppendRequest | HeartbeatRequest]):
-    """The stream from the leader to a follower; ``matched`` hears up to where that one is, and
-    ``confirmed`` that it has answered a question.
+    """The leader's stream to one follower.
+
+    `matched` receives the follower's durable index, and `confirmed` is called for each heartbeat
+    response.
     """
 
     def __init__(self, matched: Callable[[int], None], confirmed: Callable[[], None]) -> None:
@@ -164,7 +163,7 @@ class Replication(QueuedStream[AppendRequest | HeartbeatRequest]):
         self._confirmed = confirmed
 
     def receive(self, data: bytes) -> None:
-        """The follower has made entries durable, or answers."""
+        """Handle append and heartbeat responses."""
         for envelope in decode_frame(data):
             if isinstance(envelope.message, AppendResponse):
                 self._matched(envelope.message.matched_index)
@@ -172,13 +171,13 @@ class Replication(QueuedStream[AppendRequest | HeartbeatRequest]):
                 self._confirmed()
 
     def frames(self) -> list[bytes]:
-        """All messages that wait."""
+        """Return the pending messages as one frame."""
         return [_framed(self.take())]
 
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """An entry that is not answered yet, and who waits for it."""
+    """The entry in flight and the proposals that wait for it."""
 
     entry: Entry
     submissions: list[Submission]
@@ -186,16 +185,16 @@ class Pending:
 
 
 class Leader:
-    """Makes an entry of all that has arrived, and answers once two of three have it on disk."""
+    """Batches proposals into an entry, and responds once it and one follower have synced it."""
 
     def __init__(self, config: Config, followers: Sequence[str]) -> None:
         self._state = State(config, self._durable)
         self._followers = followers
         self._streams = [Replication(self._matched, self._confirmed) for _ in followers]
         self._inbox: list[Proposed] = []
-        self._questions: list[Asked] = []
+        self._queued_reads: list[Asked] = []
         self._asked: list[Asked] = []
-        """Those for which a follower has to answer."""
+        """The reads that wait for the current heartbeat response."""
         self._pending: Pending | None = None
         self._last_index = self._own_index = self._follower_index = 0
         table = PartitionTable(version=1)
@@ -217,12 +216,12 @@ class Leader:
         self.calls = ClientCalls(self.sessions, WatchStreams(streams), fail)
 
     async def follow(self) -> None:
-        """Keeps the streams to both followers."""
+        """Run the streams to both followers."""
         await asyncio.gather(*map(self._replicate, self._followers, self._streams))
 
     async def _replicate(self, address: str, stream: Replication) -> None:
         transport = await dial(address, EXCHANGE, frame_bytes_max=PEER_MESSAGE_BYTES_MAX)
-        stream.put(HeartbeatRequest(TERM, 0), 0)  # a listener drops who says nothing for seconds
+        stream.put(HeartbeatRequest(TERM, 0), 0)  # the listener closes silent connections
         await drive(stream, transport, lambda error: None)
 
     def _matched(self, index: int) -> None:
@@ -235,14 +234,14 @@ class Leader:
                 asyncio.get_running_loop().call_soon(self._turn)
             self._inbox.append(event)
         elif isinstance(event, Asked):
-            if not self._questions:
-                asyncio.get_running_loop().call_soon(self._ask)
-            self._questions.append(event)
+            if not self._queued_reads:
+                asyncio.get_running_loop().call_soon(self._confirm_leadership)
+            self._queued_reads.append(event)
 
-    def _ask(self) -> None:
-        """Asks a follower for all questions that have arrived, one time after the other."""
-        if self._questions and not self._asked:
-            self._asked, self._questions = self._questions, []
+    def _confirm_leadership(self) -> None:
+        """Start a heartbeat round for the queued reads, unless one is in flight."""
+        if self._queued_reads and not self._asked:
+            self._asked, self._queued_reads = self._queued_reads, []
             self._streams[0].put(HeartbeatRequest(TERM, self._last_index), 0)
 
     def _confirmed(self) -> None:
@@ -255,7 +254,7 @@ class Leader:
             ]
             assert len(answers) == len(results), "nobody scans here"
             self._deliver(one, answers, machine.status().revision, 0)
-        self._ask()
+        self._confirm_leadership()
 
     def _deliver(
         self, asked: Asked | Proposed, results: list[bytes], revision: int, log_time: int
@@ -273,7 +272,7 @@ class Leader:
         )
 
     def _turn(self) -> None:
-        """Makes an entry, one at a time: what comes meanwhile makes the next one larger."""
+        """Batch the queued proposals into an entry, unless one is in flight."""
         if self._pending is not None or not self._inbox:
             return
         proposals, self._inbox = self._inbox, []
@@ -299,7 +298,7 @@ class Leader:
         self._answer()
 
     def _answer(self) -> None:
-        """Applies what two of three have on disk, and tells the clients."""
+        """Apply the pending entry once it is committed, and respond to the clients."""
         done, committed = self._pending, min(self._own_index, self._follower_index)
         if done is None or done.entry.index > committed:
             return
@@ -314,7 +313,7 @@ class Leader:
 
 
 async def serve(directory: str, address: str, *followers: str) -> None:
-    """One of the three, until the process is ended."""
+    """Run the leader or a follower until the process is killed."""
     config = Config(name=address, data=Path(directory), listen=address)
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)
     leader = Leader(config, followers) if followers else None

@@ -1,6 +1,6 @@
-"""How long a command and a node take to begin, beside what Python takes to import what they need.
+"""Measure the startup time of a command and of a node, relative to Python import times.
 
-The machine sets the times and the ratios hardly depend on it: each program runs once in each round.
+The ratios depend little on the machine, because each program runs once in every round.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ POLL_SECONDS = 0.002
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Milliseconds that a program took in each round, and its yardstick in the same one."""
+    """The milliseconds of a program and of its baseline, per round."""
 
     name: str
     yardstick: str
@@ -32,7 +32,7 @@ class Start:
     yardstick_times: tuple[float, ...]
 
     def describe(self) -> str:
-        """The ratio of the medians, with the least and the greatest of a round."""
+        """Describe the ratio of the medians, with its range across rounds."""
         ratios = [a / b for a, b in zip(self.times, self.yardstick_times, strict=True)]
         ours, other = median(self.times), median(self.yardstick_times)
         return (
@@ -41,8 +41,8 @@ class Start:
         )
 
 
-async def measure(directory: Path, rounds: int, tell: Callable[[str], None]) -> list[Start]:
-    """``kvorum get`` against a node that runs, and a new node until it has answered a get."""
+async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> list[Start]:
+    """Measure ``kvorum get`` against a running node, and a new node's time to its first get."""
     cluster = Cluster(directory, 1)
     try:
         cluster.start()
@@ -52,7 +52,7 @@ async def measure(directory: Path, rounds: int, tell: Callable[[str], None]) -> 
         gets = [(_cpu_of(*get), _cpu_of("import asyncio")) for _ in range(rounds)]
     finally:
         cluster.end()
-    tell("node")
+    log("node")
     nodes = []
     for number in range(rounds):
         place = directory / str(number)
@@ -67,7 +67,7 @@ async def measure(directory: Path, rounds: int, tell: Callable[[str], None]) -> 
 
 
 def _cpu_of(program: str, *arguments: str) -> float:
-    """Processor time of a program, milliseconds."""
+    """Return the CPU time of a Python program in milliseconds."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(
         [sys.executable, "-c", program, *arguments], stdout=subprocess.DEVNULL, check=True
@@ -83,7 +83,7 @@ def _import_node() -> tuple[float, float]:
 
 
 async def _start_node(directory: Path) -> tuple[float, float]:
-    """Milliseconds until a node has answered, and its processor time."""
+    """Return the elapsed and CPU milliseconds until a new node has served a get."""
     cluster = Cluster(directory, 1)
     begun_at = time.perf_counter()
     cluster.start()

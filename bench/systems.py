@@ -1,9 +1,8 @@
-"""The systems under test: nodes on this machine, started, found, hurt and ended alike.
+"""A common interface to the systems under test, and their client processes.
 
-A system gives what a measurement needs: endpoints for its client, the process ids of its servers,
-what it takes part in. Here are our own nodes and the stage on which systems meet with their
-clients; ``etcd_nodes`` and ``yardsticks`` have the others. Data lives in a directory that the
-caller removes; ports are free ones; processes are ended by their ids, whatever happens.
+A system provides endpoints, server PIDs and its supported operations. This module has kvorum and
+the ``Stage`` that runs systems with their clients; ``etcd_nodes`` and ``yardsticks`` have the other
+systems. The caller removes the data directory. Processes are always stopped by PID.
 """
 
 import asyncio
@@ -21,39 +20,39 @@ from tests.kit.guarded import GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[1]
 BY_HAND, IMPATIENT = "etcd by hand", "impatient etcd"
-"""Other clients of etcd; see ``etcd_client``."""
+"""Alternative etcd clients; see ``etcd_client``."""
 GUARDED = "guarded kvorum"
 EVERYTHING: frozenset[str] = frozenset()
-"""Of a system that takes part in every operation."""
+"""The ``operations`` of a system that supports all of them."""
 HEADROOM_BYTES = 1 << 20
-"""Of the pipe from a client process: a measurement is a short line."""
+"""The line limit of the pipe from a client process; measurements are much shorter."""
 
 
 class System(Protocol):
-    """Nodes of one kind."""
+    """A set of servers under test."""
 
     name: str
     python: str
     """The interpreter that has the client library."""
     operations: frozenset[str]
-    """Those of a Job that it takes part in; EVERYTHING, or named."""
+    """The supported job operations, or EVERYTHING."""
 
     @property
     def processes(self) -> tuple[int, ...]:
-        """Process ids of the servers that run."""
+        """The PIDs of the running servers."""
 
     async def start(self) -> None:
-        """Returns once the nodes take writes."""
+        """Start the servers and wait until they accept writes."""
 
     async def endpoints(self) -> str:
-        """Where a client connects."""
+        """Return the endpoints for a client."""
 
     def end(self) -> None:
-        """Leaves no process running."""
+        """Stop all servers."""
 
 
 class KvorumSystem:
-    """Our own nodes."""
+    """A kvorum cluster."""
 
     name = "kvorum"
     python = sys.executable
@@ -92,7 +91,7 @@ class KvorumSystem:
 
 
 class GuardedSystem(KvorumSystem):
-    """Our own nodes with TLS and users; the client is a user by its certificate."""
+    """A kvorum cluster with TLS and auth. The client authenticates with a certificate."""
 
     name = GUARDED
     cluster: GuardedCluster
@@ -103,7 +102,7 @@ class GuardedSystem(KvorumSystem):
 
 
 class SameNodes:
-    """Another client of nodes that belong to another system, which is started before this one."""
+    """A different client for the servers of another system, which must be started first."""
 
     def __init__(
         self,
@@ -123,22 +122,22 @@ class SameNodes:
         return self._system.processes
 
     async def start(self) -> None:
-        """They run."""
+        """Do nothing; the other system starts the servers."""
 
     async def endpoints(self) -> str:
         return await self._system.endpoints()
 
     def end(self) -> None:
-        """Their own system ends them."""
+        """Do nothing; the other system stops the servers."""
 
 
 def takes_part(system: System, operation: str) -> bool:
-    """Whether a system is measured with an operation."""
+    """Return whether `system` supports `operation`."""
     return system.operations == EVERYTHING or operation in system.operations
 
 
 def missing_modules(python: str, module: str) -> str:
-    """What an interpreter lacks to be a client with a module; empty when it has all."""
+    """Return an error message if `python` lacks `module` or uvloop, otherwise ""."""
     command = [python, "-c", f"import {module}, uvloop"]
     if subprocess.run(command, capture_output=True, check=False).returncode:
         return f"{python} has no {module} (pip install -r requirements/bench.txt)"
@@ -146,14 +145,14 @@ def missing_modules(python: str, module: str) -> str:
 
 
 class ClientProcess:
-    """The client of one system, in a process of its own."""
+    """The client process of one system."""
 
     def __init__(self, system: System) -> None:
         self.system = system
         self._process: asyncio.subprocess.Process
 
     async def start(self) -> None:
-        """Starts the process; it connects with its first job."""
+        """Start the process; it connects on its first job."""
         endpoints = await self.system.endpoints()
         self._process = await asyncio.create_subprocess_exec(
             *(self.system.python, "-m", "bench.client", self.system.name, endpoints),
@@ -164,16 +163,16 @@ class ClientProcess:
         )
 
     async def run(self, job: Job) -> Measurement:
-        """Has a job done and returns what came of it."""
+        """Run a job and return its measurement."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(job.line())
         line = await self._process.stdout.readline()
-        assert line, f"the client of {self.system.name} ended; its complaint is above"
+        assert line, f"the client of {self.system.name} exited; see its error above"
         return Measurement.of(line)
 
     async def end(self) -> None:
-        """Ends the process, by its id if it does not end by itself."""
+        """Stop the process, killing it if it does not exit in time."""
         if self._process.stdin is not None:
             self._process.stdin.close()
         try:
@@ -184,7 +183,7 @@ class ClientProcess:
 
 
 class Stage:
-    """Systems with their clients, running; ``async with``, and nothing is left behind."""
+    """An async context manager that runs systems and their clients, and stops them on exit."""
 
     def __init__(self, systems: Sequence[System]) -> None:
         self.systems = systems
@@ -213,7 +212,7 @@ class Stage:
 
 
 async def stop_nodes(cluster: Cluster, number: signal.Signals) -> float:
-    """Sends a signal to all nodes and waits for their end: the seconds that took."""
+    """Signal all nodes and return the seconds until they have exited."""
     started = time.monotonic()
     for node in cluster.nodes:
         node.signal(number)

@@ -1,8 +1,7 @@
-"""How many operations a second, how long each takes, and what they cost the processors.
+"""Measure operations per second, latency and CPU time.
 
-Every cell of the table (operation, calls in flight) is measured in rounds, the systems taking turns
-within a round (A B A B ...), so that what happens to the machine meanwhile happens to all of them.
-Medians are reported with the smallest and the largest; a single best run says nothing.
+Each cell (operation and concurrency) is measured in rounds. The systems alternate (A B A B ...), so
+that machine noise affects all equally. Results are medians with their minimum and maximum.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -17,7 +16,7 @@ OUR_NAME = "kvorum"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What to measure, and for how long."""
+    """The operations, concurrency levels and durations to measure."""
 
     operations: tuple[str, ...]
     in_flight: tuple[int, ...]
@@ -29,7 +28,7 @@ class Settings:
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """A figure over the rounds."""
+    """The median, minimum and maximum of a metric across rounds."""
 
     median: float
     least: float
@@ -46,28 +45,28 @@ class Cell:
     rounds: tuple[Measurement, ...]
 
     def spread(self, name: str) -> Spread:
-        """A field of the measurements over the rounds."""
+        """Return the spread of the measurement field `name`."""
         assert name in {field.name for field in fields(Measurement)}, name
         values = [float(getattr(measurement, name)) for measurement in self.rounds]
         return Spread(median(values), min(values), max(values))
 
     @property
     def failures(self) -> int:
-        """Calls that failed in any round."""
+        """The number of failed calls in all rounds."""
         return sum(measurement.failures for measurement in self.rounds)
 
 
-async def measure(stage: Stage, settings: Settings, tell: Callable[[str], None]) -> list[Cell]:
-    """Fills every system, then measures every cell; ``tell`` hears what is going on."""
+async def measure(stage: Stage, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
+    """Fill every system, then measure every cell. `log` receives progress messages."""
     for client in stage.clients:
         if takes_part(client.system, "fill"):
-            tell(f"{client.system.name}: writing {settings.keys:,} keys")
+            log(f"{client.system.name}: writing {settings.keys:,} keys")
             await client.run(Job(operation="fill", keys=settings.keys))
     return [
         cell
         for operation in settings.operations
         for in_flight in settings.in_flight
-        for cell in await measure_cells(stage.clients, settings, operation, in_flight, tell)
+        for cell in await measure_cells(stage.clients, settings, operation, in_flight, log)
     ]
 
 
@@ -76,11 +75,11 @@ async def measure_cells(
     settings: Settings,
     operation: str,
     in_flight: int,
-    tell: Callable[[str], None],
+    log: Callable[[str], None],
 ) -> list[Cell]:
-    """The same load for every client whose system takes part, in turns."""
+    """Measure one cell for each client whose system supports `operation`."""
     taking_part = {c.system.name: c for c in clients if takes_part(c.system, operation)}
-    return await take_turns(taking_part, settings, operation, in_flight, tell)
+    return await take_turns(taking_part, settings, operation, in_flight, log)
 
 
 async def take_turns(
@@ -88,13 +87,13 @@ async def take_turns(
     settings: Settings,
     operation: str,
     in_flight: int,
-    tell: Callable[[str], None],
+    log: Callable[[str], None],
 ) -> list[Cell]:
-    """The same load for every client, in turns; a cell for each name."""
+    """Run the same load on each client in alternation, and return one cell per name."""
     measured: dict[str, list[Measurement]] = {name: [] for name in clients}
     for number in range(1, settings.rounds + 1):
         for name, client in clients.items():
-            tell(f"{name}: {operation}, {in_flight} in flight, round {number}/{settings.rounds}")
+            log(f"{name}: {operation}, {in_flight} in flight, round {number}/{settings.rounds}")
             job = Job(
                 operation=operation,
                 in_flight=in_flight,

@@ -1,13 +1,12 @@
-"""What transactions cost: by partitions that take part, by protocol, by how often they meet.
+"""Measure transactions by number of partitions, protocol and contention.
 
-Sixteen clients change counters under a read: a transaction reads a key in each of so many
-partitions and writes the next number there. With 10,000 keys a partition hardly two of them meet,
-with ten they meet all the time, and the library tries again. One process holds all clients, so the
-rate is also what one Python process can do; the processor time of the servers is told apart from
-it, because it hardly depends on what else the machine does.
+Sixteen clients run read-modify-write transactions that increment one key in each participating
+partition. With 10,000 keys per partition conflicts are rare; with ten they are constant, and the
+SDK retries. All clients share one process, which limits the rate, so server CPU time is reported
+separately.
 
-As many clients with plain puts to the same partitions are the yardstick. Rounds of all cases take
-turns. The sums are checked at the end: every transaction counted once.
+The baseline is plain puts from the same clients. The cases alternate between rounds. A final sum
+verifies that every transaction was applied exactly once.
 """
 
 import asyncio
@@ -27,28 +26,28 @@ from kvorum._transactions.transactions import Protocol, Transaction
 CLIENTS = 16
 PARTITIONS = 16
 MANY_KEYS, FEW_KEYS = 10_000, 10
-"""Of each partition."""
+"""The key counts per partition."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One kind of transaction, and what its rounds gave."""
+    """One kind of transaction and its results."""
 
     participants: int
-    """0: plain puts."""
+    """0 means plain puts."""
     protocol: Protocol
     keys: int
     per_second: list[float] = field(default_factory=list)
     latencies_ms: list[float] = field(default_factory=list)
-    """Of all rounds together: one has too few for a percentile."""
+    """Pooled across rounds, because one round has too few samples for a percentile."""
     attempts: list[int] = field(default_factory=list)
-    """The same."""
+    """Also pooled across rounds."""
     servers_cpu_us: list[float] = field(default_factory=list)
     client_cpu_us: list[float] = field(default_factory=list)
 
 
 def cases() -> list[Case]:
-    """One partition needs no protocol: there it is the same command."""
+    """Return all cases. With one partition both protocols are identical, so only one is used."""
     return [Case(0, "2pc", MANY_KEYS)] + [
         Case(participants, protocol, keys)
         for keys in (MANY_KEYS, FEW_KEYS)
@@ -58,9 +57,9 @@ def cases() -> list[Case]:
 
 
 async def measure(
-    system: KvorumSystem, seconds: float, rounds: int, tell: Callable[[str], None]
+    system: KvorumSystem, seconds: float, rounds: int, log: Callable[[str], None]
 ) -> list[Case]:
-    """All cases, in turns."""
+    """Measure all cases in alternation."""
     found = cases()
     try:
         await system.start()
@@ -70,7 +69,7 @@ async def measure(
         for number in range(rounds):
             for case in found:
                 counted += case.participants * await _round(system, clients, case, seconds)
-                tell(f"round {number + 1}: {describe(case)}")
+                log(f"round {number + 1}: {describe(case)}")
         total = sum([int(item.value) async for item in clients[0].scan(prefix="{")])
         assert total == counted, f"{counted} keys were written, and they add up to {total}"
         for client in clients:
@@ -83,7 +82,7 @@ async def measure(
 async def _round(
     system: KvorumSystem, clients: Sequence[AsyncClient], case: Case, seconds: float
 ) -> int:
-    """Everybody works for some seconds; how many transactions there were."""
+    """Run all clients for `seconds` and return the number of transactions."""
     table = await clients[0]._caller.table("bench", None)
     tags = _tags(table.group_of, table.groups)
     count_before = len(case.latencies_ms)
@@ -122,7 +121,7 @@ async def _round(
 
 
 def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, str]:
-    """A tag that leads to each group."""
+    """Return a key tag that maps to each group."""
     tags: dict[int, str] = {}
     number = 0
     while len(tags) < len(groups):
@@ -132,7 +131,7 @@ def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, 
 
 
 def describe(case: Case) -> str:
-    """The newest round of a case, in one line."""
+    """Describe the latest round of a case in one line."""
     what = f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
     return f"{what}, {case.keys:,} keys: {case.per_second[-1]:,.0f} a second"
 
@@ -142,7 +141,7 @@ def _p99(values: Sequence[float]) -> float:
 
 
 def table(cases: Sequence[Case]) -> Iterator[str]:
-    """The table of docs/develop/benchmarks.md, line by line."""
+    """Yield the lines of the table in docs/develop/benchmarks.md."""
     times = "p50 ms | p99 ms | slowest ms | attempts, mean / p99 | µs of CPU"
     yield f"| partitions | protocol | keys each | a second | to puts | {times} |"
     yield "|---" * 10 + "|"

@@ -1,11 +1,11 @@
-"""``python -m bench.turns``: what the turns of a put cost each node.
+"""``python -m bench.turns``: measure each node's CPU time in the core for a put.
 
-Three Hosts in one process do what three nodes do, with real engines, but without sockets, disk and
-threads: what is sent arrives in the next turn of the other one, what is written is durable in the
-next turn of its own. Times are those of the thread that takes the turns, so a busy machine does
-not blur them; what a node takes on top of them is its shell.
+Three ``ReplicaManager`` instances run in one process with real engines, but without sockets, log
+files or threads: messages arrive, and writes become durable, in the next turn. The benchmark
+measures thread CPU time, which is insensitive to other load. A real node also spends time in its
+I/O shell.
 
-``--puts`` is how many come at once and share an entry. ``--profile`` shows where the time goes.
+``--puts`` sets the number of puts per entry, and ``--profile`` prints a profile.
 """
 
 import argparse
@@ -36,7 +36,7 @@ TICKS_FOR_AN_ELECTION = 200
 
 
 class Nodes:
-    """Three Hosts; ``seconds`` and ``turns`` count what each has done."""
+    """Three replica managers, with the CPU ``seconds`` and ``turns`` of each."""
 
     def __init__(self, directory: Path, config: Config) -> None:
         self.now_ms = 1000
@@ -56,7 +56,7 @@ class Nodes:
         }
 
     def found(self) -> NodeId:
-        """Founds the cluster; its leader."""
+        """Bootstrap the cluster and return its leader."""
         names = {f"n{node}": node for node in IDENTITIES}
         bootstrap_record = make_bootstrap(
             cluster_id=b"c" * 16,
@@ -80,11 +80,11 @@ class Nodes:
         )
 
     def post(self, node: NodeId, event: Event) -> None:
-        """Something will happen to a node."""
+        """Queue an event for a node."""
         self._waiting.append((node, event))
 
     def settle(self) -> None:
-        """Turns are taken until nothing is left to do; each event has one of its own."""
+        """Run turns, one per event, until no work is left."""
         while self._waiting:
             node, event = self._waiting.popleft()
             events: Sequence[Event] = (event,)
@@ -106,13 +106,13 @@ class Nodes:
         return effects.again
 
     def close(self) -> None:
-        """Lets go of the engines."""
+        """Close the engines."""
         for engine in self._engines:
             engine.close()
 
 
 def measure(nodes: Nodes, leader: NodeId, rounds: int, puts: int, keys: int) -> None:
-    """So many entries of so many puts each, one after the other."""
+    """Commit `rounds` entries of `puts` puts each, one after another."""
     opening = CommandBatch(submissions=[Submission(session_open=SessionOpen())])
     nodes.post(leader, Proposed(CLIENT, GROUP, (1,), opening.SerializeToString()))
     nodes.settle()
@@ -137,9 +137,9 @@ def measure(nodes: Nodes, leader: NodeId, rounds: int, puts: int, keys: int) -> 
 
 
 def main() -> None:
-    """Runs the benchmark and prints a line for each node."""
+    """Run the benchmark and print one line per node."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--puts", type=int, default=1, help="in an entry")
+    parser.add_argument("--puts", type=int, default=1, help="puts per entry")
     parser.add_argument("--rounds", type=int, default=3000, help="entries")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--profile", action="store_true")

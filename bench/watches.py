@@ -1,10 +1,9 @@
-"""How much CPU a node spends on those who watch, for each put.
+"""Measure a node's CPU time per put for delivering watch events.
 
-``python -m bench.watches`` applies the entries of ``bench.apply`` and tells watches
-what has happened, up to the frames that leave: nobody, one watch of everything, a hundred of them
-on one stream and on a hundred, ten thousand of single keys. Then a watch reads the whole history.
-Times are those of the thread that takes the turns, so that a busy machine does not blur them.
-``--profile`` shows where the time goes.
+``python -m bench.watches`` applies the entries of ``bench.apply`` and builds the outgoing frames
+for several cases: no watches, one watch of all keys, a hundred on one stream or on a hundred
+streams, and ten thousand single-key watches. Finally, one watch reads the whole history. It
+measures thread CPU time, which is insensitive to other load. ``--profile`` prints a profile.
 """
 
 import argparse
@@ -30,7 +29,7 @@ EVERYTHING = (b"\x01", b"\x00")
 
 
 def cases() -> Iterator[tuple[str, list[tuple[int, bytes, bytes, bool]]]]:
-    """Who watches: connection, range, and whether the item before is wanted."""
+    """Yield each case's name and watches: connection, range, and the `previous` flag."""
     yield "nobody", []
     yield "1 watch of everything", [(1, *EVERYTHING, False)]
     yield "1, with previous values", [(1, *EVERYTHING, True)]
@@ -43,13 +42,13 @@ def cases() -> Iterator[tuple[str, list[tuple[int, bytes, bytes, bool]]]]:
 
 
 def watch(number: int, wanted: tuple[int, bytes, bytes, bool], revision: int) -> GroupWatch:
-    """A watch from a revision on."""
+    """Return a watch that starts at `revision`."""
     connection, key, range_end, previous = wanted
     return GroupWatch(connection, number, WatchFilter(key, range_end, previous), (revision, 0))
 
 
-def tell(watches: GroupWatches, machine: KvMachine) -> int:
-    """What the end of a turn does; how many bytes leave."""
+def deliver(watches: GroupWatches, machine: KvMachine) -> int:
+    """Build the watch frames, as at the end of a turn, and return their total size."""
     watches.advance(machine.changes, PLENTY)
     streams: dict[int, Watched] = {}
     for one, events in watches.take_told():
@@ -69,7 +68,7 @@ def measure(
     entries: Sequence[Entry],
     wanted: Sequence[tuple[int, bytes, bytes, bool]],
 ) -> tuple[float, float]:
-    """Microseconds for a put: (apply and write, telling)."""
+    """Return the microseconds per put for apply and write, and for event delivery."""
     watches = GroupWatches()
     begin = machine.changes.next_position[0]
     for number, one in enumerate(wanted, 1):
@@ -78,23 +77,23 @@ def measure(
         watches.join(joining)
     if wanted:
         machine.changes.listen()
-    applied = told = 0.0
+    applied = delivered = 0.0
     for entry in entries:
         started = time.thread_time()
         machine.apply(entry)
         overlay.flush()
         between = time.thread_time()
         if wanted:
-            tell(watches, machine)
+            deliver(watches, machine)
         applied += between - started
-        told += time.thread_time() - between
+        delivered += time.thread_time() - between
     machine.changes.ignore()
     puts = len(entries) * COMMANDS / 1e6
-    return applied / puts, told / puts
+    return applied / puts, delivered / puts
 
 
 def main() -> None:
-    """Runs the benchmark and prints one line for each case."""
+    """Run the benchmark and print one line per case."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=("rocksdb", "memory"), default="rocksdb")
     parser.add_argument("--entries", type=int, default=60, help="for each case")
@@ -113,15 +112,15 @@ def main() -> None:
             part = entries[number * options.entries : (number + 1) * options.entries]
             if options.profile:
                 profile.enable()
-            applied, told = measure(machine, overlay, part, wanted)
+            applied, delivered = measure(machine, overlay, part, wanted)
             profile.disable()
-            print(f"{name:26} {applied:7.2f} {told:7.2f}")
+            print(f"{name:26} {applied:7.2f} {delivered:7.2f}")
         watches = GroupWatches()
         late = watch(1, (1, *EVERYTHING, False), 2)
         watches.begin(late)
         watches.join(late)
         started = time.thread_time()
-        tell(watches, machine)
+        deliver(watches, machine)
         each = (time.thread_time() - started) / (machine.changes.next_position[0] - 2) * 1e6
         print(f"{'the history, for an event':26} {'':7} {each:7.2f}")
         if options.profile:

@@ -1,9 +1,9 @@
-"""What else stands beside kvorum, each to tell one thing; they take part in ``throughput`` only.
+"""Reference systems for the ``throughput`` benchmark.
 
-* *ceiling*: our own streams, log, rows and client without anybody who decides (``skeleton``).
-* *redis*: one server written in C that syncs before it answers, and has nobody to agree with.
-* *pysyncobj*: the library that Python programs embed when they want Raft without a server. The
-  client is one of the three nodes, because that is how its users have it.
+* *ceiling*: kvorum's streams, log, storage and client without consensus (``skeleton``).
+* *redis*: a single unreplicated server, written in C, that syncs before it responds.
+* *pysyncobj*: an embedded Raft library for Python. As in normal use, the client is one of the three
+  nodes.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ READS = frozenset({"get", "mixed"})
 
 
 class Servers:
-    """Processes that are ready when they listen. By address, in the order of their start."""
+    """Server processes that are ready once they listen, keyed by address in start order."""
 
     def __init__(self, servers: dict[str, ServerProcess]) -> None:
         self._servers = servers
@@ -40,7 +40,7 @@ class Servers:
 
 
 class Ceiling(Servers):
-    """A leader and two followers that have nothing to decide."""
+    """The leader and two followers of ``skeleton``."""
 
     name = "ceiling"
     python = sys.executable
@@ -61,7 +61,7 @@ class Ceiling(Servers):
 
 
 class RedisSystem(Servers):
-    """One Redis that appends every command to its file and syncs before it answers."""
+    """One Redis server that syncs its append-only file before each response."""
 
     name = "redis"
     operations = WRITES | READS
@@ -77,7 +77,7 @@ class RedisSystem(Servers):
 
     @staticmethod
     def missing(python: str) -> str:
-        """Why Redis cannot take part; empty when it can."""
+        """Return why Redis cannot be measured, or "" if it can."""
         if shutil.which("redis-server") is None:
             return "Redis is not installed (Debian: apt-get install redis-server)"
         return missing_modules(python, "redis")
@@ -91,7 +91,7 @@ class PySyncObjSystem(Servers):
 
     name = "pysyncobj"
     operations = WRITES - {"fill"}
-    """It begins empty: 100,000 keys at full speed cost it its leader, again and again."""
+    """No fill: writing 100,000 keys at full speed makes it lose its leader repeatedly."""
 
     def __init__(self, directory: Path, python: str) -> None:
         self.python = python
@@ -108,7 +108,7 @@ class PySyncObjSystem(Servers):
 
     @staticmethod
     def missing(python: str) -> str:
-        """Why PySyncObj cannot take part; empty when it can."""
+        """Return why PySyncObj cannot be measured, or "" if it can."""
         return missing_modules(python, "pysyncobj")
 
     async def endpoints(self) -> str:
@@ -116,7 +116,7 @@ class PySyncObjSystem(Servers):
 
 
 async def _listening(address: str) -> None:
-    """Returns once somebody takes connections there."""
+    """Wait until `address` accepts connections."""
     host, _, port = address.partition(":")
 
     async def takes_one() -> bool:

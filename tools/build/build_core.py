@@ -1,11 +1,12 @@
-"""Compiles the core of the node, in the copy of its sources that is the working directory.
+"""Compile the server's core modules with mypyc, in a copy of the sources (the working directory).
 
-``hatch_build.py`` runs this for a wheel. ``MODULES`` are those in which a request spends its time;
-each that is added has to pay for the time that it takes to compile.
+``hatch_build.py`` runs this script when it builds a wheel. ``MODULES`` lists the modules on the
+request path; add one only if the speedup justifies the compile time.
 
-mypyc leaves the constructor of a dataclass to the interpreter, and a turn makes dozens of values.
-So their constructors are written out first, in the copy; ``kvorum_server/native_value.py`` has the
-rest of what a dataclass does. Every line keeps its number: tracebacks show the real sources.
+mypyc leaves dataclass constructors interpreted, and each turn creates dozens of instances. The
+script therefore first rewrites plain dataclasses with explicit constructors;
+``kvorum_server/native_value.py`` provides the other dataclass methods. Line numbers are preserved,
+so tracebacks match the real sources.
 """
 
 import ast
@@ -44,20 +45,20 @@ MODULES = (
     *("storage/segment", "storage/wal"),
 )
 
-# The type checker has judged the sources. In the copy it takes no value for a dataclass.
+# The sources are type-checked elsewhere. The rewritten classes no longer pass as dataclasses.
 MYPY_OPTIONS = (
     "--ignore-missing-imports",
     *("--disable-error-code", "misc", "--disable-error-code", "type-var"),
 )
 COMPILERS_MAX = 8
-"""At the same time; each takes a few hundred megabytes."""
+"""The maximum number of parallel compilers; each uses a few hundred megabytes."""
 
 PLAIN_DECORATORS = {"dataclass(slots=True)", "dataclass(frozen=True, slots=True)"}
 IMPORTS = "from typing import Final; from kvorum_server.native_value import NativeValue"
 
 
 def with_constructors(source: str) -> str:
-    """A module whose plain dataclasses are classes with constructors, line for line."""
+    """Return `source` with explicit constructors for plain dataclasses, keeping line numbers."""
     lines = [*source.split("\n"), ""]
     for node in ast.parse(source).body:
         if isinstance(node, ast.ClassDef) and _is_plain_dataclass(node):
@@ -66,7 +67,7 @@ def with_constructors(source: str) -> str:
 
 
 def _is_plain_dataclass(node: ast.ClassDef) -> bool:
-    """Whether it is nothing but fields, each on a line, and methods; others stay as they are."""
+    """Return whether the class is a dataclass with only simple one-line fields and methods."""
     decorators = " ".join(map(ast.unparse, node.decorator_list))
     methods = {one.name for one in node.body if isinstance(one, ast.FunctionDef)}
     return (
@@ -87,14 +88,14 @@ def _fields(node: ast.ClassDef) -> list[ast.AnnAssign]:
 
 
 def _options(field: ast.AnnAssign) -> dict[str | None, ast.expr]:
-    """What ``field(...)`` is given."""
+    """Return the keyword arguments of the field's ``field(...)`` call."""
     if isinstance(field.value, ast.Call) and ast.unparse(field.value.func) == "field":
         return {keyword.arg: keyword.value for keyword in field.value.keywords}
     return {}
 
 
 def _write_out(node: ast.ClassDef, lines: list[str]) -> None:
-    """What is added takes the line of the decorator, and the two empty ones behind the class."""
+    """Rewrite one class in `lines`, reusing its decorator line and the two blank lines after it."""
     names, parameters, steps = [], ["self"], []
     for field in _fields(node):
         name, kind = ast.unparse(field.target), ast.unparse(field.annotation)
@@ -123,13 +124,13 @@ def _call(factory: ast.expr) -> str:
 
 
 def main() -> None:
-    """Leaves the compiled modules beside their sources."""
+    """Compile the modules in place."""
     from mypyc.build import mypycify
     from setuptools import setup
     from setuptools.command.build_ext import build_ext
 
     class InParallel(build_ext):
-        """Setuptools by itself takes the files of an extension one after the other."""
+        """Compiles an extension's files in parallel, which setuptools does not do."""
 
         def build_extensions(self) -> None:
             compile_files = self.compiler.compile
@@ -144,7 +145,7 @@ def main() -> None:
     paths = [Path(f"kvorum_server/{module}.py") for module in MODULES]
     for path in paths:
         path.write_text(with_constructors(path.read_text(encoding="utf-8")), encoding="utf-8")
-    # Most of the time of compiled code passes in Python's library: -O2 only takes longer to build.
+    # Compiled code spends most of its time in CPython, so -O2 would only slow down the build.
     extensions = mypycify(
         [*MYPY_OPTIONS, *map(str, paths)], opt_level="1", debug_level="0", multi_file=True
     )
