@@ -1,9 +1,9 @@
-"""``kvorum lock`` without a cluster: a process that runs a command while it holds something.
+"""A stand-in for ``kvorum lock`` that runs a command under a simulated lock, without a cluster.
 
-``python -m tests.unit.cli.held_program TTL LOSS -- COMMAND...``: what is held lives for TTL seconds
-after it was renewed for the last time, and that is when the file LOSS comes into being. With LOSS
-"taken" somebody else has it, for ever. Before the command begins, this process says its id on
-standard error, for those who want to be cruel to it.
+Usage: ``python -m tests.unit.cli.held_program TTL LOSS -- COMMAND...``. Renewal stops when the file
+LOSS is created, and the lock expires TTL seconds later. If LOSS is "taken", the lock is never
+acquired. Before it starts the command, the process prints its PID to standard error so that tests
+can send it signals.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from kvorum_cli.guarded.held_command import run_while_held
 
 
 class Kept:
-    """Something that is held."""
+    """A simulated lock that expires `ttl` seconds after the `loss` file was modified."""
 
     def __init__(self, ttl: float, loss: Path) -> None:
         self.lost = asyncio.Event()
@@ -28,14 +28,14 @@ class Kept:
 
     @property
     def remaining(self) -> float:
-        """Seconds."""
+        """The time until the lock expires, in seconds."""
         if not self._loss.exists():
             return self._ttl
         return max(0.0, self._ttl - (time.time() - self._loss.stat().st_mtime))
 
 
 async def run(ttl: float, loss: str, command: list[str]) -> int:
-    """Runs the command; the exit code."""
+    """Run `command` under the simulated lock and return its exit code."""
 
     @asynccontextmanager
     async def take() -> AsyncIterator[Kept]:

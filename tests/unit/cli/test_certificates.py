@@ -1,4 +1,4 @@
-"""Certificates of `kvorum cert`: whom they name, who believes them, and what is never written."""
+"""Tests for `kvorum cert`: certificate identities, trust, and protection of existing files."""
 
 import json
 import os
@@ -45,7 +45,7 @@ def directory(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     "host", ["db1.example.org", "10.0.0.7", "localhost", "::1", node_host("n1")]
 )
-def test_both_ends_believe_each_other(directory: Path, host: str) -> None:
+def test_client_and_node_verify_each_other(directory: Path, host: str) -> None:
     make_node(directory, "n1", ["db1.example.org", "10.0.0.7"])
     make_user(directory, "ann")
     seen = shake_hands(tls_of(directory, "ann").client(), tls_of(directory, "n1").server(), host)
@@ -53,14 +53,14 @@ def test_both_ends_believe_each_other(directory: Path, host: str) -> None:
     assert seen.node == Names(node="n1")
 
 
-def test_nodes_dial_each_other_with_their_certificates(directory: Path) -> None:
+def test_nodes_authenticate_each_other(directory: Path) -> None:
     make_node(directory, "n1")
     make_node(directory, "N_2.b")
     ends = tls_of(directory, "N_2.b").client(), tls_of(directory, "n1").server()
     assert shake_hands(*ends, node_host("n1")).client == Names(node="N_2.b")
 
 
-def test_what_another_ca_has_signed_is_not_believed(directory: Path, tmp_path: Path) -> None:
+def test_certificate_from_other_ca_is_rejected(directory: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
     make_ca(other)
     make_node(other, "n1")
@@ -70,9 +70,7 @@ def test_what_another_ca_has_signed_is_not_believed(directory: Path, tmp_path: P
 
 
 @pytest.mark.parametrize("name", ["../ann", "Zoë Quinn", "ann@example.org", ".."])
-def test_whatever_a_user_is_called_has_its_files_in_the_directory(
-    directory: Path, name: str
-) -> None:
+def test_user_files_stay_in_directory_for_any_name(directory: Path, name: str) -> None:
     make_node(directory, "n1")
     files = make_user(directory, name).files
     assert files.certificate.resolve().parent == directory.resolve()
@@ -80,7 +78,7 @@ def test_whatever_a_user_is_called_has_its_files_in_the_directory(
     assert shake_hands(*ends, "localhost").client == Names(user=name)
 
 
-def test_a_user_cannot_pass_for_a_node(directory: Path) -> None:
+def test_user_certificate_cannot_impersonate_node(directory: Path) -> None:
     make_user(directory, "ann")
     make_user(directory, "n1")
     with pytest.raises(ssl.SSLError):
@@ -89,7 +87,7 @@ def test_a_user_cannot_pass_for_a_node(directory: Path) -> None:
         )
 
 
-def test_keys_are_for_their_owner_and_certificates_for_everybody(directory: Path) -> None:
+def test_keys_are_private_and_certificates_world_readable(directory: Path) -> None:
     before = os.umask(0)
     try:
         make_node(directory, "n1")
@@ -100,7 +98,9 @@ def test_keys_are_for_their_owner_and_certificates_for_everybody(directory: Path
 
 
 @pytest.mark.parametrize("name", ["ann.pem", "ann.key"])
-def test_nothing_is_overwritten_unless_forced(directory: Path, tmp_path: Path, name: str) -> None:
+def test_existing_file_is_overwritten_only_with_force(
+    directory: Path, tmp_path: Path, name: str
+) -> None:
     precious = tmp_path / "precious"
     precious.write_text("mine")
     (directory / name).symlink_to(precious)
@@ -114,7 +114,7 @@ def test_nothing_is_overwritten_unless_forced(directory: Path, tmp_path: Path, n
     assert not (directory / name).is_symlink()
 
 
-def test_a_new_certificate_takes_the_place_of_the_old_one(directory: Path) -> None:
+def test_reissued_certificate_keeps_hosts_unless_given(directory: Path) -> None:
     first = make_node(directory, "n1", ["db1"])
     again = make_node(directory, "n1", days=9, force=True)
     assert again.certificate.hosts == first.certificate.hosts
@@ -123,14 +123,16 @@ def test_a_new_certificate_takes_the_place_of_the_old_one(directory: Path) -> No
     assert Certificate.of(read_certificates(directory / "n1.pem")[0]) == second.certificate
 
 
-def test_a_certificate_ends_with_its_ca(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_certificate_expiry_is_capped_by_ca(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     ca = make_ca(tmp_path, days=30)
     assert run(["cert", "node", "n1", "--host", "db1", "--directory", str(tmp_path)]) == 0
     assert "certificate expires with" in capsys.readouterr().err
     assert Certificate.of(read_certificates(tmp_path / "n1.pem")[0]).ends == ca.certificate.ends
 
 
-def test_an_expired_ca_signs_nothing(tmp_path: Path) -> None:
+def test_ca_outside_validity_period_cannot_sign(tmp_path: Path) -> None:
     make_ca(tmp_path, days=30, now=LONG_AGO)
     with pytest.raises(Stop, match=r"ca\.pem expired on 2020-01-31: .*'kvorum cert ca --force"):
         make_node(tmp_path, "n1")
@@ -138,8 +140,8 @@ def test_an_expired_ca_signs_nothing(tmp_path: Path) -> None:
         make_node(tmp_path, "n1", now=LONG_AGO - timedelta(days=9))
 
 
-def test_the_ca_of_an_organisation_signs_as_well(tmp_path: Path) -> None:
-    """Its root has signed ours; nodes know the root alone."""
+def test_intermediate_ca_can_sign(tmp_path: Path) -> None:
+    """The nodes trust only the root CA that signed the intermediate CA."""
     root_directory, directory = tmp_path / "root", tmp_path / "ours"
     make_ca(root_directory)
     make_ca(directory)
@@ -191,7 +193,7 @@ def test_the_ca_of_an_organisation_signs_as_well(tmp_path: Path) -> None:
         (["node", "n1", "--days", "0"], Exit.USAGE, "must be from 1 to"),
     ],
 )
-def test_mistakes_are_told_in_a_line(
+def test_invalid_arguments_fail_without_writing_files(
     directory: Path,
     arguments: list[str],
     code: Exit,
@@ -206,7 +208,7 @@ def test_mistakes_are_told_in_a_line(
     assert sorted(directory.iterdir()) == before
 
 
-def test_without_a_ca_or_its_key_the_line_says_what_to_do(tmp_path: Path) -> None:
+def test_missing_or_invalid_ca_error_states_remedy(tmp_path: Path) -> None:
     with pytest.raises(Stop, match=r"create one with 'kvorum cert ca --directory .*'"):
         make_node(tmp_path, "n1")
     make_ca(tmp_path)
@@ -222,7 +224,9 @@ def test_without_a_ca_or_its_key_the_line_says_what_to_do(tmp_path: Path) -> Non
         make_node(tmp_path, "n1")
 
 
-def test_show_says_whose_it_is(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_prints_identity_and_validity(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     made = make_node(directory, "n1", ["db1.example.org"], days=100)
     assert run(["cert", "show", str(directory / "n1.pem")]) == 0
     line = capsys.readouterr().out
@@ -236,14 +240,14 @@ def test_show_says_whose_it_is(directory: Path, capsys: pytest.CaptureFixture[st
     assert "contains a key and no certificate" in capsys.readouterr().err
 
 
-def test_an_expired_certificate_is_told_as_one(tmp_path: Path) -> None:
+def test_expired_certificate_is_described_as_expired(tmp_path: Path) -> None:
     ca = make_ca(tmp_path, now=LONG_AGO, days=10)
     assert (
         describe_certificate(ca.certificate) == f"CA {ca.certificate.name}, expired on 2020-01-11"
     )
 
 
-def test_a_browser_gets_certificate_and_key_in_one_file(
+def test_browser_option_writes_pkcs12_bundle(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     option = ["--directory", str(directory)]
@@ -264,7 +268,7 @@ def test_a_browser_gets_certificate_and_key_in_one_file(
     assert "ann.p12: import it into a browser with the password" in capsys.readouterr().out
 
 
-def test_doctor_looks_at_the_certificate_of_who_asks(directory: Path) -> None:
+def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
     ends = make_user(directory, "ann").certificate.ends.timestamp()
     path = directory / "ann.pem"
 
@@ -314,7 +318,7 @@ def test_revoke_with_invalid_arguments_fails_before_connecting(
     assert complaint in capsys.readouterr().err
 
 
-def test_what_was_made_is_told_with_the_next_step(
+def test_output_shows_created_files_and_next_step(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     option = ["--directory", str(tmp_path / "my certs")]

@@ -1,4 +1,4 @@
-"""What ``kvorum backup save`` may write over: a backup, and nothing that is no file."""
+"""Tests that ``kvorum backup save`` overwrites only regular files."""
 
 import os
 from pathlib import Path
@@ -10,10 +10,10 @@ from kvorum_cli.main import run
 
 
 @pytest.mark.parametrize("force", [[], ["--force"]], ids=["plain", "force"])
-def test_what_is_no_regular_file_is_never_replaced(
+def test_non_regular_file_is_never_replaced(
     force: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A pipe here, a device for root."""
+    """The FIFO also represents devices, which root could otherwise replace."""
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     assert run(["backup", "save", str(pipe), *force]) == Exit.REFUSED

@@ -1,6 +1,6 @@
-"""The command of a watch: who tells the watch to end ends all of it.
+"""Tests that terminating a watch also terminates all processes of its event command.
 
-Everything happens to real processes: a program that runs a command as ``kvorum watch --exec`` does.
+The tests use real processes: a program runs a command in the same way as ``kvorum watch --exec``.
 """
 
 import select
@@ -43,16 +43,16 @@ async def run():
 
 asyncio.run(run())
 """
-"""A program that is told to end just when its command has ended, and waits for another event."""
+"""A program that receives SIGTERM just as its command exits, then waits for another event."""
 PATIENCE_SECONDS = 30.0
 STORM = "echo begun; for _ in $(seq 300); do sleep 100 & done; wait"
-"""A command that is always just starting another one."""
+"""A command that keeps starting child processes."""
 STUBBORN = "trap '' TERM; echo begun; exec sleep 1000"
 
 
 @contextmanager
 def running(command: str) -> Iterator[subprocess.Popen[str]]:
-    """The program, once the command has begun."""
+    """Run the program and yield its process once `command` has started."""
     arguments = [sys.executable, "-c", PROGRAM, command]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -71,15 +71,17 @@ def running(command: str) -> Iterator[subprocess.Popen[str]]:
         f'(sh -c "{STUBBORN}" &); sleep 1000',
     ],
 )
-def test_nothing_of_the_command_is_left_when_we_have_ended(command: str) -> None:
+def test_sigterm_leaves_no_command_process_running(command: str) -> None:
     with running(command) as process:
         process.terminate()
         assert process.wait() == -signal.SIGTERM
         assert process.stdout is not None
-        assert select.select([process.stdout], [], [], PATIENCE_SECONDS)[0], "somebody still has it"
+        assert select.select([process.stdout], [], [], PATIENCE_SECONDS)[0], (
+            "the pipe is still open"
+        )
         assert process.stdout.read() == ""
 
 
-def test_a_signal_just_when_a_command_has_ended_counts() -> None:
+def test_signal_at_command_exit_is_not_lost() -> None:
     done = subprocess.run([sys.executable, "-c", LATE], check=False, timeout=PATIENCE_SECONDS)
     assert done.returncode == -signal.SIGTERM

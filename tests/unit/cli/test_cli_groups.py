@@ -1,4 +1,4 @@
-"""What ``kvorum status`` says of groups: who speaks for one, who holds it, who comes and goes."""
+"""Tests for group information in ``kvorum status``: leaders, replicas and membership changes."""
 
 from dataclasses import replace
 
@@ -33,24 +33,26 @@ HELD = replace(
 )
 
 
-def test_the_leader_of_the_highest_term_speaks_for_a_group() -> None:
+def test_group_status_comes_from_leader_with_highest_term() -> None:
     old_leader = replace(DATA, term=1, commit=99)
     follower = replace(DATA, role="follower", commit=17)
     nodes = [replace(NODE, groups=(group,)) for group in (old_leader, follower, DATA, CATALOG)]
     assert known_groups(nodes) == [CATALOG, DATA]
 
 
-def test_the_log_of_a_group() -> None:
+def test_log_row_shows_leader_and_log_range() -> None:
     assert log_row(DATA) == ("1", "n1", "2", "9", "0", "18", "1-18", "0")
     assert log_row(CATALOG)[:2] == ("0 (catalog)", "n2")
     assert log_row(replace(DATA, leader=""))[1] == "none"
-    assert log_row(replace(DATA, log_first=19))[6] == "-", "the whole log is cut"
+    assert log_row(replace(DATA, log_first=19))[6] == "-", "the log is fully compacted"
 
 
-def test_the_last_replica_of_a_group_tells_its_lag() -> None:
+def test_group_lag_is_that_of_slowest_replica() -> None:
     names = {member.identity: member.name for member in MEMBERS}
     assert holder_row(HELD, names) == ("1", "n1", "n1 n2 n3", "9", "9")
-    assert holder_row(replace(HELD, role="follower"), names)[3] == "-", "only the leader knows"
+    assert holder_row(replace(HELD, role="follower"), names)[3] == "-", (
+        "only the leader knows the lag"
+    )
 
 
 FIVE = replace(
@@ -61,18 +63,20 @@ FIVE = replace(
 )
 
 
-def test_a_write_quorum_is_told_when_it_is_not_a_majority() -> None:
+def test_write_quorum_is_shown_only_if_not_majority() -> None:
     two = replace(FIVE, write_quorum=2, election_quorum=4)
-    assert write_quorum_line([replace(FIVE, group=0, write_quorum=2)]) == "", "the catalog has none"
+    assert write_quorum_line([replace(FIVE, group=0, write_quorum=2)]) == "", (
+        "the catalog is ignored"
+    )
     assert write_quorum_line([CATALOG, FIVE]) == ""
-    assert write_quorum_line([DATA]) == "", "a node that says nothing of it"
+    assert write_quorum_line([DATA]) == "", "the node reports no write quorum"
     four = replace(FIVE, group=2, write_quorum=4, election_quorum=2)
     assert write_quorum_line([CATALOG, FIVE, two, four]) == (
         "a write is kept by 2 of 5 nodes and survives the loss of 1; a new leader needs 4"
     )
 
 
-def test_who_comes_and_who_goes() -> None:
+def test_moves_list_joining_and_leaving_replicas() -> None:
     node = replace(NODE, members=MEMBERS, groups=(CATALOG, HELD))
     assert moves([node]) == [Move(1, ("n3",), ("n2",), 0.5, "n3 must catch up first")]
     lasting = replace(MEMBERS[2], learner=True)
@@ -82,7 +86,7 @@ def test_who_comes_and_who_goes() -> None:
 
 
 @pytest.mark.parametrize(("width", "lines"), [(50, 65), (100, 33), (150, 23)])
-def test_many_groups_stand_side_by_side_on_a_wide_terminal(width: int, lines: int) -> None:
+def test_group_table_uses_more_columns_on_wide_terminal(width: int, lines: int) -> None:
     groups = tuple(replace(HELD, group=number) for number in range(1, 65))
     target = Console(width=width, force_terminal=True, color_system=None)
     with target.capture() as shown:
@@ -92,7 +96,7 @@ def test_many_groups_stand_side_by_side_on_a_wide_terminal(width: int, lines: in
     assert text.count("n1 n2 n3") == 64
 
 
-def test_a_change_that_waits_is_shown_with_its_bar() -> None:
+def test_pending_move_shows_progress_bar() -> None:
     target = Console(width=200)
     with target.capture() as shown:
         target.print(

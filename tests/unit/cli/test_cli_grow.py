@@ -1,4 +1,4 @@
-"""When a cluster has grown, and what `kvorum grow` refuses before anything is started."""
+"""Tests for `kvorum grow`: detecting completion and rejecting invalid requests."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ CATALOG = GroupMembers(0, ("n1", "n2"), (), settled=True)
 
 
 def spread(*voters: str, settled: bool = True) -> Membership:
-    """A cluster of two nodes; each word names who holds a partition."""
+    """Return a two-node cluster; each item of `voters` lists the voters of one partition."""
     groups = [
         GroupMembers(number, tuple(names.split()), (), settled)
         for number, names in enumerate(voters, 1)
@@ -24,7 +24,7 @@ def spread(*voters: str, settled: bool = True) -> Membership:
     return Membership(MEMBERS, (), (CATALOG, *groups))
 
 
-def test_a_cluster_has_grown_when_everybody_has_a_share() -> None:
+def test_grow_completes_when_partitions_are_balanced() -> None:
     coming = Membership(MEMBERS, (ExpectedMember("n3", "127.0.0.1:3"),), (CATALOG,))
     assert missing_to_spread(coming) == "n3 to join"
     assert missing_to_spread(spread("n1", settled=False)) == "1 of 2 groups to change"
@@ -33,7 +33,7 @@ def test_a_cluster_has_grown_when_everybody_has_a_share() -> None:
     assert missing_to_spread(spread("n1 n2")) == ""
 
 
-def test_a_node_that_does_not_run_is_not_expected_to_give_anything_away() -> None:
+def test_stopped_node_is_ignored_for_balance() -> None:
     assert missing_to_spread(spread("n1", "n1"), stopped=["n1"]) == ""
 
 
@@ -41,7 +41,7 @@ def test_a_node_that_does_not_run_is_not_expected_to_give_anything_away() -> Non
     ("nodes", "code", "complaint"),
     [("5", 5, "is not running; 'kvorum up --data"), ("x", 2, "'x' is not"), ("99", 2, "99")],
 )
-def test_what_cannot_grow(
+def test_invalid_grow_request_is_rejected(
     nodes: str, code: int, complaint: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     LocalCluster(tmp_path, Wanted().manifest()).record()
@@ -51,7 +51,7 @@ def test_what_cannot_grow(
     assert run(["grow", "5", "--data", str(tmp_path / "none")]) == 1
 
 
-def test_a_new_node_that_has_ended_is_not_waited_for(tmp_path: Path) -> None:
+def test_grow_fails_when_new_node_exits(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest().grown(2))
     cluster.log_of("n2").write_text("cannot listen\n")
     with pytest.raises(Stop, match=r"n2 ended; the last line of .*n2\.log: cannot listen") as stop:

@@ -1,6 +1,6 @@
-"""A command that runs while something is held: its end, by whatever hand, is the end of all of it.
+"""Tests that all processes of a command run under a lock stop, however the run ends.
 
-Everything happens to real processes (``held_program``); there is no cluster.
+The tests use real processes (``held_program``) and no cluster.
 """
 
 import os
@@ -20,10 +20,10 @@ from kvorum_cli.guarded.held_command import Schedule, find_program
 
 TIMEOUT_SECONDS = 30.0
 LONG = "1000"
-"""A ttl whose end no test sees."""
+"""A TTL that never expires during a test."""
 NEVER = "/never/lost"
 SLEEPER = "sleep 1000 & echo $!; echo $$; wait"
-"""A command with a child; prints the process ids of both."""
+"""A command that starts a child and prints both PIDs."""
 
 
 def program(*command: str, ttl: str = LONG, loss: str = NEVER) -> list[str]:
@@ -34,7 +34,7 @@ def program(*command: str, ttl: str = LONG, loss: str = NEVER) -> list[str]:
 def running(
     *command: str, ttl: str = LONG, loss: str = NEVER
 ) -> Iterator[tuple[subprocess.Popen[str], int]]:
-    """The program and its process id, once it is about to run the command."""
+    """Run the program; yield its process and PID just before it starts `command`."""
     process = subprocess.Popen(
         program(*command, ttl=ttl, loss=loss),
         stdin=subprocess.PIPE,
@@ -51,7 +51,7 @@ def running(
 
 
 def shell(script: str, *, ttl: str = LONG, loss: str = NEVER) -> subprocess.CompletedProcess[str]:
-    """A script of the shell from its beginning to its end."""
+    """Run a shell script to completion under the simulated lock."""
     return subprocess.run(
         program("sh", "-c", script, ttl=ttl, loss=loss),
         capture_output=True,
@@ -62,27 +62,27 @@ def shell(script: str, *, ttl: str = LONG, loss: str = NEVER) -> subprocess.Comp
 
 
 def read_pids(process: subprocess.Popen[str], count: int = 2) -> list[int]:
-    """Process ids that a command has printed, one a line."""
+    """Read `count` PIDs from the command's output, one per line."""
     assert process.stdout is not None
     return [int(process.stdout.readline()) for _ in range(count)]
 
 
 def expect_gone(pids: list[int]) -> None:
-    """Returns when none of the processes runs; fails when one does not end."""
+    """Wait until all of `pids` have exited; fail on timeout."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while alive := [pid for pid in pids if is_running(pid)]:
-        assert time.monotonic() < deadline, f"{alive} still run"
+        assert time.monotonic() < deadline, f"{alive} are still running"
 
 
 def is_running(pid: int) -> bool:
-    """Whether there is such a process that still does something (the dead may wait for burial)."""
+    """Return whether the process exists and is not a zombie."""
     state = subprocess.run(
         ["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False
     )
     return bool(state.stdout) and not state.stdout.startswith("Z")
 
 
-# --- How it ends ---
+# --- Exit ---
 
 
 @pytest.mark.parametrize(
@@ -96,18 +96,18 @@ def is_running(pid: int) -> bool:
         ("kill -INT $$", 130),
     ],
 )
-def test_the_exit_code_is_that_of_the_command(script: str, code: int) -> None:
+def test_command_exit_code_is_propagated(script: str, code: int) -> None:
     done = shell(script)
     assert done.returncode == code
     assert done.stderr.splitlines()[1:] == ["given back"]
 
 
-def test_the_command_has_our_streams_and_more_variables() -> None:
+def test_command_inherits_streams_and_gets_extra_variables() -> None:
     with running("sh", "-c", "cat; echo token $TOKEN; echo oops >&2") as (process, _):
         assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\ngiven back\n")
 
 
-def test_a_program_that_is_not_there_or_is_none(tmp_path: Path) -> None:
+def test_missing_or_non_executable_program_is_reported(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_text("echo $0 $1\n")
     with pytest.raises(Stop, match=r"there is no program 'a && b'.* sh -c 'a && b'") as missing:
@@ -119,14 +119,14 @@ def test_a_program_that_is_not_there_or_is_none(tmp_path: Path) -> None:
     assert (missing.value.code, refused.value.code) == (Exit.NO_PROGRAM, Exit.CANNOT_RUN)
     text.chmod(0o755)
     done = shell(f"exec {' '.join(program(str(text), 'a'))}")
-    assert done.stdout == f"{text} a\n", "a script without a first line runs as in a shell"
+    assert done.stdout == f"{text} a\n", "a script without a shebang runs in a shell"
     text.write_text("#!/nowhere\n")
     done = shell(f"exec {' '.join(program(str(text)))}")
     assert done.returncode == launcher.CANNOT_RUN == Exit.CANNOT_RUN
     assert f"kvorum: cannot run {text}: No such file or directory\n" in done.stderr
 
 
-def test_nothing_that_the_command_started_stays_behind() -> None:
+def test_background_children_are_killed_on_exit() -> None:
     with running("sh", "-c", "sleep 1000 & echo $!; trap '' TERM; sleep 1000 & echo $!") as started:
         process, _ = started
         left = read_pids(process)
@@ -135,7 +135,7 @@ def test_nothing_that_the_command_started_stays_behind() -> None:
 
 
 BUSY = 'sh -c "echo \\$\\$; while :; do sleep 0.01; done"'
-"""A job that says its process id."""
+"""A job that prints its PID and runs forever."""
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ BUSY = 'sh -c "echo \\$\\$; while :; do sleep 0.01; done"'
         f"timeout 1000 {BUSY}; echo over",
     ],
 )
-def test_a_job_with_a_process_group_of_its_own_has_ended_before_we_give_back(script: str) -> None:
+def test_job_in_other_process_group_exits_before_release(script: str) -> None:
     with running("sh", "-c", script) as (process, pid):
         left = read_pids(process, 1)
         if script.endswith("over"):
@@ -156,8 +156,8 @@ def test_a_job_with_a_process_group_of_its_own_has_ended_before_we_give_back(scr
         assert not any(map(is_running, left))
 
 
-def test_a_daemon_is_left_alone() -> None:
-    """Whoever starts a cluster or a service under a lock means it to stay."""
+def test_daemon_keeps_running() -> None:
+    """A cluster or service started under a lock is meant to outlive the command."""
     with running("sh", "-c", f"setsid {BUSY} & sleep 0.1") as (process, _):
         (daemon,) = read_pids(process, 1)
         try:
@@ -171,7 +171,7 @@ def test_a_daemon_is_left_alone() -> None:
 
 
 @pytest.mark.parametrize("name", ["INT", "TERM", "HUP", "QUIT", "USR1", "USR2"])
-def test_signals_are_passed_on(name: str) -> None:
+def test_signals_are_forwarded(name: str) -> None:
     script = f"trap 'echo {name}; exit 9' {name}; echo ready; while true; do sleep 0.01; done"
     with running("sh", "-c", script) as (process, pid):
         assert process.stdout is not None
@@ -181,7 +181,7 @@ def test_signals_are_passed_on(name: str) -> None:
         assert process.wait(TIMEOUT_SECONDS) == 9
 
 
-def test_a_signal_that_we_were_started_to_ignore_stays_ignored() -> None:
+def test_inherited_ignored_signal_stays_ignored() -> None:
     script = f"trap '' HUP; exec {' '.join(program('sh', '-c', 'kill -HUP $$ $PPID; echo here'))}"
     done = subprocess.run(
         ["sh", "-c", script.replace("kill", "'kill").replace("here", "here'")],
@@ -192,7 +192,7 @@ def test_a_signal_that_we_were_started_to_ignore_stays_ignored() -> None:
     assert done.stdout == "here\n"
 
 
-def test_whoever_started_us_may_have_ignored_its_children() -> None:
+def test_command_runs_when_parent_ignores_sigchld() -> None:
     command = " ".join(program("true"))
     done = subprocess.run(
         ["sh", "-c", f"trap '' CHLD; exec {command}"], timeout=TIMEOUT_SECONDS, check=False
@@ -200,16 +200,16 @@ def test_whoever_started_us_may_have_ignored_its_children() -> None:
     assert done.returncode == 0
 
 
-def test_who_is_told_to_end_while_waiting_leaves_the_line() -> None:
+def test_sigterm_cancels_wait_for_lock() -> None:
     with running("true", loss="taken") as (process, pid):
         os.kill(pid, signal.SIGTERM)
         assert process.wait(TIMEOUT_SECONDS) == 128 + signal.SIGTERM
 
 
-# --- Loss ---
+# --- Lock expiry ---
 
 
-def test_when_it_is_nearly_lost_the_command_is_told_and_may_end_by_itself(tmp_path: Path) -> None:
+def test_command_gets_sigterm_before_lock_expires(tmp_path: Path) -> None:
     loss = tmp_path / "loss"
     script = f"trap 'echo told; exit 0' TERM; touch {loss}; while true; do sleep 0.01; done"
     done = shell(script, ttl="2", loss=str(loss))
@@ -219,7 +219,7 @@ def test_when_it_is_nearly_lost_the_command_is_told_and_may_end_by_itself(tmp_pa
 
 
 @pytest.mark.parametrize("ttl", [0.001, 0.1, 1, 2, 10, 20, 30, 55, 70, 100, 600, 3600, 86_400])
-def test_with_every_ttl_the_command_is_told_before_it_is_killed(ttl: float) -> None:
+def test_sigterm_precedes_sigkill_for_any_ttl(ttl: float) -> None:
     schedule, drift = Schedule.of(ttl), ttl / 1000
     for renewed_ago in (ttl * step / 51 for step in range(18)):
         remaining = ttl - renewed_ago
@@ -230,7 +230,7 @@ def test_with_every_ttl_the_command_is_told_before_it_is_killed(ttl: float) -> N
     assert schedule.terminate_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
 
 
-def test_the_command_is_told_at_the_end_of_a_long_ttl(tmp_path: Path) -> None:
+def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
     loss, renewed = tmp_path / "loss", tmp_path / "renewed"
     script = "trap 'echo told; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
     with running("sh", "-c", script, ttl="600", loss=str(loss)) as (process, _):
@@ -245,26 +245,26 @@ def test_the_command_is_told_at_the_end_of_a_long_ttl(tmp_path: Path) -> None:
     assert "the place could not be renewed: the command is stopped\n" in notes
 
 
-def test_who_does_not_listen_is_killed_when_the_time_is_over(tmp_path: Path) -> None:
+def test_command_ignoring_sigterm_is_killed_at_expiry(tmp_path: Path) -> None:
     loss = tmp_path / "loss"
     script = f"trap '' TERM; touch {loss}; while true; do date +%s; sleep 0.01; done"
     done = shell(script, ttl="2", loss=str(loss))
     assert done.returncode == Exit.LOST
     last = int(done.stdout.splitlines()[-1])
-    assert last < loss.stat().st_mtime + watchdog.GRACE_SECONDS, "the ttl counts, if it is shorter"
+    assert last < loss.stat().st_mtime + watchdog.GRACE_SECONDS, "a shorter TTL takes precedence"
 
 
-# --- Cruelty ---
+# --- Killed and paused processes ---
 
 
-def test_when_we_are_killed_the_command_is_not_left_alone() -> None:
+def test_command_is_killed_when_holder_is_killed() -> None:
     with running("sh", "-c", SLEEPER) as (process, _):
         left = read_pids(process)
         process.kill()
         expect_gone(left)
 
 
-def test_when_we_stand_still_the_command_is_killed_in_time() -> None:
+def test_command_is_killed_when_holder_is_paused() -> None:
     with running("sh", "-c", f"trap '' TERM; {SLEEPER}", ttl="3") as (process, pid):
         left = read_pids(process)
         os.kill(pid, signal.SIGSTOP)
@@ -273,20 +273,20 @@ def test_when_we_stand_still_the_command_is_killed_in_time() -> None:
         assert process.wait(TIMEOUT_SECONDS) == 128 + signal.SIGKILL
 
 
-def test_a_warden_that_was_killed_has_a_successor() -> None:
+def test_killed_watchdog_is_restarted() -> None:
     with running("sh", "-c", SLEEPER, ttl="3") as (process, pid):
         left = read_pids(process)
         (first,) = wardens_of(pid)
         os.kill(first, signal.SIGKILL)
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while wardens_of(pid) in ([], [first]):
-            assert time.monotonic() < deadline, "no new watchdog came"
+            assert time.monotonic() < deadline, "the watchdog was not restarted"
         process.kill()
         expect_gone(left)
 
 
 def wardens_of(pid: int) -> list[int]:
-    """The process ids of the wardens that a process has started."""
+    """Return the PIDs of the watchdogs that process `pid` started."""
     listed = subprocess.run(
         ["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], capture_output=True, text=True, check=True
     )

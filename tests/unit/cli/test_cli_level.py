@@ -1,4 +1,4 @@
-"""What ``kvorum cluster level`` advises."""
+"""Tests for the upgrade hint of ``kvorum cluster level``."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from kvorum_cli.commands.cluster import level_hint
         (1, (2, 3, 1), "; 3 is possible when these are upgraded: n1, n3"),
     ],
 )
-def test_an_operator_is_told_what_is_possible(
+def test_level_hint_shows_next_possible_level(
     level: int, supported: tuple[int, ...], hint: str
 ) -> None:
     members = tuple(

@@ -1,4 +1,4 @@
-"""What bench measures, without a cluster: the supply of calls, the percentiles, the report."""
+"""Tests for ``kvorum bench`` without a cluster: call generation, percentiles and the report."""
 
 from collections import Counter
 from functools import partial
@@ -21,23 +21,23 @@ def plan(operation: str) -> Plan:
 
 
 def supply(operation: str, count: int) -> list[partial[object]]:
-    """The first calls that a plan would make; none is made."""
+    """Return the first `count` calls of a plan without executing them."""
     taken = list(islice(calls_of(plan(operation), AsyncClient(), KEYS), count))
     assert all(isinstance(call, partial) for call in taken)
     return taken  # type: ignore[return-value]
 
 
-def test_puts_go_over_all_keys_again_and_again() -> None:
+def test_puts_cycle_through_all_keys() -> None:
     calls = supply("put", 7)
     assert [call.args[0] for call in calls] == [*KEYS, *KEYS, b"a"]
     assert {len(call.args[1]) for call in calls} == {16}
 
 
-def test_gets_bring_a_key_only() -> None:
+def test_gets_pass_only_a_key() -> None:
     assert [call.args for call in supply("get", 4)] == [(b"a",), (b"b",), (b"c",), (b"a",)]
 
 
-def test_a_mixed_load_is_half_and_half_and_reaches_every_key_both_ways() -> None:
+def test_mixed_load_reads_and_writes_all_keys_evenly() -> None:
     calls = supply("mixed", 8000)
     gets = [call.args[0] for call in calls if len(call.args) == 1]
     puts = [call.args[0] for call in calls if len(call.args) == 2]
@@ -45,7 +45,7 @@ def test_a_mixed_load_is_half_and_half_and_reaches_every_key_both_ways() -> None
     assert set(gets) == set(puts) == set(KEYS)
 
 
-def test_percentiles_are_those_of_the_nearest_rank() -> None:
+def test_percentiles_use_nearest_rank() -> None:
     samples = Samples()
     samples.latencies_ns.extend(1_000_000 * number for number in range(1, 1001))
     report = Report.of(PLAN, 2.0, samples)
@@ -53,7 +53,7 @@ def test_percentiles_are_those_of_the_nearest_rank() -> None:
     assert (report.operations, report.per_second) == (1000, 500)
 
 
-def test_the_report_for_programs() -> None:
+def test_report_formats_as_json() -> None:
     report = Report(PLAN, 2.0, Counter({1500: 2}), Counter({"Busy": 1}))
     assert report.as_json() == {
         "operation": "put",
@@ -68,7 +68,7 @@ def test_the_report_for_programs() -> None:
     }
 
 
-def test_the_report_for_people() -> None:
+def test_report_formats_as_text() -> None:
     report = Report(PLAN, 2.0, Counter({1500: 20_000}), Counter({"Busy": 3}))
     assert report_lines(report) == [
         "put · 4 in flight · 16-byte values · 3 keys · 2.0 s",
@@ -78,15 +78,15 @@ def test_the_report_for_people() -> None:
     ]
 
 
-def test_a_run_in_which_nothing_succeeded_has_no_percentiles() -> None:
+def test_run_without_successes_has_no_percentiles() -> None:
     report = Report(PLAN, 2.0, Counter(), Counter({"Unavailable": 9}))
     assert report.as_json()["latency_ms"] == {}
     assert not any("latency" in line for line in report_lines(report))
 
 
-def test_the_bar(capsys: pytest.CaptureFixture[str]) -> None:
+def test_progress_bar_is_drawn_and_cleared(capsys: pytest.CaptureFixture[str]) -> None:
     draw_bar("measuring", 0.5, 28_000, 27_910.4)
     draw_bar("", 0, 0, 0)
     shown = capsys.readouterr().err
     assert "measuring  ████████████░░░░░░░░░░░░ 28,000 done, 27,910/s" in shown
-    assert shown.endswith("\r\x1b[K"), "the bar leaves nothing behind"
+    assert shown.endswith("\r\x1b[K"), "the progress bar must be cleared"

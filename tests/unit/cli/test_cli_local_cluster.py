@@ -1,4 +1,4 @@
-"""What a directory of `kvorum up` remembers, and what is refused before a process is started."""
+"""Tests for the local cluster of `kvorum up`: its manifest, option validation and processes."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ from tests.kit.shell import KVORUM
 
 
 def write_manifest(directory: Path, nodes: int = 3) -> None:
-    """As an earlier `up` would have left it, with data."""
+    """Write the manifest and a node directory as an earlier `up` would have."""
     content = {
         "format": 1,
         "nodes": [
@@ -50,26 +50,26 @@ def write_manifest(directory: Path, nodes: int = 3) -> None:
 
 
 def refusal(action: object) -> tuple[int, str]:
-    """The code and line of a Stop that an action must raise."""
+    """Call `action`, which must raise `Stop`, and return the exit code and message."""
     assert callable(action)
     with pytest.raises(Stop) as raised:
         action()
     return raised.value.code, str(raised.value)
 
 
-def test_a_new_cluster_is_three_nodes_on_the_default_ports(tmp_path: Path) -> None:
+def test_new_cluster_has_three_nodes_on_default_ports(tmp_path: Path) -> None:
     cluster = LocalCluster.prepare(tmp_path / "new", Wanted())
     assert cluster.manifest.endpoints == "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
     assert cluster.manifest.initial_cluster.startswith("n1=127.0.0.1:7400,n2=")
-    assert not (tmp_path / "new").exists(), "nothing is written before something is started"
+    assert not (tmp_path / "new").exists(), "nothing is written until a node starts"
 
 
-def test_fewer_nodes_hold_fewer_replicas() -> None:
+def test_default_replicas_are_capped_by_node_count() -> None:
     assert Wanted(nodes=1).manifest().replicas == 1
     assert Wanted(nodes=5).manifest().replicas == 3
 
 
-def test_what_is_there_goes_on_as_it_was_made(tmp_path: Path) -> None:
+def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
     write_manifest(tmp_path, nodes=5)
     assert len(LocalCluster.prepare(tmp_path, Wanted()).manifest.nodes) == 5
     assert len(LocalCluster.prepare(tmp_path, Wanted(nodes=5)).manifest.nodes) == 5
@@ -87,14 +87,16 @@ def test_what_is_there_goes_on_as_it_was_made(tmp_path: Path) -> None:
         (Wanted(write_quorum=2), "--write-quorum 0, not 2"),
     ],
 )
-def test_a_cluster_cannot_be_made_twice(tmp_path: Path, wanted: Wanted, complaint: str) -> None:
+def test_options_conflicting_with_existing_cluster_are_rejected(
+    tmp_path: Path, wanted: Wanted, complaint: str
+) -> None:
     write_manifest(tmp_path, nodes=5)
     code, line = refusal(lambda: LocalCluster.prepare(tmp_path, wanted))
     assert code == Exit.USAGE
     assert complaint in line
 
 
-def test_an_attempt_that_never_kept_data_may_be_corrected(tmp_path: Path) -> None:
+def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
     write_manifest(tmp_path, nodes=5)
     (tmp_path / "n1").rmdir()
     assert len(LocalCluster.prepare(tmp_path, Wanted(nodes=1)).manifest.nodes) == 1
@@ -115,11 +117,11 @@ def test_an_attempt_that_never_kept_data_may_be_corrected(tmp_path: Path) -> Non
         ),
     ],
 )
-def test_what_cannot_be_is_refused(wanted: Wanted, complaint: str) -> None:
+def test_impossible_configuration_is_rejected(wanted: Wanted, complaint: str) -> None:
     assert refusal(wanted.manifest) == (Exit.USAGE, complaint)
 
 
-def test_data_without_a_manifest_is_not_touched(tmp_path: Path) -> None:
+def test_data_without_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "n2").mkdir()
     code, line = refusal(lambda: LocalCluster.prepare(tmp_path, Wanted()))
     assert code == Exit.REFUSED
@@ -127,24 +129,24 @@ def test_data_without_a_manifest_is_not_touched(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"format": 1}', '{"format": 1, "nodes": [{}]}'])
-def test_a_damaged_manifest_is_refused(tmp_path: Path, content: str) -> None:
+def test_corrupt_manifest_is_rejected(tmp_path: Path, content: str) -> None:
     (tmp_path / MANIFEST).write_text(content)
     code, line = refusal(lambda: load_manifest(tmp_path))
     assert code == Exit.REFUSED
     assert "is not what 'kvorum up' wrote" in line
 
 
-def test_a_newer_manifest_is_refused(tmp_path: Path) -> None:
+def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / MANIFEST).write_text('{"format": 2}')
     assert "has format 2, but this kvorum supports 1" in refusal(lambda: load_manifest(tmp_path))[1]
 
 
-def test_down_where_nothing_was_ever_up(tmp_path: Path) -> None:
+def test_directory_without_cluster_is_not_found(tmp_path: Path) -> None:
     code, line = refusal(lambda: LocalCluster.find(tmp_path))
     assert (code, line) == (Exit.NOT_FOUND, f"{tmp_path} holds no cluster of 'kvorum up'")
 
 
-def test_a_pid_that_now_belongs_to_somebody_else_is_never_signalled(tmp_path: Path) -> None:
+def test_reused_pid_is_never_signaled(tmp_path: Path) -> None:
     write_manifest(tmp_path)
     (tmp_path / "n1.pid").write_text(str(os.getpid()))
     cluster = LocalCluster.find(tmp_path)
@@ -154,8 +156,8 @@ def test_a_pid_that_now_belongs_to_somebody_else_is_never_signalled(tmp_path: Pa
     assert cluster.pid_of("n1") is None
 
 
-def test_a_node_runs_from_the_moment_of_its_start(tmp_path: Path) -> None:
-    """Its command line may not be there yet when somebody looks."""
+def test_node_counts_as_running_immediately_after_start(tmp_path: Path) -> None:
+    """The process list may not show the node's command line yet."""
 
     class Nameless(LocalCluster):
         def command_of(self, node: LocalNode) -> list[str]:
@@ -170,7 +172,7 @@ def test_a_node_runs_from_the_moment_of_its_start(tmp_path: Path) -> None:
 
 @pytest.fixture
 def slow_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes that have begun to start and get no further: no data directory, no port."""
+    """Make nodes hang at startup, before they create a data directory or open a port."""
     package = tmp_path / "slow" / "kvorum_server"
     package.mkdir(parents=True)
     (package / "__init__.py").touch()
@@ -179,17 +181,17 @@ def slow_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def start_up(data: Path) -> subprocess.Popen[str]:
-    """``kvorum up --detach``, once it has started its nodes."""
+    """Run ``kvorum up --detach`` and return its process once it has started the nodes."""
     port = free_ports(3)[0]
     command = [*KVORUM, "up", "--detach", "--data", str(data), "--base-port", str(port)]
     process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     while not (data / "n3.pid").exists():
-        assert process.poll() is None, "it ended before"
+        assert process.poll() is None, "kvorum up exited early"
     return process
 
 
 @pytest.mark.usefixtures("slow_nodes")
-def test_down_stops_nodes_that_are_starting_whoever_has_lost_their_pids(tmp_path: Path) -> None:
+def test_down_stops_starting_nodes_without_pid_file(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with start_up(data) as up:
         (data / "n2.pid").unlink()
@@ -203,7 +205,7 @@ def test_down_stops_nodes_that_are_starting_whoever_has_lost_their_pids(tmp_path
 
 
 @pytest.mark.usefixtures("slow_nodes")
-def test_up_that_is_told_to_end_leaves_no_node_behind(tmp_path: Path) -> None:
+def test_terminated_up_stops_all_nodes(tmp_path: Path) -> None:
     with start_up(tmp_path / "data") as up:
         up.terminate()
         assert up.wait() == 128 + signal.SIGTERM
@@ -213,7 +215,7 @@ def test_up_that_is_told_to_end_leaves_no_node_behind(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("slow_nodes")
-def test_a_cluster_that_is_starting_is_there(tmp_path: Path) -> None:
+def test_starting_cluster_counts_as_existing(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with start_up(data) as up:
         present = LocalCluster.find(data).manifest
@@ -223,7 +225,7 @@ def test_a_cluster_that_is_starting_is_there(tmp_path: Path) -> None:
             up.terminate()
 
 
-def test_who_looks_at_a_directory_is_alone(tmp_path: Path) -> None:
+def test_directory_lock_is_exclusive(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with lock_directory(data) as turn, ThreadPoolExecutor() as others:
         other = others.submit(lock_directory, data)
@@ -233,11 +235,13 @@ def test_who_looks_at_a_directory_is_alone(tmp_path: Path) -> None:
         other.result().close()
     assert (data / "seen").exists()
     lock_directory(tmp_path / "new").close()
-    assert not (tmp_path / "new").exists(), "nothing was written into it"
+    assert not (tmp_path / "new").exists(), "an unused directory must not be left behind"
 
 
 @pytest.mark.parametrize(("code", "has_left"), [(0, True), (1, False)])
-def test_a_node_that_ends_in_order_was_removed(tmp_path: Path, code: int, has_left: bool) -> None:
+def test_node_exiting_with_zero_counts_as_removed(
+    tmp_path: Path, code: int, has_left: bool
+) -> None:
     class Brief(LocalCluster):
         def command_of(self, node: LocalNode) -> list[str]:
             return [sys.executable, "-c", f"raise SystemExit({code})"]
@@ -249,12 +253,12 @@ def test_a_node_that_ends_in_order_was_removed(tmp_path: Path, code: int, has_le
     assert cluster.has_left("n1") is has_left
 
 
-def test_the_command_line_of_a_process() -> None:
+def test_command_lines_include_current_process() -> None:
     ours = command_lines()[os.getpid()]
     assert sys.executable in ours or "pytest" in ours
 
 
-def test_a_node_is_told_everything_by_options(tmp_path: Path) -> None:
+def test_node_command_passes_all_settings_as_options(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1, base_port=7410).manifest())
     command = cluster.command_of(cluster.manifest.nodes[0])
     assert command[1:4] == ["-P", "-m", "kvorum_server"]
@@ -270,7 +274,7 @@ def test_a_node_is_told_everything_by_options(tmp_path: Path) -> None:
     }
 
 
-def test_how_a_cluster_agrees_is_remembered(tmp_path: Path) -> None:
+def test_consensus_settings_are_persisted(tmp_path: Path) -> None:
     manifest = Wanted(nodes=5, replicas=5, consensus="paxos", write_quorum=2).manifest()
     cluster = LocalCluster(tmp_path, manifest)
     cluster.record()
@@ -279,7 +283,7 @@ def test_how_a_cluster_agrees_is_remembered(tmp_path: Path) -> None:
     assert command[-4:] == ["--consensus", "paxos", "--write-quorum", "2"]
 
 
-def test_a_cluster_that_has_grown_was_still_founded_by_the_first(tmp_path: Path) -> None:
+def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
     manifest = Wanted(nodes=1, base_port=7410).manifest().grown(3)
     assert [node.address for node in manifest.nodes] == [f"127.0.0.1:741{n}" for n in range(3)]
     assert manifest.initial_cluster == "n1=127.0.0.1:7410"
@@ -293,7 +297,7 @@ def test_a_cluster_that_has_grown_was_still_founded_by_the_first(tmp_path: Path)
     assert (code, line) == (Exit.USAGE, "6 more nodes go beyond port 65535")
 
 
-def test_who_was_removed_makes_room_and_keeps_the_data(tmp_path: Path) -> None:
+def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1, base_port=7410).manifest().grown(3))
     cluster.record()
     for _ in range(2):
@@ -305,7 +309,7 @@ def test_who_was_removed_makes_room_and_keeps_the_data(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.glob("n3*")) == ["n3.removed-1", "n3.removed-2"]
 
 
-def test_a_founder_that_was_removed_makes_room_and_is_still_named_as_one(tmp_path: Path) -> None:
+def test_removed_initial_member_stays_in_initial_cluster(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=3, base_port=7410).manifest())
     founded = cluster.manifest.initial_cluster
     cluster.forget(cluster.manifest.nodes[1])
@@ -315,7 +319,7 @@ def test_a_founder_that_was_removed_makes_room_and_is_still_named_as_one(tmp_pat
     assert sorted(cluster.manifest.initial_cluster.split(",")) == sorted(founded.split(","))
 
 
-def test_a_port_in_use_is_named_with_a_remedy() -> None:
+def test_port_in_use_error_states_remedy() -> None:
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
@@ -326,11 +330,11 @@ def test_a_port_in_use_is_named_with_a_remedy() -> None:
     require_port(address)
 
 
-def test_the_server_is_installed_here() -> None:
+def test_require_server_passes_when_installed() -> None:
     assert require_server() is None  # type: ignore[func-returns-value]
 
 
-def test_a_directory_that_cannot_be_written(tmp_path: Path) -> None:
+def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     directory = tmp_path / "file" / "below"
     cluster = LocalCluster(directory, Manifest((LocalNode("n1", "127.0.0.1:0"),)))
@@ -347,14 +351,14 @@ def test_a_directory_that_cannot_be_written(tmp_path: Path) -> None:
         (b"x" * 9000, "x" * LOG_LINE_LENGTH_MAX),
     ],
 )
-def test_the_last_words_of_a_node(tmp_path: Path, log: bytes, words: str) -> None:
+def test_last_log_line_is_sanitized_and_truncated(tmp_path: Path, log: bytes, words: str) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
     assert cluster.last_log_line("n1") == ""
     cluster.log_of("n1").write_bytes(log)
     assert cluster.last_log_line("n1") == words
 
 
-def test_what_is_shown_of_a_cluster_with_a_dead_node(tmp_path: Path) -> None:
+def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
     cluster.log_of("n1").write_text("disk full\n")
     views = [NodeView("n1", "127.0.0.1:7400", None, supervisor.DOWN)]
@@ -364,8 +368,8 @@ def test_what_is_shown_of_a_cluster_with_a_dead_node(tmp_path: Path) -> None:
     assert f"up --detach --data {tmp_path}" in shown[3]
 
 
-def test_nodes_that_were_lost_do_not_start_again(tmp_path: Path) -> None:
-    """They would go on as the old cluster, beside the one that was recovered."""
+def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
+    """They would resume as the old cluster, alongside the recovered one."""
     write_manifest(tmp_path)
     for name in ("n2", "n3"):
         (tmp_path / name).mkdir()
@@ -382,13 +386,13 @@ def test_nodes_that_were_lost_do_not_start_again(tmp_path: Path) -> None:
     started = " ".join(cluster.command_of(cluster.manifest.nodes[0]))
     assert all(f"{name}=127.0.0.1:" in started for name in ("n1", "n2", "n3"))
     newest = cluster.manifest.grown(2).nodes[-1]
-    assert (newest.name, newest.address) == ("n4", "127.0.0.1:7403"), "no name is used twice"
+    assert (newest.name, newest.address) == ("n4", "127.0.0.1:7403"), "names must not be reused"
 
 
 @pytest.mark.parametrize(
     "name", ["my data", "it's", "two  spaces", "new\nline", "gr\udcfcn", "a\\b"]
 )
-def test_what_we_suggest_to_type_means_this_directory(tmp_path: Path, name: str) -> None:
+def test_suggested_data_option_is_shell_quoted(tmp_path: Path, name: str) -> None:
     cluster = LocalCluster(tmp_path / name, Wanted(nodes=1).manifest())
     suggested = str(Stop(Exit.REFUSED, f"printf %s{cluster.data_option}"))
     said = subprocess.run(["bash", "-c", suggested], capture_output=True, check=True).stdout
@@ -396,7 +400,7 @@ def test_what_we_suggest_to_type_means_this_directory(tmp_path: Path, name: str)
 
 
 @pytest.mark.usefixtures("slow_nodes")
-def test_a_node_is_found_whatever_its_directory_is_called(tmp_path: Path) -> None:
+def test_node_is_found_with_newline_in_directory_name(tmp_path: Path) -> None:
     data = tmp_path / "new\n line"
     with start_up(data) as up:
         names = [node.name for node in LocalCluster.find(data).running()]
@@ -404,6 +408,6 @@ def test_a_node_is_found_whatever_its_directory_is_called(tmp_path: Path) -> Non
     assert names == ["n1", "n2", "n3"]
 
 
-def test_how_to_try_it_names_the_cluster_when_it_is_not_the_default() -> None:
+def test_example_command_sets_non_default_endpoints() -> None:
     assert supervisor.try_line("127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402").startswith("kvorum ")
     assert supervisor.try_line("a:1").startswith("export KVORUM_ENDPOINTS=a:1; ")

@@ -1,4 +1,4 @@
-"""Command lines as people type them, right and wrong, without a cluster: output and codes."""
+"""Tests for the output and exit codes of valid and invalid command lines, without a cluster."""
 
 import io
 import os
@@ -32,7 +32,7 @@ from kvorum_cli.main import VERBS, cli, main, run
 from tests.kit.cluster import NOBODY
 
 PROGRAM = "from kvorum_cli.main import main; main()"
-"""The console script, for tests that need a process of its own."""
+"""The console script, for tests that need a separate process."""
 
 
 def commands(group: click.Group = cli, path: str = "kvorum") -> Iterator[tuple[str, click.Command]]:
@@ -43,7 +43,7 @@ def commands(group: click.Group = cli, path: str = "kvorum") -> Iterator[tuple[s
 
 
 def line_of(capsys: pytest.CaptureFixture[str], *arguments: str, code: int) -> str:
-    """Runs a command line that must fail with one line; the line."""
+    """Run a command line that must fail with a one-line error, and return the message."""
     assert run(arguments) == code
     captured = capsys.readouterr()
     assert captured.out == ""
@@ -55,7 +55,7 @@ def line_of(capsys: pytest.CaptureFixture[str], *arguments: str, code: int) -> s
 @pytest.mark.parametrize(
     ("path", "command"), list(commands()), ids=lambda value: getattr(value, "name", None)
 )
-def test_every_verb_explains_itself(
+def test_every_command_has_help_with_examples(
     path: str, command: click.Command, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run([*path.split()[1:], "--help"]) == 0
@@ -66,26 +66,28 @@ def test_every_verb_explains_itself(
         assert f"Examples:\n  {path}" in text or re.search(rf"Examples:\n.*{path}", text)
 
 
-def test_summaries_fit_into_the_list_of_verbs() -> None:
+def test_command_summaries_are_not_truncated() -> None:
     assert [path for path, command in commands() if "..." in command.get_short_help_str(60)] == []
 
 
 @pytest.mark.parametrize("group", [counter, lease, member, queue], ids=lambda group: group.name)
-def test_a_group_lists_its_verbs(group: click.Group, capsys: pytest.CaptureFixture[str]) -> None:
+def test_group_lists_its_subcommands(
+    group: click.Group, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run([str(group.name)]) == 0
     listed = re.findall(r"^  ([a-z-]+)  ", capsys.readouterr().out, re.MULTILINE)
     assert listed[: len(group.commands)] == list(group.commands)
 
 
 @pytest.mark.parametrize("arguments", [[], ["member"]])
-def test_without_a_verb_there_is_help(
+def test_missing_subcommand_prints_help(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(arguments) == 0
     assert "Usage: kvorum" in capsys.readouterr().out
 
 
-def test_help_lists_the_verbs_in_the_order_in_which_one_meets_them(
+def test_help_lists_commands_in_declared_order(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     run(["--help"])
@@ -94,12 +96,14 @@ def test_help_lists_the_verbs_in_the_order_in_which_one_meets_them(
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["get", "--version"]])
-def test_the_version(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_option_prints_version(
+    arguments: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(arguments) == 0
     assert capsys.readouterr().out == f"kvorum {settings.version()}\n"
 
 
-def test_the_entry_point_hands_the_code_to_the_shell(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["kvorum", "pu"])
     with pytest.raises(SystemExit) as raised:
         main()
@@ -153,7 +157,7 @@ def test_the_entry_point_hands_the_code_to_the_shell(monkeypatch: pytest.MonkeyP
         ("up --endpoints a:1", "up: up starts its own cluster: omit --endpoints"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_one_line_that_helps(
+def test_usage_error_is_one_line_with_help_hint(
     typed: str, told: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line = line_of(capsys, *typed.split(), code=Exit.USAGE)
@@ -162,7 +166,7 @@ def test_a_mistake_is_one_line_that_helps(
     assert re.fullmatch(r"'kvorum[a-z ]* --help'", where_to_read)
 
 
-def test_a_file_that_cannot_be_read(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreadable_file_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     line = line_of(capsys, "put", "a", "--file", "/nowhere", code=Exit.USAGE)
     assert line == "cannot read /nowhere: No such file or directory"
 
@@ -171,7 +175,7 @@ def test_a_file_that_cannot_be_read(capsys: pytest.CaptureFixture[str]) -> None:
     ("argument", "file", "value"),
     [(None, None, None), ("text", None, b"text"), ("-", None, b"typed\n"), (None, "-", b"typed\n")],
 )
-def test_a_value_comes_from_one_place(
+def test_value_is_read_from_argument_or_stdin(
     argument: str | None,
     file: str | None,
     value: bytes | None,
@@ -181,7 +185,7 @@ def test_a_value_comes_from_one_place(
     assert read_value("VALUE", argument, "--file", file) == value
 
 
-def test_the_number_of_nodes_has_a_limit(capsys: pytest.CaptureFixture[str]) -> None:
+def test_too_many_nodes_are_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     line = line_of(capsys, "up", "--nodes", str(NODES_MAX + 1), code=Exit.USAGE)
     assert f"{NODES_MAX + 1} must be from 1 to {NODES_MAX}" in line
 
@@ -197,14 +201,14 @@ def test_the_number_of_nodes_has_a_limit(capsys: pytest.CaptureFixture[str]) -> 
         "up --nodes 0",
     ],
 )  # fmt: skip
-def test_combinations_without_a_meaning_are_refused(
+def test_invalid_option_combinations_are_rejected(
     typed: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line = line_of(capsys, *typed.split(), code=Exit.USAGE)
     assert line.endswith(f"'kvorum {typed.split()[0]} --help'")
 
 
-def test_a_value_that_looks_like_an_option(capsys: pytest.CaptureFixture[str]) -> None:
+def test_value_with_leading_dash_requires_separator(capsys: pytest.CaptureFixture[str]) -> None:
     line = line_of(capsys, "put", "offset", "-5", code=Exit.USAGE)
     assert "a value that begins with a dash goes after --" in line
     assert run(["put", "offset", "--endpoints", NOBODY, "--timeout", "0.05", "--", "-5"]) == 4
@@ -217,19 +221,19 @@ def test_an_empty_prefix_never_deletes_everything(capsys: pytest.CaptureFixture[
 # --- Leases and locks ---
 
 
-def test_a_lease_is_a_row() -> None:
+def test_lease_formats_as_row() -> None:
     alive = kvorum.LeaseInfo(id=7, ttl=1.5, remaining=0.6, key_count=2)
     assert lease_row(alive) == ("7", "1.5 s", "1 s", "2", "alive")
     assert lease_row(replace(alive, private=True))[-1] == "of one key"
     assert lease_row(replace(alive, private=True, ending=True))[-1] == "ending"
 
 
-def test_a_leader_is_a_line() -> None:
+def test_leader_formats_as_line() -> None:
     assert leader_line(kvorum.Participant(b"web\t1", 7)) == r"7	web\t1"
     assert leader_line(None) == "nobody"
 
 
-def test_a_holder_can_be_found() -> None:
+def test_holder_identity_names_user_host_and_pid() -> None:
     assert re.fullmatch(rf"\S+@{socket.gethostname()}, process {os.getpid()}", whoami())
 
 
@@ -237,7 +241,7 @@ def test_a_holder_can_be_found() -> None:
 
 
 @pytest.mark.parametrize("verb", ["get x", "put x 1", "scan", "incr x", "member list"])
-def test_a_dead_cluster_is_one_line_within_the_timeout(
+def test_unreachable_cluster_fails_with_one_line_within_timeout(
     verb: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     started = time.monotonic()
@@ -248,7 +252,9 @@ def test_a_dead_cluster_is_one_line_within_the_timeout(
     assert f"{NOBODY} connection refused" in line
 
 
-def test_who_named_no_cluster_is_told_how_to_get_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unavailable_default_endpoints_error_suggests_up(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     error = kvorum.Unavailable("no endpoint could serve get")
     told = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
     assert told == (
@@ -257,14 +263,14 @@ def test_who_named_no_cluster_is_told_how_to_get_one(capsys: pytest.CaptureFixtu
     assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == str(error)
 
 
-def test_status_shows_who_does_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_unreachable_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--endpoints", NOBODY]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
     assert re.search(rf"-\s+{NOBODY}.*unreachable: connection refused\n", captured.out)
     assert captured.err == f"kvorum: no node answers at {NOBODY}\n"
 
 
-def test_bench_against_nobody(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bench_without_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ("bench", "put", "--endpoints", NOBODY, "--timeout", "0.1")
     assert "no endpoint could serve put" in line_of(capsys, *arguments, code=Exit.UNAVAILABLE)
 
@@ -281,7 +287,7 @@ def test_bench_against_nobody(capsys: pytest.CaptureFixture[str]) -> None:
         "--timeout 9 member --timeout 0.05 list --endpoints {0}",
     ],
 )
-def test_global_options_stand_before_or_after_the_verb_and_the_last_one_wins(
+def test_global_options_work_in_any_position_and_last_wins(
     typed: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = typed.format(NOBODY).split()
@@ -307,12 +313,12 @@ def test_balancing_comes_from_the_option_or_the_environment(
     line_of(capsys, *arguments, "--balancing", "least_loaded", code=Exit.UNAVAILABLE)
 
 
-def test_the_defaults_are_those_of_the_library() -> None:
+def test_defaults_match_client_library() -> None:
     assert settings.DEFAULT_ENDPOINTS == kvorum.DEFAULT_ENDPOINTS
     assert get_args(kvorum.Balancing) == settings.BALANCING
 
 
-# --- Codes ---
+# --- Exit codes ---
 
 
 @pytest.mark.parametrize(
@@ -334,15 +340,15 @@ def test_the_defaults_are_those_of_the_library() -> None:
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_every_error_of_the_library_has_its_code(error: kvorum.KvorumError, code: int) -> None:
+def test_client_errors_map_to_exit_codes(error: kvorum.KvorumError, code: int) -> None:
     assert exits.stop_for(error, "get 'k'", endpoints_given=True).code == code
 
 
-def test_a_line_is_a_line() -> None:
+def test_error_message_is_joined_into_one_line() -> None:
     assert str(exits.Stop(Exit.REFUSED, "two\nlines")) == "two lines"
 
 
-def test_a_bug_keeps_its_traceback_and_is_not_taken_for_not_found(
+def test_unexpected_exception_prints_traceback_and_exits_with_bug_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     @cli.command("crash")
@@ -364,8 +370,8 @@ def test_a_bug_keeps_its_traceback_and_is_not_taken_for_not_found(
 
 
 @pytest.mark.parametrize("module", ["click", "kvorum_cli.commands.kv", "asyncio"])
-def test_ctrl_c_is_no_traceback_however_early_it_comes(module: str) -> None:
-    """Here it comes while a module is imported."""
+def test_ctrl_c_during_startup_prints_no_traceback(module: str) -> None:
+    """The signal arrives while `module` is being imported."""
     code = (
         "import signal, sys\n"
         "class Impatience:\n"
@@ -382,7 +388,9 @@ def test_ctrl_c_is_no_traceback_however_early_it_comes(module: str) -> None:
 
 
 @pytest.mark.parametrize("shell", completion.SHELLS)
-def test_each_shell_gets_its_script(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_completion_prints_script_for_each_shell(
+    shell: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run(["completion", shell]) == 0
     assert f"{completion.COMPLETION_VARIABLE}={shell}_complete" in capsys.readouterr().out
 
@@ -391,7 +399,7 @@ def test_each_shell_gets_its_script(shell: str, capsys: pytest.CaptureFixture[st
     ("words", "offered"),
     [("kvorum sc", {"plain,scan"}), ("kvorum bench ", {"plain,put", "plain,get", "plain,mixed"})],
 )
-def test_a_shell_that_asks_gets_completions(words: str, offered: set[str]) -> None:
+def test_completion_request_returns_candidates(words: str, offered: set[str]) -> None:
     environment = {
         **os.environ,
         completion.COMPLETION_VARIABLE: "bash_complete",
@@ -409,7 +417,7 @@ def test_a_shell_that_asks_gets_completions(words: str, offered: set[str]) -> No
 
 
 @pytest.mark.parametrize("typed", ["--help", "txn --help", "completion bash"])
-def test_a_reader_that_goes_away_is_not_an_error(typed: str) -> None:
+def test_closed_output_pipe_exits_silently(typed: str) -> None:
     process = subprocess.Popen(
         [sys.executable, "-c", PROGRAM, *typed.split()],
         stdout=subprocess.PIPE,
@@ -423,7 +431,7 @@ def test_a_reader_that_goes_away_is_not_an_error(typed: str) -> None:
     assert process.wait(30) == Exit.OUTPUT_CLOSED
 
 
-def test_a_full_disk_under_the_output_is_one_line(full_disk: Path) -> None:
+def test_output_to_full_disk_reports_one_line_error(full_disk: Path) -> None:
     with (full_disk / "output").open("wb") as full:
         done = subprocess.run(
             [sys.executable, "-c", PROGRAM],
@@ -435,7 +443,7 @@ def test_a_full_disk_under_the_output_is_one_line(full_disk: Path) -> None:
     assert done.stderr == b"kvorum: cannot read or write: No space left on device\n"
 
 
-def test_a_closed_input_is_no_empty_value() -> None:
+def test_closed_stdin_is_not_read_as_empty_value() -> None:
     line = ["sh", "-c", 'exec "$@" <&-', "sh", sys.executable, "-c", PROGRAM]
     done = subprocess.run(
         [*line, "put", "key", "-", "--endpoints", NOBODY], capture_output=True, check=False

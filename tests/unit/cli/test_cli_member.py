@@ -1,4 +1,4 @@
-"""What ``kvorum member`` shows, waits for, and refuses by itself."""
+"""Tests for ``kvorum member``: output, wait conditions and argument validation."""
 
 import dataclasses
 
@@ -33,7 +33,7 @@ DONE = GroupMembers(0, ("n1",), ("n3",), True)
 CHANGING = GroupMembers(1, ("n1",), ("n3",), False)
 
 
-def test_the_table_shows_who_votes_who_comes_and_who_goes(
+def test_table_shows_voters_learners_and_pending_changes(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     behind = dataclasses.replace(DATA, role="follower", lag=7)
@@ -51,7 +51,7 @@ def test_the_table_shows_who_votes_who_comes_and_who_goes(
     ]
 
 
-def test_with_several_partitions_the_table_shows_what_each_node_holds(
+def test_table_with_several_partitions_shows_partition_counts(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     away = dataclasses.replace(N3, learner=False, draining=True, zone="b", weight=2)
@@ -65,7 +65,7 @@ def test_with_several_partitions_the_table_shows_what_each_node_holds(
     assert lines[2][-1] == "draining"
 
 
-def test_a_member_is_drained_when_the_last_partition_has_left_it() -> None:
+def test_member_is_drained_when_it_holds_no_partitions() -> None:
     catalog = GroupMembers(0, ("n1",), (), True)
     groups = (catalog, GroupMembers(1, ("n2",), (), False), GroupMembers(2, ("n1",), (), True))
     assert missing_to_drain(Membership((), (), groups), "n1") == "2 of 2 partitions to move"
@@ -81,12 +81,12 @@ def test_a_member_is_drained_when_the_last_partition_has_left_it() -> None:
         (Membership((N1, N3), (), (DONE,)), ""),
     ],
 )
-def test_waiting_says_what_is_missing(membership: Membership, missing: str) -> None:
+def test_wait_reports_pending_step(membership: Membership, missing: str) -> None:
     assert missing_to_join(membership, "n4") == missing
     assert membership.settled == (missing_to_settle(membership) == "")
 
 
-def test_progress_in_a_pipe_is_one_line_for_each_change(
+def test_piped_progress_prints_one_line_per_change(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     line = ProgressLine()
@@ -109,7 +109,7 @@ def test_progress_in_a_pipe_is_one_line_for_each_change(
         ("promot n1", "unknown command 'promot'; did you mean 'promote'"),
     ],
 )
-def test_mistakes_are_told_before_anything_is_sent(
+def test_invalid_arguments_fail_before_connecting(
     arguments: str, reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["member", *arguments.split()]) == Exit.USAGE
@@ -120,7 +120,9 @@ def test_mistakes_are_told_before_anything_is_sent(
     "arguments",
     ["list", "add n4 a:1", "replace n1", "promote n1", "remove n1", "drain n1", "transfer n1"],
 )
-def test_a_dead_cluster_is_one_line(arguments: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_cluster_reports_one_line_error(
+    arguments: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     nobody = ["--endpoints", NOBODY, "--timeout", "0.05"]
     assert run(["member", *arguments.split(), *nobody]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
@@ -128,7 +130,7 @@ def test_a_dead_cluster_is_one_line(arguments: str, capsys: pytest.CaptureFixtur
     assert len(captured.err.splitlines()) == 1
 
 
-def test_a_group_is_settled_when_its_report_is_what_it_shall_be() -> None:
+def test_group_is_settled_when_report_matches_placement() -> None:
     def settled(report: wire.GroupReport | None, version: int = 3) -> bool:
         placement = wire.Placement(group=1, version=version)
         placement.seats.add(identity=1, voter=True)
@@ -145,4 +147,4 @@ def test_a_group_is_settled_when_its_report_is_what_it_shall_be() -> None:
     assert not settled(wire.GroupReport(group=1, voters=[1, 3]))
     assert not settled(wire.GroupReport(group=1, voters=[1]))
     assert not settled(None)
-    assert settled(None, version=0), "as it was born"
+    assert settled(None, version=0), "the initial placement needs no report"

@@ -1,4 +1,4 @@
-"""Bytes for people and for programs: nothing is lost, no control character reaches a terminal."""
+"""Tests that text and JSON output is lossless and sends no control characters to a terminal."""
 
 import base64
 import json
@@ -13,21 +13,21 @@ from kvorum_cli.views.output import escape, is_text, json_field, json_item, writ
 
 
 @given(st.binary(max_size=50))
-def test_an_escaped_value_is_one_line_of_text(value: bytes) -> None:
+def test_escaped_value_is_printable_text(value: bytes) -> None:
     shown = escape(value)
     assert shown.isprintable()
     assert is_text(shown.encode())
 
 
 @given(st.binary(max_size=50))
-def test_escaping_is_reversible_in_the_text_of_a_txn(value: bytes) -> None:
+def test_escaped_value_round_trips_through_txn_parser(value: bytes) -> None:
     quoted = escape(value).replace('"', '\\"')
     (operation,) = parse(f'then\nput key "{quoted}"').then
     assert operation == Put(b"key", value)
 
 
 @given(st.binary(max_size=50))
-def test_a_field_of_an_object_can_be_read_back(value: bytes) -> None:
+def test_json_field_round_trips(value: bytes) -> None:
     field = json.loads(json.dumps(json_field("value", value)))
     if "value_encoding" in field:
         assert field["value_encoding"] == "base64"
@@ -36,7 +36,7 @@ def test_a_field_of_an_object_can_be_read_back(value: bytes) -> None:
         assert field["value"].encode() == value
 
 
-def test_an_item_as_an_object() -> None:
+def test_item_formats_as_json() -> None:
     item = Item(b"a\xff", b"1", 2, 3, 2)
     assert json_item(item) == {
         "key": "Yf8=",
@@ -60,13 +60,13 @@ def test_an_item_as_an_object() -> None:
         (b"\x89PNG\xff", True, b"\x89PNG\xff"),
     ],
 )
-def test_a_value_in_a_pipe(
+def test_piped_value_gets_newline_only_if_text_and_not_raw(
     value: bytes, raw: bool, written: bytes, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     write_value(value, raw=raw)
     assert capsysbinary.readouterr() == (written, b"")
 
 
-def test_a_note_is_signed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_note_is_prefixed_with_program_name(capsys: pytest.CaptureFixture[str]) -> None:
     write_note("listen")
     assert capsys.readouterr().err == "kvorum: listen\n"

@@ -1,4 +1,4 @@
-"""Who holds what, as a view, a table, JSON and a picture."""
+"""Tests for showing partition placement as a view, a table, JSON and SVG."""
 
 import re
 from dataclasses import replace
@@ -16,7 +16,7 @@ from tests.unit.cli.test_cli_table import CATALOG, DATA, NODE
 
 
 def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:
-    """Each partition lies on two neighbours, of which the first leads."""
+    """Return a view with each partition on two adjacent nodes, the first as leader."""
     members = tuple(
         PeerStatus(number, f"n{number}", f"127.0.0.1:{number}", connected=True, zone=zone)
         for number in range(nodes)
@@ -31,7 +31,7 @@ def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:
     return RingView.of([old, new])
 
 
-def test_what_each_node_has_of_the_whole() -> None:
+def test_view_computes_share_of_each_node() -> None:
     view = view_of(4)
     assert view.nodes[0] == NodeShare("n0", "", 1, replicas=3, leaders=2, keys=0.75)
     assert view.summary == (
@@ -40,12 +40,12 @@ def test_what_each_node_has_of_the_whole() -> None:
     assert view.partitions[3].tokens == "c000-ffff"
 
 
-def test_who_leads_is_what_the_leader_says() -> None:
+def test_leader_comes_from_group_status() -> None:
     status = replace(NODE, groups=(CATALOG, replace(DATA, leader="n7")))
     assert RingView.of([status]).partitions[0].leader == "n7"
 
 
-def test_zones_and_weights_are_shown_where_there_are_any(
+def test_zones_and_weights_are_shown_only_when_set(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     target = console(None)
@@ -57,7 +57,7 @@ def test_zones_and_weights_are_shown_where_there_are_any(
     assert capsys.readouterr().out.splitlines()[2].split() == ["n0", "2", "1", "67%", "east"]
 
 
-def test_the_ring_for_programs() -> None:
+def test_ring_formats_as_json() -> None:
     answer = json_ring(view_of(2))
     assert answer["partitions"] == [
         {
@@ -75,7 +75,7 @@ def test_the_ring_for_programs() -> None:
 
 
 @pytest.mark.parametrize("partitions", [1, 16, 64, 1024])
-def test_the_picture_has_an_arc_for_each_replica(partitions: int) -> None:
+def test_svg_has_one_arc_per_replica(partitions: int) -> None:
     picture = ElementTree.fromstring(draw(view_of(partitions)))
     paths = list(picture.iter("{http://www.w3.org/2000/svg}path"))
     assert len(paths) == 2 * partitions

@@ -1,4 +1,4 @@
-"""Signals for the event loop: heard within the body, left as they were after it."""
+"""Tests that event loop signal handlers apply inside the block and are restored after it."""
 
 import asyncio
 import signal
@@ -6,7 +6,7 @@ import signal
 from kvorum_cli.signals import handling_signals
 
 
-def test_a_signal_is_heard_within_the_body_unless_it_was_ignored() -> None:
+def test_signal_is_handled_inside_block_unless_ignored() -> None:
     heard: list[int] = []
     ignored = signal.signal(signal.SIGUSR2, signal.SIG_IGN)
     before = signal.getsignal(signal.SIGUSR1)

@@ -1,4 +1,4 @@
-"""What the table says of a node."""
+"""Tests for the node status table."""
 
 from dataclasses import replace
 
@@ -45,7 +45,7 @@ def view(*groups: GroupStatus, alarms: tuple[str, ...] = ()) -> NodeView:
     return NodeView("n1", "127.0.0.1:7400", replace(NODE, groups=groups, alarms=alarms))
 
 
-def test_the_headline() -> None:
+def test_headline_summarizes_cluster() -> None:
     assert headline(NODE, "data ./kvorum-data") == (
         "kvorum 0.1.0 · cluster c1f3…aa · raft · 1 partition · data ./kvorum-data"
     )
@@ -64,7 +64,7 @@ def test_with_several_groups_a_node_shows_sums_and_maxima() -> None:
     assert row[2:7] == ("leads 1 of 2", "5", "20", "19", "1")
 
 
-def test_a_node_that_does_not_answer_shows_why() -> None:
+def test_unreachable_node_shows_reason() -> None:
     row = node_row(NodeView("n2", "127.0.0.1:7401", None, "down"))
     assert row == ("n2", "127.0.0.1:7401", "-", "-", "-", "-", "-", "-", "down")
     assert node_row(NodeView("", "127.0.0.1:7401"))[-1] == "unreachable"
@@ -81,11 +81,11 @@ def test_a_node_that_does_not_answer_shows_why() -> None:
         (view(CATALOG, DATA, alarms=("disk full", "slow disk")), "disk full; slow disk"),
     ],
 )
-def test_the_state_of_a_node(shown: NodeView, state: str) -> None:
+def test_node_state_reflects_leader_lag_and_alarms(shown: NodeView, state: str) -> None:
     assert shown.state == state
 
 
-def test_tables_in_a_pipe_are_plain_and_whole(capsys: pytest.CaptureFixture[str]) -> None:
+def test_piped_table_is_plain_and_not_truncated(capsys: pytest.CaptureFixture[str]) -> None:
     broken = NodeView("n2", "127.0.0.1:7401", None, "x" * 200)
     print_renderables(console(None), node_table([view(CATALOG, DATA), broken]))
     lines = capsys.readouterr().out.splitlines()
@@ -96,7 +96,7 @@ def test_tables_in_a_pipe_are_plain_and_whole(capsys: pytest.CaptureFixture[str]
     assert not any("\x1b" in line or line != line.rstrip() for line in lines)
 
 
-def test_the_status_for_programs() -> None:
+def test_status_formats_as_json() -> None:
     answer = json_status([view(CATALOG, DATA), NodeView("n2", "127.0.0.1:7401", None, "down")])
     nodes = answer["nodes"]
     assert isinstance(nodes, list)
@@ -110,5 +110,5 @@ def test_the_status_for_programs() -> None:
     ("size", "shown"),
     [(0, "0 B"), (1000, "1.0 kB"), (10**15, "1000.0 TB"), (10**17, "100000.0 TB")],
 )
-def test_sizes(size: int, shown: str) -> None:
+def test_sizes_use_decimal_units(size: int, shown: str) -> None:
     assert human_size(size) == shown

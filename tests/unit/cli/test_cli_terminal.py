@@ -1,6 +1,6 @@
-"""The terminal of a command that runs while something is held: as if we were not there.
+"""Tests that a command run under a lock can use the terminal as if it were run directly.
 
-An interactive shell in a pseudo-terminal is typed at, as people do.
+The tests type into an interactive shell in a pseudo-terminal.
 """
 
 import os
@@ -21,7 +21,7 @@ from kvorum_cli.guarded.watchdog import groups_below
 PATIENCE_SECONDS = 30.0
 PROMPT = "ready> "
 HELD = f"{sys.executable} -m tests.unit.cli.held_program 1000 never --"
-"""Runs a command while something is held."""
+"""The prefix that runs a command under a simulated lock."""
 BRIEFLY_HELD = f"{sys.executable} -m tests.unit.cli.held_program 2 never --"
 
 
@@ -31,7 +31,7 @@ class Shell:
     def __init__(self) -> None:
         self._keyboard, self._screen = os.openpty()
         name = os.ttyname(self._screen)
-        # The first terminal that the leader of a session opens is that of the session.
+        # The first terminal that a session leader opens becomes its controlling terminal.
         self._process = subprocess.Popen(
             ["sh", "-c", f"exec sh -i <{name} >{name} 2>&1"],
             start_new_session=True,
@@ -41,11 +41,11 @@ class Shell:
         self.expect(PROMPT)
 
     def type(self, text: str) -> None:
-        """Types a line, or a key with Ctrl when it is one character."""
+        """Type `text` as a line, or as a control key if it is a single character."""
         os.write(self._keyboard, text.encode() + (b"\n" if len(text) != 1 else b""))
 
     def expect(self, pattern: str) -> str:
-        """Everything that appears up to a match; what came before is forgotten."""
+        """Wait for `pattern`, then consume and return the output through the match."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not (match := re.search(pattern, self._shown)):
             assert time.monotonic() < deadline, f"no {pattern!r} in {self._shown!r}"
@@ -55,7 +55,7 @@ class Shell:
         return shown
 
     def close(self) -> None:
-        """Hangs up; idempotent."""
+        """Hang up the terminal. Repeated calls have no effect."""
         if self._process.poll() is None:
             self._process.kill()
             self._process.wait(PATIENCE_SECONDS)
@@ -75,7 +75,7 @@ def shell() -> Iterator[Shell]:
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 
 
-def test_the_command_can_ask_and_the_shell_gets_the_terminal_back(shell: Shell) -> None:
+def test_command_reads_terminal_and_shell_regains_it(shell: Shell) -> None:
     shell.type(f"{HELD} sh -c 'echo name?; read name; echo hello $name'")
     shell.expect(r"name\?\r\n")
     shell.type("ada")
@@ -86,7 +86,7 @@ def test_the_command_can_ask_and_the_shell_gets_the_terminal_back(shell: Shell) 
     shell.expect("code 0")
 
 
-def test_ctrl_c_is_for_the_command(shell: Shell) -> None:
+def test_ctrl_c_reaches_command(shell: Shell) -> None:
     shell.type(
         f"""{HELD} sh -c 'trap "echo ouch; exit 4" INT; echo go; while :; do sleep 0.01; done'"""
     )
@@ -99,7 +99,7 @@ def test_ctrl_c_is_for_the_command(shell: Shell) -> None:
     shell.expect("code 4")
 
 
-def test_ctrl_z_suspends_all_and_fg_goes_on(shell: Shell) -> None:
+def test_ctrl_z_suspends_and_fg_resumes(shell: Shell) -> None:
     shell.type(f"{HELD} sh -c 'echo begun; read line; echo got $line'")
     shell.expect(r"begun\r\n")
     shell.type(CTRL_Z)
@@ -116,7 +116,7 @@ def test_ctrl_z_suspends_all_and_fg_goes_on(shell: Shell) -> None:
     shell.expect(PROMPT)
 
 
-def test_who_is_suspended_for_too_long_has_lost_it(shell: Shell) -> None:
+def test_command_suspended_beyond_ttl_is_killed(shell: Shell) -> None:
     shell.type(f"{BRIEFLY_HELD} sh -c 'echo pid $$.; read line'")
     pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
     shell.type(CTRL_Z)
@@ -125,14 +125,14 @@ def test_who_is_suspended_for_too_long_has_lost_it(shell: Shell) -> None:
     shell.expect("gone\r\n")
 
 
-def test_the_jobs_of_a_shell_that_is_held_end_with_it(shell: Shell) -> None:
+def test_jobs_of_inner_shell_are_killed_with_holder(shell: Shell) -> None:
     shell.type(f"{HELD} sh -i")
     holder = int(re.findall(r"(\d+)\r\n", shell.expect(r"\d+\r\n"))[-1])
     shell.expect(PROMPT)
     shell.type("trap '' TERM; sleep 1000 & echo job $! of $$.")
     told = shell.expect(r"job \d+ of \d+\.")
     job, inner = map(int, re.findall(r"job (\d+) of (\d+)\.", told)[0])
-    assert os.getpgid(job) == job, "a job has a group of its own"
+    assert os.getpgid(job) == job, "a job has its own process group"
     assert groups_below(inner) == {inner, job}
     os.kill(holder, signal.SIGKILL)
     shell.expect("Killed")
@@ -140,7 +140,7 @@ def test_the_jobs_of_a_shell_that_is_held_end_with_it(shell: Shell) -> None:
     shell.expect("gone\r\n")
 
 
-def test_a_terminal_may_go_away_before_the_command_ends(shell: Shell, tmp_path: Path) -> None:
+def test_command_finishes_after_terminal_hangup(shell: Shell, tmp_path: Path) -> None:
     gate, done = tmp_path / "gate", tmp_path / "done"
     script = f"echo begun; while [ ! -e {gate} ]; do sleep 0.01; done"
     shell.type(f"(trap '' HUP; {HELD} sh -c '{script}' 2>/dev/null; echo $? >{done}) &")
@@ -149,11 +149,11 @@ def test_a_terminal_may_go_away_before_the_command_ends(shell: Shell, tmp_path: 
     gate.touch()
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not (done.exists() and done.read_text()):
-        assert time.monotonic() < deadline, "it waits for a terminal that is gone"
+        assert time.monotonic() < deadline, "the program hangs on a closed terminal"
     assert done.read_text() == "0\n"
 
 
-def test_in_a_pipeline_another_program_may_have_the_terminal(shell: Shell) -> None:
+def test_terminal_is_usable_from_either_side_of_pipeline(shell: Shell) -> None:
     reader = "sh -c 'cat; read line </dev/tty; echo read $line'"
     shell.type(f"{HELD} echo data | {reader}")
     shell.expect(r"data\r\n")
@@ -166,7 +166,7 @@ def test_in_a_pipeline_another_program_may_have_the_terminal(shell: Shell) -> No
     shell.expect("read again")
 
 
-def test_without_a_terminal_there_is_nothing_to_lend() -> None:
+def test_lend_without_terminal_returns_false() -> None:
     code = (
         "from kvorum_cli.guarded.terminal import Terminal\n"
         "with Terminal() as terminal: print(terminal.lend(1), terminal.take_back(1))"
@@ -174,4 +174,4 @@ def test_without_a_terminal_there_is_nothing_to_lend() -> None:
     command = [sys.executable, "-c", code]
     assert subprocess.check_output(command, start_new_session=True) == b"False False\n"
     with Terminal() as terminal:
-        assert not terminal.has(0), "nobody is group 0"
+        assert not terminal.has(0), "process group 0 does not exist"

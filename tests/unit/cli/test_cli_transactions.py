@@ -1,4 +1,4 @@
-"""What ``kvorum transactions`` says of transactions that go on."""
+"""Tests for how ``kvorum transactions`` describes transactions in progress."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ IDENTITY = wire.TransactionId(number=b"\xab" * 16, primary=3, not_after=9000)
 PENDING = TransactionInfo("ab" * 16 + "-3-9000", "pending", 1.4, 3, (2, 4), 5, 3.6)
 
 
-def test_what_groups_say_of_a_transaction_is_put_together() -> None:
+def test_transaction_reports_from_groups_are_merged() -> None:
     there = wire.TransactionInfo(transaction=IDENTITY, age_ms=1400, locks=2)
     one, other = (described(there, group, 5400) for group in (2, 4))
     assert joined(one, replace(other, locks=3)) == PENDING
@@ -35,14 +35,14 @@ def test_what_groups_say_of_a_transaction_is_put_together() -> None:
         (replace(PENDING, outcome="aborted", groups=(2,)), "group 2 will unlock"),
     ],
 )
-def test_the_next_step_in_words(info: TransactionInfo, words: str) -> None:
+def test_next_step_describes_transaction_state(info: TransactionInfo, words: str) -> None:
     assert next_step(info) == words
     assert transaction_row(info) == (
         "abababababab", info.outcome, "1.4 s", "5", " ".join(map(str, info.groups)), words
     )  # fmt: skip
 
 
-def test_every_outcome_has_words() -> None:
+def test_every_outcome_has_distinct_message() -> None:
     texts = {
         conclusion(outcome, None) for outcome in ("committed", "aborted", "unknown", "pending")
     }
@@ -50,7 +50,7 @@ def test_every_outcome_has_words() -> None:
     assert conclusion("pending", PENDING).endswith("and its locks go")
 
 
-def test_the_beginning_of_an_id_names_one_transaction() -> None:
+def test_id_prefix_must_match_one_transaction() -> None:
     other = replace(PENDING, id="ac" + PENDING.id[2:])
     assert chosen([PENDING, other], "ac") == other
     assert chosen([PENDING], "ff") is None

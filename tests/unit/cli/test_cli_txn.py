@@ -1,4 +1,4 @@
-"""What the verb txn makes of an answer, for people and for programs."""
+"""Tests for the input decoding and the text and JSON output of ``kvorum txn``."""
 
 import json
 
@@ -53,7 +53,7 @@ ANSWER = TxnResult(
 )
 
 
-def test_the_answer_for_people() -> None:
+def test_result_formats_as_text() -> None:
     assert list(result_lines(PROGRAM, ANSWER)) == [
         "then, revision 9",
         "  put a",
@@ -72,14 +72,14 @@ def test_the_answer_for_people() -> None:
     ]
 
 
-def test_the_text_may_come_from_windows(capsys: pytest.CaptureFixture[str]) -> None:
+def test_windows_encodings_are_accepted(capsys: pytest.CaptureFixture[str]) -> None:
     text = "then\r\n  put größe 1\r\n"
     for encoding in ("utf-8-sig", "utf-16"):
         assert parse(text_of(text.encode(encoding), "a.txn")).then == (Put("größe".encode(), b"1"),)
     assert capsys.readouterr().err == ""
 
 
-def test_bytes_that_are_no_text_are_kept_and_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_utf8_is_kept_with_warning(capsys: pytest.CaptureFixture[str]) -> None:
     assert parse(text_of(b"then\n put a \xff", "a.txn")).then == (Put(b"a", b"\xff"),)
     assert capsys.readouterr().err == (
         "kvorum: a.txn, line 2 is not UTF-8; save the file as UTF-8, unless these bytes are "
@@ -87,7 +87,7 @@ def test_bytes_that_are_no_text_are_kept_and_named(capsys: pytest.CaptureFixture
     )
 
 
-def test_the_answer_for_programs() -> None:
+def test_result_formats_as_json() -> None:
     answer = json.loads(json.dumps(json_result(PROGRAM, ANSWER)))
     assert (answer["succeeded"], answer["revision"]) == (True, 9)
     assert [result["operation"] for result in answer["results"]] == [
@@ -104,7 +104,7 @@ def test_the_answer_for_programs() -> None:
     assert (nested["succeeded"], nested["results"]) == (False, [{"operation": "get", "item": None}])
 
 
-def test_the_other_branch() -> None:
+def test_failed_condition_prints_else_branch() -> None:
     answer = TxnResult(False, 9, (None,))
     assert list(result_lines(PROGRAM, answer)) == ["else, revision 9", "  get a: not found"]
 
@@ -112,7 +112,7 @@ def test_the_other_branch() -> None:
 @pytest.mark.parametrize(
     ("line", "problem"), [("put a 1 ttl 5", "ttl"), ("put a 1 lease 7", "lease"), ("txn", "txn in")]
 )
-def test_what_belongs_to_one_partition_cannot_span_several(line: str, problem: str) -> None:
+def test_single_partition_features_are_rejected_across_partitions(line: str, problem: str) -> None:
     nested = "then\nput b 1\nend" if line == "txn" else ""
     (operation,) = parse(f"then\n{line}\n{nested}").then
     for reason in (SPREAD, "600 operations are too many"):

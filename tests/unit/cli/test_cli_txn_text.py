@@ -1,4 +1,4 @@
-"""The text of a txn: what it can say, and what is said about mistakes in it."""
+"""Tests for the txn text parser: its syntax and its error messages."""
 
 import pytest
 
@@ -18,13 +18,13 @@ from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 
 
 def operation(line: str) -> Operation:
-    """What one line under 'then' means."""
+    """Parse `line` as the only operation under 'then'."""
     (only,) = parse(f"then\n  {line}").then
     return only
 
 
 def condition(line: str) -> Compare:
-    """What one line under 'when' means."""
+    """Parse `line` as the only condition under 'when'."""
     (only,) = parse(f"when\n  {line}\nthen\n  get x").when
     return only
 
@@ -54,7 +54,7 @@ def condition(line: str) -> Compare:
         ("incr a max 5", Increment(b"a", 1, None, 5)),
     ],
 )  # fmt: skip
-def test_an_operation(line: str, meaning: Operation) -> None:
+def test_operation_is_parsed(line: str, meaning: Operation) -> None:
     assert operation(line) == meaning
 
 
@@ -70,11 +70,11 @@ def test_an_operation(line: str, meaning: Operation) -> None:
         ("exists a", AsyncClient.version("a") > 0),
     ],
 )
-def test_a_condition(line: str, meaning: Compare) -> None:
+def test_condition_is_parsed(line: str, meaning: Compare) -> None:
     assert condition(line).message == meaning.message
 
 
-def test_a_whole_text_with_a_txn_in_a_txn() -> None:
+def test_nested_txn_is_parsed() -> None:
     txn = parse(
         """
         # a comment, then nothing
@@ -101,7 +101,7 @@ def test_a_whole_text_with_a_txn_in_a_txn() -> None:
     assert txn.otherwise == (Get(b"b"),)
 
 
-def test_lines_may_end_as_on_windows_and_words_may_be_headings_when_quoted() -> None:
+def test_crlf_and_quoted_heading_word_are_accepted() -> None:
     assert parse('then\r\n  get "then"\r\n').then == (Get(b"then"),)
 
 
@@ -144,7 +144,7 @@ def test_lines_may_end_as_on_windows_and_words_may_be_headings_when_quoted() -> 
          "'put' is not a condition; add the line 'then' before it"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_named_with_its_line(text: str, line: int, complaint: str) -> None:
+def test_syntax_error_reports_line_number(text: str, line: int, complaint: str) -> None:
     with pytest.raises(TxnSyntaxError) as raised:
         parse(text)
     assert (raised.value.line, str(raised.value)) == (line, complaint)

@@ -1,4 +1,4 @@
-"""What ``kvorum verify`` shows of the findings, and how it ends."""
+"""Tests for the output and exit codes of ``kvorum verify``."""
 
 import json
 from dataclasses import replace
@@ -17,12 +17,12 @@ EQUAL = StateComparison(0, "n1", False, "entry 9: equal (4c1f7f0c93ad0d52)")
 DIFFERENT = StateComparison(1, "n2", True, "entry 7: the state of replica 3 is not that of ...")
 
 
-def test_equal_states_are_one_line_a_group(capsys: pytest.CaptureFixture[str]) -> None:
+def test_equal_states_print_one_line_per_group(capsys: pytest.CaptureFixture[str]) -> None:
     print_comparisons([EQUAL], as_json=False)
     assert capsys.readouterr().out == "group 0: entry 9: equal (4c1f7f0c93ad0d52)\n"
 
 
-def test_a_difference_is_shown_and_ends_with_a_code_of_its_own(
+def test_differing_replicas_exit_with_conflict(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(Stop, match="replicas differ in group 1") as stop:
@@ -37,7 +37,7 @@ def test_a_difference_is_shown_and_ends_with_a_code_of_its_own(
     }
 
 
-def test_too_few_answers_are_no_good_end() -> None:
+def test_too_few_responses_exit_undecided() -> None:
     finding = "entry 7: too few answers, no answer of replicas 2 and 3"
     with pytest.raises(Stop, match="too few replicas answered in group 1;") as stop:
         print_comparisons(
@@ -46,13 +46,13 @@ def test_too_few_answers_are_no_good_end() -> None:
     assert stop.value.code is Exit.UNDECIDED
 
 
-def test_without_a_cluster_there_is_nothing_to_compare(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["verify", "--endpoints", NOBODY, "--timeout", "0.2"]
     assert run(arguments) == Exit.UNAVAILABLE
     assert capsys.readouterr().err.count("\n") == 1
 
 
-def test_a_partition_that_nobody_holds_ends_with_a_code_of_its_own() -> None:
+def test_partition_without_reachable_replica_exits_incomplete() -> None:
     second = replace(ALL, group=2)
     check_whole([NODE])
     with pytest.raises(Stop, match="no reachable node holds group 2, so its keys are") as stop:

@@ -1,4 +1,4 @@
-"""What a change looks like: to people, to programs, and to the command that is run for it."""
+"""Tests for formatting watch events as text, JSON and environment variables."""
 
 import pytest
 
@@ -19,12 +19,12 @@ CREATE = Event("put", b"\xff", b"", 6, None, create_revision=6, version=1)
         (CREATE, r"6	put	\xff", r"6	put	\xff"),
     ],
 )
-def test_a_change_is_a_line(event: Event, alone: str, with_previous: str) -> None:
+def test_event_formats_as_line(event: Event, alone: str, with_previous: str) -> None:
     assert text_event(event, previous=False) == alone
     assert text_event(event, previous=True) == with_previous
 
 
-def test_a_change_is_an_object() -> None:
+def test_event_formats_as_json() -> None:
     told = json_event(PUT, previous=True)
     assert {name: told[name] for name in ("kind", "revision", "value", "lease")} == {
         "kind": "put", "revision": 4, "value": "new\n", "lease": 7,
@@ -35,6 +35,6 @@ def test_a_change_is_an_object() -> None:
     assert json_event(DELETE, previous=False) == {"kind": "delete", "revision": 5, "key": "a"}
 
 
-def test_a_key_is_a_variable() -> None:
+def test_key_in_variable_is_escaped_only_if_needed() -> None:
     assert variable(b"a\\b") == "a\\b"
-    assert variable(b"a\\\x00") == r"a\\\x00", "no variable can hold a zero byte"
+    assert variable(b"a\\\x00") == r"a\\\x00", "a variable cannot contain a NUL byte"

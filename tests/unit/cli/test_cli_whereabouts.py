@@ -1,4 +1,4 @@
-"""Which endpoints a command is given."""
+"""Tests for the endpoints that are passed to a child command."""
 
 import pytest
 
@@ -19,7 +19,7 @@ from kvorum_cli.settings import Settings
         ("127.0.0.1:9", "127.0.0.1:1", "127.0.0.1:1 localhost:2 [::1]:3", ""),
     ],
 )
-def test_what_was_typed_is_followed_by_the_members_of_today(
+def test_given_endpoints_are_followed_by_current_members(
     typed: str, first: str, last: str, added: str
 ) -> None:
     where = Whereabouts(Settings(endpoints=typed))

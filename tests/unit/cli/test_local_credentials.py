@@ -1,4 +1,4 @@
-"""Certificates that `kvorum up --tls` makes, and makes again."""
+"""Tests for the certificates that `kvorum up --tls` creates and renews."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -20,7 +20,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in (directory / "certificates").iterdir()}
 
 
-def test_everybody_gets_a_certificate_and_keeps_it(
+def test_missing_certificates_are_created_and_existing_ones_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("LOGNAME", "ann")
@@ -41,7 +41,7 @@ def test_everybody_gets_a_certificate_and_keeps_it(
     assert shake_hands(client.client(), server.server(), "127.0.0.1").client == Names(user="ann")
 
 
-def test_what_is_about_to_expire_is_made_again(tmp_path: Path) -> None:
+def test_expiring_certificate_is_renewed(tmp_path: Path) -> None:
     certify(tmp_path, ["n1", "n2"])
     make_node(tmp_path / "certificates", "n1", days=20, force=True)
     before = contents(tmp_path)
@@ -50,7 +50,7 @@ def test_what_is_about_to_expire_is_made_again(tmp_path: Path) -> None:
     assert {name for name in before if before[name] != after[name]} == {"n1.pem", "n1.key"}
 
 
-def test_a_new_ca_signs_all_anew(tmp_path: Path) -> None:
+def test_renewed_ca_reissues_all_certificates(tmp_path: Path) -> None:
     make_ca(tmp_path / "certificates", now=datetime.now(UTC) - timedelta(days=3640))
     make_node(tmp_path / "certificates", "n1")
     before = contents(tmp_path)
@@ -63,14 +63,14 @@ def test_a_new_ca_signs_all_anew(tmp_path: Path) -> None:
     ("login", "name"),
     [("ann", "ann"), ("n1", ADMIN), ("ca", ADMIN), ("a b", ADMIN), ("nora", "nora")],
 )
-def test_the_user_is_called_as_at_the_login(
+def test_user_name_is_login_name_unless_reserved_or_invalid(
     login: str, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("LOGNAME", login)
     assert user_name() == name
 
 
-def test_a_cluster_remembers_that_it_speaks_tls(tmp_path: Path) -> None:
+def test_tls_setting_is_persisted(tmp_path: Path) -> None:
     cluster = LocalCluster.prepare(tmp_path, Wanted(tls=True))
     cluster.record()
     (tmp_path / "n1").mkdir()
@@ -84,7 +84,7 @@ def test_a_cluster_remembers_that_it_speaks_tls(tmp_path: Path) -> None:
     assert cluster.tls == TLS(files.ca, files.certificate, files.key)
 
 
-def test_a_manifest_of_before_means_no_tls(tmp_path: Path) -> None:
+def test_manifest_without_tls_field_means_no_tls(tmp_path: Path) -> None:
     cluster = LocalCluster.prepare(tmp_path, Wanted())
     cluster.record()
     path = tmp_path / "cluster.json"
@@ -95,6 +95,6 @@ def test_a_manifest_of_before_means_no_tls(tmp_path: Path) -> None:
     assert cluster.tls is False
 
 
-def test_programs_are_told_which_file_shells_read(tmp_path: Path) -> None:
+def test_json_output_includes_client_env_file(tmp_path: Path) -> None:
     cluster = LocalCluster.prepare(tmp_path / "my data", Wanted(tls=True))
     assert json_cluster(cluster)["client_file"] == str(tmp_path / "my data" / "client.env")

@@ -40,8 +40,8 @@ def test_validity_during_half_finished_renewal_is_that_of_certificate_in_use(
     assert reported.validity().ends == new.certificate.ends.timestamp()
 
 
-def test_of_several_cas_the_one_counts_that_has_signed(tmp_path: Path) -> None:
-    """While a cluster changes from one CA to the next, the file has both."""
+def test_validity_with_several_cas_uses_issuing_ca(tmp_path: Path) -> None:
+    """During a CA rotation, the file contains both CAs."""
     old, new = make_ca(tmp_path / "old", days=5), make_ca(tmp_path / "new", days=500)
     both = tmp_path / "both.pem"
     both.write_bytes(old.files.certificate.read_bytes() + new.files.certificate.read_bytes())
@@ -49,5 +49,5 @@ def test_of_several_cas_the_one_counts_that_has_signed(tmp_path: Path) -> None:
     assert validity.ca_ends == new.certificate.ends.timestamp()
 
 
-def test_a_node_without_tls_has_none() -> None:
+def test_node_without_tls_reports_empty_validity() -> None:
     assert Certificates(None).validity() == Validity()

@@ -1,4 +1,4 @@
-"""What is found out about a machine, by a node on it and by ``kvorum doctor``."""
+"""Tests for the machine checks of a node and of ``kvorum doctor``."""
 
 import os
 from pathlib import Path
@@ -7,21 +7,21 @@ from kvorum_cli.local.machine import findings, sync_times_ms
 from kvorum_server.node.machine import BACKUPS_FILE, ClockSteps, LastBackups, open_files
 
 
-def test_a_disk_is_measured_and_left_clean(tmp_path: Path) -> None:
+def test_sync_measurement_leaves_no_files(tmp_path: Path) -> None:
     times = sync_times_ms(tmp_path)
     assert times == sorted(times)
     assert times[0] > 0
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_place_where_nothing_can_be_written_is_critical(tmp_path: Path) -> None:
+def test_unwritable_directory_is_critical(tmp_path: Path) -> None:
     missing = tmp_path / "missing"
     severity, text, remedy = next(findings(missing))
     assert (severity, remedy) == ("critical", "choose another --data")
     assert str(missing) in text
 
 
-def test_a_clock_that_drifts_has_not_stepped() -> None:
+def test_clock_drift_is_not_counted_as_step() -> None:
     steps = ClockSteps(1000.0, 0.0)
     assert steps.look(1001.1, 1.0) == 0.0
     assert round(steps.look(400.0, 2.0)) == -602
@@ -29,7 +29,7 @@ def test_a_clock_that_drifts_has_not_stepped() -> None:
     assert steps.count == 1
 
 
-def test_the_last_backup_is_known_after_a_restart_and_damage_is_forgotten(tmp_path: Path) -> None:
+def test_last_backup_survives_restart_and_corrupt_file_is_ignored(tmp_path: Path) -> None:
     LastBackups(tmp_path).note(1, 1234.5)
     backups = LastBackups(tmp_path)
     backups.note(2, 99.0)
