@@ -1,4 +1,4 @@
-"""What operators call on a node: status, hand-over of a leadership, comparison of states."""
+"""Operator calls on a node: status, leadership transfer and state comparison."""
 
 import grpc
 import pytest
@@ -21,7 +21,7 @@ STATUS = StatusResponse(
 
 
 class Node:
-    """The calls of the leader of three nodes, and what they ask its Host for."""
+    """The cluster calls of the leader of three nodes, with the events that they post."""
 
     def __init__(self) -> None:
         cluster = trio()
@@ -40,7 +40,7 @@ async def test_status_transfer_and_comparison() -> None:
     answer = TransferResponse.FromString(await node.calls.transfer(request, context))
     assert answer.leader == "n1"
     compared = CompareResponse.FromString(await node.calls.compare(b"", context))
-    assert list(compared.groups) == [1], "those that this node leads"
+    assert list(compared.groups) == [1], "only groups that this node leads"
     assert node.events == [TransferAsked(GROUP, 22), CompareAsked()]
 
 
@@ -57,7 +57,7 @@ async def test_status_transfer_and_comparison() -> None:
         ),
     ],
 )
-async def test_what_makes_no_sense_is_refused(
+async def test_invalid_request_is_rejected(
     call: str, request_bytes: bytes, code: grpc.StatusCode
 ) -> None:
     node = Node()

@@ -1,4 +1,4 @@
-"""What a node can say about its cluster, and what clients are told first."""
+"""A node's view of its cluster, and the hello that clients receive."""
 
 from kvorum_proto.command_pb2 import WRONG_GROUP, GroupReport, RaiseLevel, Submission
 from kvorum_server.clients.hello import HelloCache
@@ -15,7 +15,7 @@ from tests.unit.server.multigroup.manager_setup import (
 )
 
 
-def test_members_and_leaders_are_those_of_the_replicas_here() -> None:
+def test_members_and_leaders_come_from_local_replicas() -> None:
     cluster = trio()
     for machine in cluster.machines:
         directory = machine.manager.directory
@@ -26,26 +26,27 @@ def test_members_and_leaders_are_those_of_the_replicas_here() -> None:
         assert [contact.name for contact in directory.contacts()] == ["n1", "n2", "n3"]
 
 
-def test_who_leaves_is_named_first_because_another_one_may_have_its_address() -> None:
+def test_leaving_member_is_listed_first() -> None:
+    # Another member may already have the address of the leaving one.
     directory = trio().machines[0].manager.directory
     assert directory.catalog is not None
     directory.catalog.roster.members[33].leaving_since = 1
     assert [contact.name for contact in directory.contacts()] == ["n3", "n1", "n2"]
 
 
-def test_who_holds_a_group_is_what_its_leader_has_reported_last() -> None:
+def test_holders_come_from_latest_group_report() -> None:
     machine = trio().machines[0]
     directory = machine.manager.directory
-    assert directory.holders(GROUP) == [11, 22, 33], "the one that should lead comes first"
+    assert directory.holders(GROUP) == [11, 22, 33], "the preferred leader comes first"
     assert directory.catalog is not None
     report = GroupReport(group=GROUP, index=1000, voters=[44, 33], learners=[22])
     directory.catalog.roster.reports[GROUP] = report
-    assert directory.holders(GROUP) == [22, 33, 44], "who has no seat any more comes last"
+    assert directory.holders(GROUP) == [22, 33, 44], "a node without a seat comes last"
     assert directory.holders(99) == []
     assert directory.holder_address(GROUP) == "n2:7400"
 
 
-def test_without_a_catalog_nobody_is_known() -> None:
+def test_view_without_catalog_is_empty() -> None:
     directory = ClusterView({})
     assert directory.catalog is None
     assert directory.addresses() == {}
@@ -55,7 +56,7 @@ def test_without_a_catalog_nobody_is_known() -> None:
     assert directory.leader_address(GROUP) == directory.name_of(None) == ""
 
 
-def test_the_greeting_changes_with_the_leader_and_counts_its_changes() -> None:
+def test_hello_and_table_version_change_with_leader() -> None:
     cluster = trio()
     _, second, third = cluster.machines
     hello_cache = HelloCache(third.manager, "n3")
@@ -70,7 +71,7 @@ def test_the_greeting_changes_with_the_leader_and_counts_its_changes() -> None:
     assert sorted(hello_cache.hello.addresses) == ["n1:7400", "n2:7400", "n3:7400"]
 
 
-def test_the_greeting_says_who_holds_a_group() -> None:
+def test_hello_lists_replicas_of_group() -> None:
     cluster = trio()
     machine = cluster.machines[0]
     hello_cache = HelloCache(machine.manager, "n1")
@@ -81,16 +82,16 @@ def test_the_greeting_says_who_holds_a_group() -> None:
     machine.turn(Proposed(CLIENT, 0, ids, encoded(Submission(raise_level=RaiseLevel(level=1)))))
     cluster.settle()
     assert hello_cache.refresh(), "the catalog has changed"
-    assert hello_cache.hello.table == before, "and nothing that concerns clients"
+    assert hello_cache.hello.table == before, "the change does not affect clients"
 
 
-def test_a_node_without_a_cluster_has_no_greeting() -> None:
+def test_node_without_cluster_has_empty_hello() -> None:
     hello_cache = HelloCache(Machine(11).manager, "n1")
     assert not hello_cache.refresh()
     assert not hello_cache.hello.cluster_id
 
 
-def test_who_asks_for_a_group_that_is_elsewhere_is_told_where() -> None:
+def test_request_for_remote_group_is_redirected() -> None:
     machine = Machine(11)
     machine.turn(Bootstrapped(bootstrap_record([11, 22, 33], partitions=3, replicas=1)))
     machine.settle()

@@ -1,4 +1,4 @@
-"""Logins on a node: who gets a token, and what guessing costs."""
+"""Logins on a node: issuing tokens and throttling password guesses."""
 
 import grpc
 import pytest
@@ -27,7 +27,7 @@ class Node:
         self.guarded = guarded or Guarded()
         password = wire.SetPassword(name="bob", password=hash_password("correct horse"))
         self.guarded.change(set_password=password)
-        self.guarded.machine.tick(10)  # the leader draws what signs tokens
+        self.guarded.machine.tick(10)  # the leader generates the token signing key
         self.notes: list[tuple[str, str, str]] = []
         access = self.guarded.machine.manager.access
         self.logins, self.guard = Logins(access, self.note), CallGuard(access, self.note)
@@ -44,7 +44,7 @@ class Node:
         return refused.value
 
 
-async def test_a_password_is_worth_a_token_and_that_the_users_rights() -> None:
+async def test_password_login_grants_user_permissions() -> None:
     node = Node()
     caller = await node.logins.caller("bob", "correct horse", FAR)
     identity = node.guard.identity(caller)
@@ -57,7 +57,7 @@ async def test_a_password_is_worth_a_token_and_that_the_users_rights() -> None:
     assert node.notes == [("bob", "login", "done"), ("bob", "Cluster/Backup", "refused")]
 
 
-async def test_nobody_finds_out_who_there_is() -> None:
+async def test_login_error_does_not_reveal_whether_user_exists() -> None:
     node = Node()
     wrong = await node.refusal("bob", "wrong")
     nobody = await node.refusal("dan", "wrong")
@@ -66,9 +66,9 @@ async def test_nobody_finds_out_who_there_is() -> None:
     assert wrong.status is grpc.StatusCode.UNAUTHENTICATED
 
 
-async def test_who_guesses_has_to_wait_and_nobody_else() -> None:
+async def test_failed_logins_throttle_only_their_source() -> None:
     node = Node()
-    for _ in range(2):  # the same ones again are no guesses
+    for _ in range(2):  # repeated passwords do not count as new guesses
         for number in range(FAILURES_MAX - 1):
             assert (await node.refusal("bob", f"guess {number}")).is_wrong
     assert (await node.refusal("bob", "last guess")).is_wrong
@@ -77,7 +77,7 @@ async def test_who_guesses_has_to_wait_and_nobody_else() -> None:
     assert (await node.logins.check("bob", "correct horse", elsewhere)).name == "bob"
 
 
-async def test_no_password_travels_in_the_clear() -> None:
+async def test_remote_password_login_requires_tls() -> None:
     node = Node()
     assert "connect by TLS" in str(
         await node.refusal("bob", "correct horse", RemoteCaller("10.0.0.7:1"))
@@ -85,7 +85,7 @@ async def test_no_password_travels_in_the_clear() -> None:
     assert await node.logins.check("bob", "correct horse", RemoteCaller("127.0.0.1:1"))
 
 
-def test_a_certificate_is_proof_by_itself() -> None:
+def test_certificate_authenticates_without_password() -> None:
     node = Node()
     ann = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
     assert node.guard.refuse("Cluster/Backup", ann) is None
@@ -95,27 +95,27 @@ def test_a_certificate_is_proof_by_itself() -> None:
     assert refusal.message == "the certificate names 'dan', which is not a user of this cluster"
 
 
-def test_nodes_see_how_each_other_are_and_nothing_more() -> None:
+def test_node_certificate_allows_status_but_no_session() -> None:
     node = Node()
     peer = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(node="n2"))
     assert node.guard.refuse("Cluster/Status", peer) is None
     assert node.guard.refuse("KV/Session", peer) is not None
 
 
-def test_addresses_are_forgotten_when_there_are_too_many() -> None:
+def test_tracked_addresses_are_limited() -> None:
     attempts = Attempts()
     for number in range(10_001):
         for _ in range(FAILURES_MAX):
             attempts.failed(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 0.0)
-    assert attempts.pause("10.0.39.16", 0.0), "the last one is there"
+    assert attempts.pause("10.0.39.16", 0.0), "the newest address is kept"
 
 
-def test_a_command_is_logged_for_who_gives_it() -> None:
+def test_command_is_signed_with_its_user() -> None:
     judge = Authorizer(Permissions.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
     assert judge.signature(wire.Submission(put=wire.Put(key=b"a"))) == 7
 
 
-async def test_a_key_that_goes_while_a_password_is_checked_is_waited_for() -> None:
+async def test_token_key_removed_during_login_is_retryable() -> None:
     node = Node()
     identity = await node.logins.check("bob", "correct horse", FAR)
     catalog = node.guarded.machine.manager.replicas[CATALOG_GROUP].machine

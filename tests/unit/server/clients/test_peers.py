@@ -1,6 +1,6 @@
-"""Streams between nodes over real sockets; the Host behind each of them is a list of events.
+"""Peer streams over real sockets, with a list of events in place of the ReplicaManager.
 
-The event loop is the one that nodes run on.
+The tests use the same event loop as a node.
 """
 
 import asyncio
@@ -72,7 +72,7 @@ PING = Envelope(1, 1, 2, TimeoutNow(7))
 
 
 class Log:
-    """Notes what an operator would read."""
+    """A logger that records its lines."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -88,7 +88,7 @@ class Log:
 
 
 class Node:
-    """The streams of a node with its peers, and the server in front of them."""
+    """The peer streams of a node and the server that accepts them."""
 
     pages: Sequence[web.RouteDef] = ()
 
@@ -174,7 +174,7 @@ class Node:
             self.certify(event.bootstrap)
 
     def certify(self, bootstrap: Bootstrap) -> None:
-        """The bootstrap record is durable; the shell announces it."""
+        """Mark the bootstrap record as durable and announce it."""
         self.myself = Self(self.name, self.myself.identity, self.myself.boot, 1, HASH, bootstrap)
         self.peers.announce()
 
@@ -203,7 +203,7 @@ async def network(
     bootstrapped: bool = True,
     prepare: Callable[[Node], None] = lambda node: None,
 ) -> AsyncIterator[list[Node]]:
-    """Nodes n1, n2... with these identities, members of one cluster already or not."""
+    """Yield nodes n1, n2, ... with these identities, optionally already bootstrapped."""
     ports = free_ports(len(identities))
     addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
     nodes = [
@@ -242,7 +242,7 @@ async def connected(first: Node, second: Node) -> None:
 
 
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
-async def test_one_stream_carries_messages_both_ways_whoever_dials(
+async def test_one_stream_carries_messages_in_both_directions(
     identities: tuple[int, int],
 ) -> None:
     async with network(*identities) as (first, second):
@@ -260,7 +260,7 @@ async def test_one_stream_carries_messages_both_ways_whoever_dials(
 
 
 @pytest.mark.parametrize("identities", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
-async def test_a_cluster_is_founded_once_and_everybody_learns_it(
+async def test_cluster_is_bootstrapped_once_and_all_nodes_get_record(
     identities: tuple[int, int, int],
 ) -> None:
     async with network(*identities, bootstrapped=False) as nodes:
@@ -281,7 +281,7 @@ async def test_a_cluster_is_founded_once_and_everybody_learns_it(
         assert all(node.myself.bootstrap == made[0] for node in nodes)
 
 
-async def test_a_certificate_that_is_not_durable_is_not_passed_on() -> None:
+async def test_bootstrap_record_is_not_shared_before_it_is_durable() -> None:
     async with network(1, 2, bootstrapped=False) as (founder, other):
         made = bootstrap_record(founder, other)
         founder.is_durable = False
@@ -296,7 +296,7 @@ async def test_a_certificate_that_is_not_durable_is_not_passed_on() -> None:
 
 
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
-async def test_a_broken_stream_is_reported_and_a_new_one_too(identities: tuple[int, int]) -> None:
+async def test_disconnect_and_reconnect_are_reported(identities: tuple[int, int]) -> None:
     async with network(*identities) as (first, second):
         await connected(first, second)
         await second.stop()
@@ -308,8 +308,8 @@ async def test_a_broken_stream_is_reported_and_a_new_one_too(identities: tuple[i
 
 
 @pytest.mark.parametrize("told", [("n3", "n2"), ("n3", "n3"), ("n2", "n2")])
-async def test_members_are_found_where_others_ought_to_be(told: tuple[str, str]) -> None:
-    """Two have exchanged their addresses, or somebody has given both the same one."""
+async def test_members_are_found_despite_wrong_addresses(told: tuple[str, str]) -> None:
+    """Two members have swapped addresses, or both are listed at the same address."""
 
     async with network(1, 2, 3) as (first, *others):
         right = dict(first._addresses)
@@ -329,14 +329,14 @@ async def test_members_are_found_where_others_ought_to_be(told: tuple[str, str])
         await until(lambda: first.peers._streams.keys() == {2, 3}, "both are found")
         first.log.lines.clear()
         await asyncio.sleep(1.0)
-        # Where both sides have dialled at once, the stream of n1 takes the place of the other.
+        # If both sides dial concurrently, the stream of n1 replaces the other one.
         said = [line.partition(":")[0] for line in first.log.lines]
         once = {f"peer {what} {name}" for what in ("connected", "lost") for name in ("n2", "n3")}
         assert sorted(said) == sorted(once.intersection(said))
         await until(lambda: first.peers._streams.keys() == {2, 3}, "both stay")
 
 
-async def test_an_unreachable_peer_is_told_once() -> None:
+async def test_unreachable_peer_is_logged_once() -> None:
     async with network(1, 2) as (first, second):
         await connected(first, second)
         first.log.lines.clear()
@@ -360,7 +360,7 @@ async def test_an_unreachable_peer_is_told_once() -> None:
         await second.start()
 
 
-async def test_a_fresh_node_that_is_refused_is_sent_away_with_the_reason() -> None:
+async def test_rejected_fresh_node_stops_with_reason() -> None:
     async with network(1, 2) as (member, lost):
         await connected(member, lost)
         await lost.stop()
@@ -372,7 +372,7 @@ async def test_a_fresh_node_that_is_refused_is_sent_away_with_the_reason() -> No
 
 
 @pytest.mark.parametrize("identity", [1, 99])
-async def test_an_expected_node_waits_calmly_until_it_is_let_in(identity: int) -> None:
+async def test_expected_node_retries_until_admitted_and_logs_once(identity: int) -> None:
     async with network(5, identity) as (member, newcomer):
         await connected(member, newcomer)
         await newcomer.stop()
@@ -398,8 +398,8 @@ async def test_an_expected_node_waits_calmly_until_it_is_let_in(identity: int) -
         assert not newcomer.expelled
 
 
-async def test_an_old_copy_that_comes_back_is_sent_away() -> None:
-    """Its boot is the next one, so only what it had told of its log gives it away."""
+async def test_old_directory_copy_is_rejected() -> None:
+    """It has the next boot number, so only its previously reported log end reveals it."""
 
     async with network(2, 1) as (copied, witness):
         await connected(copied, witness)
@@ -413,7 +413,7 @@ async def test_an_old_copy_that_comes_back_is_sent_away() -> None:
             lambda: any("n1 is an old copy" in line for line in witness.log.lines),
             "it is refused",
         )
-        assert witness.events.count(PeerConnected(2)) == 1, "the copy is not let in"
+        assert witness.events.count(PeerConnected(2)) == 1, "the copy is not accepted"
         await until(lambda: bool(copied.expelled), "it is told, though it does not dial")
         assert "n1 is an old copy" in copied.expelled[0]
 
@@ -422,8 +422,10 @@ def refusal_in(log: Log) -> bool:
     return any("belongs to cluster" in line for line in log.lines)
 
 
-async def test_who_waits_in_vain_to_be_dialled_asks_why(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each takes the other for a node with a smaller identity, which would have to dial."""
+async def test_node_that_is_never_dialled_dials_and_logs_rejection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each node believes that the other has the lower identity and therefore must dial."""
     monkeypatch.setattr("kvorum_server.peers.peer_streams.FALLBACK_DIAL_SECONDS", 0.02)
 
     async with network(5, 6, bootstrapped=False) as nodes:
@@ -443,10 +445,10 @@ async def test_who_waits_in_vain_to_be_dialled_asks_why(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize(("identity", "expelled"), [(2, ["you are an old copy"]), (3, [])])
-async def test_a_member_stops_when_most_members_refuse_it_and_not_for_a_stranger(
+async def test_member_stops_only_when_rejected_by_most_members(
     identity: int, expelled: list[str]
 ) -> None:
-    """The second node is down; somebody speaks with its identity, or with an unknown one."""
+    """The second node is down; the test uses its identity or an unknown one."""
 
     async with network(5, 2) as (node, other):
         await connected(node, other)
@@ -488,7 +490,7 @@ async def test_the_older_of_two_processes_with_one_identity_stops() -> None:
         PeerFrame(bootstrap=Bootstrap()).SerializeToString(),
     ],
 )
-async def test_a_stream_that_does_not_begin_with_a_hello_is_ended(data: bytes) -> None:
+async def test_stream_without_initial_hello_is_closed(data: bytes) -> None:
     async with network(1, 2) as (node, _):
         stream = await dial(node._addresses["n1"], EXCHANGE)
         await stream.write(data)
@@ -506,7 +508,7 @@ async def test_a_stream_that_does_not_begin_with_a_hello_is_ended(data: bytes) -
     ],
 )
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
-async def test_a_frame_that_cannot_be_taken_ends_its_stream_and_both_logs_say_why(
+async def test_invalid_frame_closes_stream_and_both_sides_log_reason(
     identities: tuple[int, int], frame: bytes, reason: str
 ) -> None:
     async with network(*identities) as (first, second):
@@ -520,7 +522,7 @@ async def test_a_frame_that_cannot_be_taken_ends_its_stream_and_both_logs_say_wh
 
 
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
-async def test_who_stops_says_so(identities: tuple[int, int]) -> None:
+async def test_stopping_node_notifies_peer(identities: tuple[int, int]) -> None:
     async with network(*identities) as (first, second):
         await connected(first, second)
         await second.stop()
@@ -531,7 +533,7 @@ async def test_who_stops_says_so(identities: tuple[int, int]) -> None:
         await second.start()
 
 
-async def test_a_port_in_use_is_one_line() -> None:
+async def test_port_in_use_is_reported() -> None:
     async with network(1, 2) as (first, _):
         config = Config(listen=first._addresses["n1"])
         guards = (first.failures.append, no_logins(), open_guard().refuse)
@@ -557,10 +559,8 @@ def test_votes_and_heartbeats_go_first_and_frames_stay_small() -> None:
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
-async def test_streams_over_tls_are_for_those_whose_certificate_has_their_name(
-    transport: str, tmp_path: Path
-) -> None:
-    """n3 has the certificate of n4, and n4 none that the others would take."""
+async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_path: Path) -> None:
+    """n3 has the certificate of n4, and n4 has one from an untrusted CA."""
     authority, stranger = Authority(tmp_path / "ours"), Authority(tmp_path / "other")
     files = {
         "n1": authority.node("n1"),

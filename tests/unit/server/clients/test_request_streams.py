@@ -1,4 +1,4 @@
-"""More than a node can serve, or a client can take: who is sent away, who waits, who is not."""
+"""Request streams under overload: rejection, backpressure and fairness."""
 
 import asyncio
 
@@ -42,7 +42,7 @@ from tests.unit.server.multigroup.manager_setup import get, put
         ([[30, 1], [1, 30]], [[0], [1, 2], [3]]),
     ],
 )
-def test_answers_fill_one_frame_after_the_other(
+def test_replies_are_packed_into_frames_in_order(
     tenths: list[list[int]], expected: list[list[int]]
 ) -> None:
     stream = Node().sessions.open(RemoteCaller("127.0.0.1:1"))
@@ -59,7 +59,7 @@ def test_answers_fill_one_frame_after_the_other(
     assert [(reply.group, result) for reply in replies for result in reply.results] == sent
 
 
-async def test_an_overloaded_node_answers_busy_before_the_work_begins() -> None:
+async def test_overloaded_node_returns_busy_before_proposing() -> None:
     node, context = Node(), Context(frame(put(b"a")), leaves=False)
     node.is_flooded = True
     await run_session(node, context)
@@ -68,7 +68,7 @@ async def test_an_overloaded_node_answers_busy_before_the_work_begins() -> None:
     assert [type(event) for event in node.events] == [Disconnected]
 
 
-async def test_an_engine_that_is_behind_takes_no_writes_and_answers_reads() -> None:
+async def test_slow_engine_rejects_writes_and_serves_reads() -> None:
     node = Node()
     node.sessions.engine_is_behind = True
     request = ClientFrame.FromString(frame(put(b"a")))
@@ -85,7 +85,7 @@ async def test_an_engine_that_is_behind_takes_no_writes_and_answers_reads() -> N
     assert not answers[5].HasField("error")
 
 
-async def test_leases_are_renewed_however_much_there_is_to_do() -> None:
+async def test_lease_renewals_are_admitted_under_overload() -> None:
     node = Node()
     node.is_flooded = node.sessions.engine_is_behind = True
     request = ClientFrame.FromString(frame(put(b"a")))
@@ -94,7 +94,7 @@ async def test_leases_are_renewed_however_much_there_is_to_do() -> None:
     assert [event.urgent for event in node.events if isinstance(event, Proposed)] == [True]
 
 
-async def test_a_client_that_closes_its_side_gets_what_it_is_owed() -> None:
+async def test_half_closed_client_receives_pending_replies() -> None:
     node, context = Node(), Context(frame(put(b"a")), frame(put(b"b"), hello=False))
     late: list[Event] = []
     node.answer = lambda event: late.append(event)
@@ -104,7 +104,7 @@ async def test_a_client_that_closes_its_side_gets_what_it_is_owed() -> None:
         await asyncio.sleep(0)
     for _ in range(20):
         await asyncio.sleep(0)
-    assert not task.done(), "two answers are missing"
+    assert not task.done(), "two replies are pending"
     for event in late:
         reply = answered(event)
         assert reply is not None
@@ -142,10 +142,10 @@ async def test_a_connection_that_floods_the_node_is_busy_and_another_is_served()
     assert {refusal.code for refusal in refusals} == {wire.BUSY}
     pauses = [refusal.retry_after_ms for refusal in refusals]
     assert pauses == sorted(pauses)
-    assert pauses[-1] > pauses[0], "the longer the queue outside, the later to come back"
+    assert pauses[-1] > pauses[0], "the retry delay grows with the number of rejections"
 
 
-async def test_a_client_with_many_replies_is_congested_until_it_has_taken_them() -> None:
+async def test_backpressure_lasts_until_client_reads_replies() -> None:
     node = Node(Config(client_outbox_bytes_max=200))
     context = Context(frame(), *[frame(put(b"a"), hello=False)] * 4, leaves=False)
 
@@ -168,7 +168,7 @@ async def test_a_client_with_many_replies_is_congested_until_it_has_taken_them()
     ]
 
 
-async def test_a_client_that_takes_no_replies_is_cut_off() -> None:
+async def test_client_that_reads_no_replies_is_disconnected() -> None:
     node = Node(Config(client_outbox_bytes_max=100))
     context = Context(frame(), *[frame(put(b"a"), put(b"b"))] * 30, leaves=False)
 
@@ -184,7 +184,7 @@ async def test_a_client_that_takes_no_replies_is_cut_off() -> None:
     assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
-async def test_more_clients_than_the_limit_are_sent_away() -> None:
+async def test_clients_over_limit_are_rejected() -> None:
     node = Node(Config(client_connections_max=1))
 
     first = asyncio.create_task(node.calls.session(None, checked(Context(frame(), leaves=False))))

@@ -1,4 +1,4 @@
-"""KV.Watch between its frames and the Host's events: a test plays both ends."""
+"""Translation between KV.Watch frames and ReplicaManager events."""
 
 import asyncio
 from collections.abc import Callable
@@ -33,7 +33,7 @@ def asks(*created: WatchCreate, hello: bool = True, **wants: list[int]) -> bytes
 
 
 def events(*sizes: int) -> bytes:
-    """Some events for a watch, without its id."""
+    """Return encoded watch events, without the watch ID."""
     told = [WatchEvent(item=Item(key=b"k", value=b"v" * size)) for size in sizes]
     return WatchEvents(events=told).SerializeToString()
 
@@ -44,7 +44,7 @@ async def breathe() -> None:
 
 
 async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[WatchedFrame]:
-    """A stream from its first frame to its end; the steps are taken one after the other."""
+    """Run a stream through `steps` and return the frames that it wrote."""
     task = asyncio.create_task(node.calls.watch(None, checked(context)))
     await breathe()
     for step in steps:
@@ -57,14 +57,14 @@ async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[
     return list(map(WatchedFrame.FromString, context.written))
 
 
-async def test_a_frame_becomes_an_event_and_what_a_turn_has_becomes_a_frame() -> None:
+async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     created = WatchCreate(watch=1, group=1, key=b"k")
     node, context = Node(), Context(asks(created, cancelled=[7], progress=[1]))
     watched = Watched(1, [(1, events(1, 1))], {1: (9, 4)}, [(2, Error(code=COMPACTED))])
     first, told, marks = await run(node, context, lambda: node.watches.deliver(watched))
     assert first.hello == HELLO
     assert [(one.watch, len(one.events)) for one in told.events] == [(1, 2)]
-    assert not told.progress, "a mark does not speak of what has ended"
+    assert not told.progress, "progress follows the end notice, so that it excludes ended watches"
     (mark,) = marks.progress
     assert (mark.group, mark.revision, mark.newest_watch) == (1, 9, 4)
     assert [(end.watch, end.error.code) for end in told.ended] == [(2, COMPACTED)]
@@ -80,9 +80,7 @@ async def test_a_frame_becomes_an_event_and_what_a_turn_has_becomes_a_frame() ->
         (asks(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
     ],
 )
-async def test_a_frame_that_is_not_ours_ends_its_stream_with_the_reason(
-    frame: bytes, reason: str
-) -> None:
+async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str) -> None:
     node = Node()
     with pytest.raises(Aborted, match=reason) as aborted:
         await run(node, Context(frame))
@@ -91,7 +89,7 @@ async def test_a_frame_that_is_not_ours_ends_its_stream_with_the_reason(
     assert not node.failures
 
 
-async def test_much_to_tell_comes_in_several_frames_in_order() -> None:
+async def test_large_output_is_split_into_ordered_frames() -> None:
     node, context = Node(), Context(asks())
     sizes = [FRAME_BYTES_MAX // 3 + number for number in range(7)]
     watched = Watched(1, [(1 + size % 2, events(size)) for size in sizes])
@@ -107,7 +105,7 @@ async def test_much_to_tell_comes_in_several_frames_in_order() -> None:
     assert len(frames) > 2
 
 
-async def test_the_watches_of_a_slow_client_wait_until_it_has_taken_what_there_is() -> None:
+async def test_watches_of_slow_client_pause_until_it_reads() -> None:
     node, context = Node(Config(client_outbox_bytes_max=400)), Context(asks(), leaves=False)
 
     def tell() -> None:
@@ -119,7 +117,7 @@ async def test_the_watches_of_a_slow_client_wait_until_it_has_taken_what_there_i
     assert node.events[1:] == [BackpressureOn(1), BackpressureOff(1), Disconnected(1)]
 
 
-async def test_what_waits_for_a_stream_that_is_gone_is_dropped() -> None:
+async def test_output_for_closed_stream_is_dropped() -> None:
     node = Node()
     frames = await run(
         node, Context(asks()), lambda: node.watches.deliver(Watched(5, [(1, events(1))]))

@@ -1,7 +1,7 @@
-"""Mistakes that others have made in commit protocols, to be planted for one run.
+"""Mutants that reproduce known bugs in commit protocols.
 
-Each is a patch of the product. A theatre in which one of them is at work has to come to a bad end
-within a few hundred orders, or it would not have noticed the same mistake of ours.
+Each mutant patches the server. The commit simulation must detect it within a few hundred seeds;
+otherwise it would also miss the same bug in the real code.
 """
 
 from collections.abc import Callable, Container, Iterator
@@ -41,7 +41,7 @@ Mistake = Callable[[Patch], None]
 
 
 def decide_without_a_look_at_the_record(patch: Patch) -> None:
-    """What was aborted is committed by a decision that comes later."""
+    """Let a later decision commit an aborted transaction."""
     original = Transactions.decide
 
     def decide(self: Transactions, command: Decide, result: Result, budget: Budget) -> None:
@@ -53,7 +53,7 @@ def decide_without_a_look_at_the_record(patch: Patch) -> None:
 
 
 def decide_after_not_after(patch: Patch) -> None:
-    """The participants have been told that it was aborted."""
+    """Commit after the deadline, when participants may already have aborted."""
     original = Transactions.decide
 
     def decide(self: Transactions, command: Decide, result: Result, budget: Budget) -> None:
@@ -67,7 +67,7 @@ def decide_after_not_after(patch: Patch) -> None:
 
 
 def decide_by_a_record_that_may_be_forgotten(patch: Patch) -> None:
-    """Who has no record of a commit any more says that it was aborted."""
+    """Report a commit whose record has expired as aborted."""
     original = Transactions._outcome_without_record
 
     def outcome(self: Transactions, identity: TransactionId) -> TransactionOutcome:
@@ -78,7 +78,7 @@ def decide_by_a_record_that_may_be_forgotten(patch: Patch) -> None:
 
 
 def abort_before_not_after(patch: Patch) -> None:
-    """Whoever asks for a transaction that is not decided is told that it was aborted."""
+    """Report an undecided transaction as aborted."""
     original = Transactions.recover
 
     def recover(self: Transactions, command: Recover, result: Result, budget: Budget) -> None:
@@ -110,17 +110,17 @@ def _without(patch: Patch, *kinds: str) -> None:
 
 
 def keys_read_are_not_locked(patch: Patch) -> None:
-    """Write skew: two transactions each write what the other has read."""
+    """Allow write skew: two transactions each write a key that the other has read."""
     _without(patch, "reads")
 
 
 def ranges_read_are_not_locked(patch: Patch) -> None:
-    """Phantoms."""
+    """Allow phantoms."""
     _without(patch, "scans")
 
 
 def locks_are_forgotten_at_a_restart(patch: Patch) -> None:
-    """And so are the intents; the same happens after a snapshot."""
+    """Lose locks and intents on a restart or a snapshot install."""
 
     def load(_: Transactions) -> Iterator[tuple[bytes, Prepared, TransactionPart]]:
         return iter(())
@@ -131,7 +131,7 @@ def locks_are_forgotten_at_a_restart(patch: Patch) -> None:
 
 
 def a_plain_increment_passes_locks(patch: Patch) -> None:
-    """The intent of the transaction does not know of it."""
+    """Let a plain increment ignore locks, so that a prepared intent overwrites it."""
     original = Operations.increment
 
     def increment(self: Operations, *arguments: Any) -> None:
@@ -143,7 +143,7 @@ def a_plain_increment_passes_locks(patch: Patch) -> None:
 
 
 def settled_after_the_first_has_finished(patch: Patch) -> None:
-    """The record is forgotten while others still need it."""
+    """Delete the decision record while participants still need it."""
 
     def settle(self: Decisions, command: Settle) -> None:
         decision = self.unsettled.get(command.transaction.number)
@@ -156,7 +156,7 @@ def settled_after_the_first_has_finished(patch: Patch) -> None:
 
 
 def finish_twice(patch: Patch) -> None:
-    """A second copy of a message does again what the first one did."""
+    """Apply a duplicate Finish a second time."""
     parts: dict[tuple[int, bytes], TransactionPart] = {}
     original = Transactions.finish
 
@@ -172,7 +172,7 @@ def finish_twice(patch: Patch) -> None:
 
 
 def commit_without_asking(patch: Patch) -> None:
-    """Skeen's timeout: whoever has pre-committed commits when it hears nothing more."""
+    """Use Skeen's timeout: a pre-committed group commits if no message arrives."""
     original = Phases.deferred_requests
 
     def deferred_requests(
@@ -189,12 +189,12 @@ def commit_without_asking(patch: Patch) -> None:
 
 
 def drop_after_pre_commit(patch: Patch) -> None:
-    """A group gives up alone although the client may have been told that it is committed."""
+    """Let a group abort alone, although the client may have seen a commit."""
     patch.setattr(Phases, "has_pre_committed", lambda *_: False)
 
 
 def pre_commit_what_was_dropped(patch: Patch) -> None:
-    """A group says yes to everything that it does not know."""
+    """Acknowledge the pre-commit of an unknown transaction."""
     original = Transactions.pre_commit
 
     def pre_commit(self: Transactions, command: PreCommit, result: Result, _: Budget) -> None:
@@ -206,12 +206,12 @@ def pre_commit_what_was_dropped(patch: Patch) -> None:
 
 
 def wait_for_those_who_have_forgotten(patch: Patch) -> None:
-    """Who has pre-committed asks for ever a group that knows nothing any more."""
+    """Make a pre-committed group query forever a group that has forgotten the transaction."""
     patch.setattr(InDoubt, "conclusion", lambda *_: None)
 
 
 def drop_what_somebody_has_forgotten(patch: Patch) -> None:
-    """A group that knows nothing of a transaction is taken for one that has dropped it."""
+    """Treat a group that has forgotten a transaction as having dropped it."""
 
     def conclusion(self: InDoubt, phase: Phase) -> Submission | None:
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
@@ -239,5 +239,4 @@ MUTANTS: tuple[tuple[Mistake, bool, int], ...] = (
     (wait_for_those_who_have_forgotten, True, 1105),
     (drop_what_somebody_has_forgotten, True, 8236),
 )
-"""A mistake, whether the transactions have three phases, and a seed that notices it: the search
-begins there."""
+"""A mutant, whether it uses three phases, and a detecting seed at which the search starts."""

@@ -1,15 +1,15 @@
-"""Both commit protocols under every kind of bad luck, without nodes: groups, messages and one seed.
+"""A seeded simulation of both commit protocols, with groups and messages but no nodes.
 
-Each *group* is a real state machine with a log time of its own. A client runs transactions and may
-die between any two messages. What it has sent arrives late or never, but once, because a session
-sees to that; only a decision may come again, long after the first, from a machine that was
-suspended. What groups ask of each other arrives late, never or several times. Leaders change: they
-forget which errands were under way, and groups restart from their rows.
+Each group is a real state machine with its own log time. A client runs a transaction and may die
+between any two messages. Its commands arrive late or never, but at most once, as a session
+guarantees; only a decision may be resent much later by a client that was suspended. Requests
+between groups arrive late, never or several times. On a leader change, a group forgets its requests
+in flight and may restart from its rows.
 
-When the storm is over everybody but dead clients goes on, and then the groups have to agree: about
-every transaction, with the client if it was told, and no lock or unsettled record is left.
+After the faults stop, all live clients continue. The groups must then agree on every transaction,
+also with any outcome reported to its client, and no lock or unsettled record may remain.
 
-A run takes milliseconds, so thousands of orders can be tried (``test_commit_protocols.py``); the
+A run takes milliseconds, so ``test_commit_protocols.py`` can try thousands of interleavings. The
 simulator does the same with nodes, networks and the real client library.
 """
 
@@ -39,11 +39,11 @@ CONFIG = Config(
 )
 LIFETIME = 1500
 FOR_EVER = 10**9
-"""What no client may ask for: its locks would outlive it."""
+"""A deadline that must be rejected, because the locks would outlive the client."""
 GREEDY_EVERY = 10
-"""One seed in so many has a client that does."""
+"""One in this many seeds has a client that requests FOR_EVER."""
 SUSPENDED_MAX = 10_000
-"""Log time, milliseconds: much longer than any outcome is kept."""
+"""Milliseconds of log time; much longer than the retention of outcomes."""
 CALM_ROUNDS = 5000
 COUNTER = b"n"
 CLAIM = b"claim"
@@ -52,18 +52,18 @@ Answered = Callable[[Result], None]
 
 
 class Disagreement(AssertionError):
-    """What no commit protocol may do."""
+    """A violation of the commit protocol's guarantees."""
 
 
 @dataclass(frozen=True, slots=True)
-class Letter:
-    """A command on its way; ``answered`` is for its sender."""
+class Message:
+    """A command in flight; ``answered`` delivers the result to its sender."""
 
     group: int
     command: Submission
     answered: Answered
     once: bool
-    """A client's: a second copy would be answered by the session and not applied."""
+    """True for client commands, whose duplicates a session would filter out."""
 
 
 @dataclass(slots=True)
@@ -75,11 +75,11 @@ class Client:
     not_after: int
     counts: bool
     claims_in: int
-    """The group in which it puts its claim; 0: it has none."""
+    """The group in which the client writes its claim, or 0 for none."""
     scans: bool
     alive: bool = True
     told: bool | None = None
-    """What the application was told: committed, not committed, nothing."""
+    """The outcome reported to the application, or None if there was none."""
     waits_for: int = 0
     failed: bool = False
     outcome_is_forgotten: bool = False
@@ -92,17 +92,19 @@ class Client:
         )
 
     def ask_for_ever(self) -> None:
-        """It would like to have more time than anybody gets."""
+        """Request a deadline beyond the limit."""
         self.identity.not_after = FOR_EVER
 
     @property
     def key(self) -> bytes:
-        """What it writes in every group."""
+        """The key that this client writes in every group."""
         return b"written by " + self.number
 
     def part(self, group: int) -> TransactionPart:
-        """A key of its own, the counter, where transactions meet, and the claim, which only one may
-        have in only one group: who wants it must have seen it nowhere.
+        """Return this client's reads and writes in `group`.
+
+        They cover its own key, the shared counter and the claim. At most one claim may exist across
+        all groups, so a client that writes it must have read it as absent everywhere.
         """
         part = TransactionPart(writes=[Operation(put=Put(key=self.key, value=self.number))])
         if self.counts:
@@ -123,22 +125,22 @@ class Theatre:
     def __init__(self, seed: int, *, three_phases: bool) -> None:
         self.generator = random.Random(seed)
         self.groups = {group: Harness(CONFIG, group=group) for group in GROUPS}
-        self.letters: list[Letter] = []
+        self.messages: list[Message] = []
         self.under_way: dict[int, set[bytes]] = {group: set() for group in GROUPS}
         self.claims = self.generator.random() < 0.5
         self.scans = self.generator.random() < 0.5
         self.storm = self.generator.random() < 0.7
-        """Without one, everybody lives and all letters arrive: only their order is chance."""
+        """Whether faults are injected. If not, only the order of messages is random."""
         self.haste = self.generator.uniform(0.2, 0.6)
-        """How soon letters arrive."""
+        """The probability that a step delivers a message."""
         self.clients = [self._client(b"%016d" % n, three_phases) for n in range(3)]
         if seed % GREEDY_EVERY == 0:
             self.clients[0].ask_for_ever()
         self.suspended: list[Callable[[], None]] = []
-        """What clients do next whose machines stand still."""
+        """The next actions of suspended clients."""
         self.calm = False
         self.counted = dict.fromkeys(GROUPS, 0)
-        """How often the counters were incremented plainly."""
+        """The number of non-transactional increments per group."""
 
     def _client(self, number: bytes, three_phases: bool) -> Client:
         return Client(
@@ -151,7 +153,7 @@ class Theatre:
         )
 
     def run(self) -> None:
-        """The storm, then the calm, then the judgement."""
+        """Run with faults, then without, and check the result."""
         begin = list(self.clients)
         for _ in range(self.generator.randrange(20, 150)):
             if begin and self.generator.random() < 0.2:
@@ -162,26 +164,26 @@ class Theatre:
         self.calm = True
         for _ in range(CALM_ROUNDS):
             self._step()
-            if not self.letters and not any(self._open()):
+            if not self.messages and not any(self._open()):
                 if not self.suspended:
                     break
                 self._resume()
-        self._judge()
+        self._check()
 
     # --- Steps ---
 
     def _step(self) -> None:
-        """One thing happens somewhere."""
+        """Perform one random step."""
         draw = self.generator.random
         group = self.generator.choice(GROUPS)
-        if draw() < self.haste and self.letters:
-            self._deliver(self.letters.pop(self.generator.randrange(len(self.letters))))
+        if draw() < self.haste and self.messages:
+            self._deliver(self.messages.pop(self.generator.randrange(len(self.messages))))
         elif draw() < 0.5:
-            self._run_errands(group)
+            self._run_deferred_requests(group)
         elif not self.storm and not self.calm:
             return
         elif draw() < 0.4:
-            # A leader without news proposes nothing: time passes with the next entry.
+            # An idle leader proposes nothing, so the time takes effect with the next entry.
             self.groups[group].stamp += self.generator.randrange(400)
         elif draw() < 0.6:
             self.under_way[group].clear()
@@ -193,30 +195,30 @@ class Theatre:
             self.generator.choice(self.clients).alive = False
 
     def _resume(self) -> None:
-        """Somebody goes on who was suspended while time passed for everybody else."""
+        """Advance time in all groups, then resume one suspended client."""
         for group, harness in self.groups.items():
             harness.stamp += self.generator.randrange(SUSPENDED_MAX)
-            self._run_errands(group)
+            self._run_deferred_requests(group)
         self.suspended.pop()()
 
     def _count_plainly(self, group: int) -> None:
-        """Somebody else increments, without a transaction."""
+        """Increment the counter outside any transaction."""
         increment = Submission(increment=wire.Increment(key=COUNTER, by=1))
         if not self.groups[group].do(increment).HasField("error"):
             self.counted[group] += 1
 
-    def _deliver(self, letter: Letter) -> None:
+    def _deliver(self, message: Message) -> None:
         is_lost = self.storm and not self.calm and self.generator.random() < 0.15
         if is_lost:
             return
-        if not letter.once and self.generator.random() < 0.2:
-            self.letters.append(letter)
-        result = self.groups[letter.group].do(letter.command)
+        if not message.once and self.generator.random() < 0.2:
+            self.messages.append(message)
+        result = self.groups[message.group].do(message.command)
         if self.calm or self.generator.random() < 0.9:
-            letter.answered(result)
+            message.answered(result)
 
-    def _run_errands(self, group: int) -> None:
-        """What the leader of a group does at a tick."""
+    def _run_deferred_requests(self, group: int) -> None:
+        """Do the work of a group's leader for one tick."""
         harness, under_way = self.groups[group], self.under_way[group]
         for forget in harness.machine.maintenance(harness.stamp):
             harness.do(forget)
@@ -228,14 +230,14 @@ class Theatre:
                 if command is not None:
                     harness.do(command)
 
-            self.letters.append(Letter(deferred.group, deferred.question, conclude, once=False))
+            self.messages.append(Message(deferred.group, deferred.question, conclude, once=False))
 
     # --- The client ---
 
     def _send(
         self, client: Client, commands: dict[int, Submission], then: Callable[[], None]
     ) -> None:
-        """To several groups at once; goes on when all have answered."""
+        """Send commands to several groups and call `then` when all have responded."""
         client.waits_for = len(commands)
 
         def answered(result: Result) -> None:
@@ -248,7 +250,7 @@ class Theatre:
                 then()
 
         for group, command in commands.items():
-            self.letters.append(Letter(group, command, answered, once=True))
+            self.messages.append(Message(group, command, answered, once=True))
 
     def _begin(self, client: Client) -> None:
         groups: Sequence[int] = GROUPS[1:]
@@ -298,31 +300,31 @@ class Theatre:
             self._send(client, {GROUPS[0]: Submission(decide=decide)}, decided)
 
         if commit and self.storm and self.generator.random() < 0.2:
-            # Its machine is suspended and misses the answer.
-            self.letters.append(
-                Letter(GROUPS[0], Submission(decide=decide), lambda _: None, once=True)
+            # The client is suspended and misses the response.
+            self.messages.append(
+                Message(GROUPS[0], Submission(decide=decide), lambda _: None, once=True)
             )
             self.suspended.append(send)
             return
         send()
         if commit and self.storm and self.generator.random() < 0.2:
-            # The caller is cancelled and does not wait for the answer: what comes first counts.
+            # The caller is cancelled and sends an abort; the first decision to arrive wins.
             client.alive = False
             abort = wire.Decide(transaction=client.identity, participants=GROUPS[1:])
-            self.letters.append(
-                Letter(GROUPS[0], Submission(decide=abort), lambda _: None, once=True)
+            self.messages.append(
+                Message(GROUPS[0], Submission(decide=abort), lambda _: None, once=True)
             )
 
-    # --- Judging ---
+    # --- Checks ---
 
     def _open(self) -> Iterator[str]:
-        """What is not over."""
+        """Yield the unfinished transactions."""
         for group, harness in self.groups.items():
             answer = harness.read(wire.Query(transactions=wire.TransactionsQuery()))
             for info in answer.transactions.transactions:
                 yield f"group {group}: {info}"
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         left = list(self._open())
         if left:
             raise Disagreement(f"never over: {left}")

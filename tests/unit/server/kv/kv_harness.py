@@ -1,4 +1,4 @@
-"""A state machine with its engine and its place in the log, for tests of everything in ``kv``."""
+"""A KvMachine with its engine and log position, shared by the ``kv`` tests."""
 
 from kvorum_proto.command_pb2 import (
     CommandBatch,
@@ -20,7 +20,7 @@ SPACE = 7
 
 
 class Harness:
-    """Commits entries to one KvMachine, each with a stamp ten milliseconds later."""
+    """Applies entries to one KvMachine, with timestamps ten milliseconds apart."""
 
     def __init__(
         self, config: Config | None = None, engine: MemoryEngine | None = None, *, group: int = 1
@@ -33,21 +33,21 @@ class Harness:
         self.stamp = self.machine.status().log_time
 
     def restart(self) -> None:
-        """What was not written to the engine is lost, and so is everything in memory."""
+        """Recreate the machine from the engine, losing all other state."""
         self.overlay = Overlay(self.engine)
         self.machine = KvMachine(
             space=SPACE, overlay=self.overlay, config=self.config, group=self.group
         )
 
     def entry(self, *submissions: Submission, stamp: int | None = None) -> Entry:
-        """The next entry of the log."""
+        """Return the next log entry."""
         self.stamp = self.stamp + 10 if stamp is None else stamp
         payload = CommandBatch(submissions=submissions).SerializeToString()
         index = self.machine.status().applied_index + 1
         return Entry(index, 1, EntryKind.COMMANDS, self.stamp, self.level, payload)
 
     def apply(self, *submissions: Submission, stamp: int | None = None) -> list[Result]:
-        """One entry, as a leader applies it; its rows are written."""
+        """Apply one entry as a leader does, and write its rows."""
         entry = self.entry(*submissions, stamp=stamp)
         results = [Result.FromString(one) for one in self.machine.apply(entry, submissions)]
         self.overlay.flush()
@@ -55,20 +55,20 @@ class Harness:
         return results
 
     def do(self, submission: Submission, *, stamp: int | None = None) -> Result:
-        """One command in an entry of its own."""
+        """Apply one command in its own entry and return its result."""
         (result,) = self.apply(submission, stamp=stamp)
         return result
 
     def put(self, key: bytes, value: bytes) -> int:
-        """The revision of a plain put."""
+        """Put a key and return the revision."""
         return self.do(Submission(put=Put(key=key, value=value))).put.revision
 
     def open_session(self) -> int:
-        """A new session's id."""
+        """Open a session and return its ID."""
         return self.do(Submission(session_open=SessionOpen())).session_open.session
 
     def read(self, query: Query) -> Result:
-        """The answer, however many slices it takes."""
+        """Run a query to completion and return its result."""
         answer = self.machine.read(query, self.stamp)
         while not isinstance(answer, Result):
             found = answer.advance()
@@ -77,14 +77,14 @@ class Harness:
         return answer
 
     def get(self, key: bytes, revision: int = 0) -> bytes | None:
-        """A value, None when the key is not there."""
+        """Return the value of `key`, or None if it does not exist."""
         answer = self.read(Query(get=Get(key=key, revision=revision))).get
         return answer.item.value if answer.HasField("item") else None
 
     def keys(self, query: Range) -> list[bytes]:
-        """The keys that a range query answers with."""
+        """Return the keys that a range query finds."""
         return [item.key for item in self.read(Query(range=query)).range.items]
 
     def rows(self) -> list[tuple[bytes, bytes]]:
-        """Everything in the engine."""
+        """Return all rows of the engine."""
         return list(self.engine.scan(b"", b"\xff" * 5))

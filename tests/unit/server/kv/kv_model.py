@@ -1,9 +1,9 @@
-"""What a group's map should do, said in the plainest way: a whole dictionary for every revision.
+"""A reference model of the key-value state machine that keeps a full dict per revision.
 
-The model has no rows, no history, no clean-up and no undo. A transaction works on a copy that is
-thrown away when it is refused. Which keys a lease has is written on the keys and nowhere else.
-Where product and model agree over random stories, the product's economy has not changed the
-meaning. Limits on bytes are not modelled; their tests are written out.
+The model has no rows, history, garbage collection or undo. A transaction works on a copy, which is
+discarded on rejection. Lease attachments are stored only on the keys. Agreement on random scenarios
+shows that the optimizations of the real machine preserve its semantics. Byte limits are not
+modeled; they have explicit tests.
 """
 
 from dataclasses import dataclass, field, replace
@@ -41,7 +41,7 @@ from tests.unit.server.kv.kv_model_state import (
 
 
 class Refused(Exception):
-    """The command has no effect."""
+    """The command was rejected and has no effect."""
 
     def __init__(self, code: ErrorCode) -> None:
         super().__init__(code)
@@ -49,7 +49,7 @@ class Refused(Exception):
 
 
 Change = tuple[Item, Item | None]
-"""What a watch is told: the item after the change, and the one before."""
+"""A watch event: the item after the change and the item before it."""
 
 
 @dataclass
@@ -64,7 +64,7 @@ class Model:
     compacted: int = 0
     states: dict[int, State] = field(default_factory=lambda: {1: {}})
     changes: list[Change] = field(default_factory=list)
-    """All that has ever happened, in order."""
+    """All changes, in order."""
     stamp: int = 0
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease: int = 0
@@ -73,13 +73,13 @@ class Model:
     # --- Commands ---
 
     def begin_entry(self, index: int, stamp: int, level: int) -> None:
-        """The next commands are of this entry."""
+        """Start the entry to which the following commands belong."""
         self.level = level
         self.stamp = stamp
         self.next_lease = index * 1024
 
     def apply(self, submission: Submission) -> Result:
-        """The answer, and the state after it."""
+        """Apply a command and return its result."""
         result = Result()
         arm = submission.WhichOneof("command")
         try:
@@ -114,11 +114,11 @@ class Model:
     # --- Queries ---
 
     def readable(self) -> range:
-        """Every revision that can be asked for."""
+        """Return the readable revisions."""
         return range(max(self.compacted, 1), self.revision + 1)
 
     def get(self, query: Get) -> Result:
-        """The answer to a point read."""
+        """Return the result of a point read."""
         result = Result()
         result.get.revision = self.revision
         version = self.states[query.revision or self.revision].get(query.key)
@@ -127,7 +127,7 @@ class Model:
         return result
 
     def range(self, query: Range) -> Result:
-        """The answer to a range read: its first page."""
+        """Return the first page of a range read."""
         result = Result()
         result.range.revision = self.revision
         budget = Budget(self.range_keys_max, self.page_keys_max)
@@ -136,7 +136,7 @@ class Model:
         return result
 
     def infos(self, log_time: int) -> list[LeaseInfo]:
-        """All leases, by id."""
+        """Return all leases, sorted by ID."""
         state = self.states[self.revision]
         return [
             LeaseInfo(
@@ -164,22 +164,22 @@ class Attempt:
         self.budget = Budget(model.range_keys_max, model.page_keys_max)
 
     def revision(self) -> int:
-        """The revision the group would have now."""
+        """Return the revision that the group would have now."""
         return self.model.revision + self.changed
 
     @property
     def changed(self) -> bool:
-        """Whether there is a next revision."""
+        """Whether the command creates a new revision."""
         return bool(self.written)
 
     def choose(self, txn: Txn) -> tuple[bool, list[object]]:
-        """The branches that run, judged before anything is written."""
+        """Select the branches to run, before any write."""
         succeeded = all(self.holds(compare) for compare in txn.compares)
         branch = txn.success if succeeded else txn.failure
         return succeeded, [self.choose(one.txn) for one in branch if one.HasField("txn")]
 
     def holds(self, compare: Compare) -> bool:
-        """Whether a compare holds for every key of its range."""
+        """Return whether a compare holds for every key in its range."""
         if not compare.range_end:
             return compare_one(compare, self.state.get(compare.key))
         found = False
@@ -195,7 +195,7 @@ class Attempt:
         return found or compare_one(compare, None)
 
     def txn(self, txn: Txn, path: tuple[bool, list[object]], result: Result) -> None:
-        """The chosen branch, in order."""
+        """Run the selected branch in order."""
         self.in_transaction = True
         succeeded, nested = path
         result.txn.succeeded = succeeded
@@ -211,7 +211,7 @@ class Attempt:
         result.txn.revision = self.revision()
 
     def operation(self, operation: Operation, result: Result) -> None:
-        """Anything but a transaction."""
+        """Run any operation other than a transaction."""
         match operation.WhichOneof("operation"):
             case "put":
                 self.put(operation.put, result)
@@ -238,7 +238,7 @@ class Attempt:
                 raise AssertionError(other)
 
     def write(self, key: bytes, value: bytes, lease: int) -> None:
-        """A new version of a key."""
+        """Write a new version of a key."""
         self.touch(key)
         old = self.state.get(key)
         revision = self.model.revision + 1
@@ -250,7 +250,7 @@ class Attempt:
         self.forget_leases()
 
     def remove(self, key: bytes) -> Version:
-        """A key goes."""
+        """Delete a key and return its last version."""
         self.touch(key)
         old = self.state.pop(key)
         deleted = Item(key=key, mod_revision=self.model.revision + 1)
@@ -259,13 +259,12 @@ class Attempt:
         return old
 
     def touch(self, key: bytes) -> None:
-        """No key changes twice in one revision."""
+        """Reject a second change of `key` in the same revision."""
         if key in self.written:
             raise Refused(ErrorCode.INVALID_REQUEST)
         self.written.add(key)
 
     def put(self, put: Put, result: Result) -> None:
-        """Sets a key."""
         key = put.key
         if put.sequential:
             key += f"{self.model.revision + 1:016x}".encode()
@@ -288,7 +287,6 @@ class Attempt:
         result.put.revision = self.revision()
 
     def delete(self, delete: Delete, result: Result) -> None:
-        """Removes a key, if it is there."""
         old = self.state.get(delete.key)
         if old is not None:
             self.remove(delete.key)
@@ -299,7 +297,7 @@ class Attempt:
         result.delete.revision = self.revision()
 
     def delete_range(self, delete: DeleteRange, result: Result) -> None:
-        """Removes the first keys of a range."""
+        """Delete the first keys of a range, within the budget."""
         doomed: list[bytes] = []
         for key in sorted(self.state):
             if not contains(delete.key, delete.range_end, key):
@@ -319,7 +317,6 @@ class Attempt:
         result.delete_range.revision = self.revision()
 
     def increment(self, increment: Increment, result: Result) -> None:
-        """Adds to a number."""
         if increment.key in self.written:
             raise Refused(ErrorCode.INVALID_REQUEST)
         old = self.state.get(increment.key)
@@ -342,7 +339,7 @@ class Attempt:
     # --- Leases ---
 
     def grant(self, identity: int, ttl_ms: int, *, private: bool = False) -> int:
-        """A new lease."""
+        """Create a lease and return its ID."""
         if identity in self.leases:
             raise Refused(ErrorCode.LEASE_EXISTS)
         if len(self.leases) == self.model.leases_max:
@@ -356,7 +353,7 @@ class Attempt:
         return identity
 
     def renew(self, identity: int) -> int:
-        """Another ttl."""
+        """Renew a lease and return its TTL, or 0 if it has ended."""
         lease = self.leases.get(identity)
         if lease is None or lease.ending:
             return 0
@@ -364,7 +361,7 @@ class Attempt:
         return lease.ttl_ms
 
     def check_lease(self, identity: int, old: Version | None) -> None:
-        """Whether a key may come to a lease."""
+        """Raise Refused unless a key may be attached to the lease."""
         lease = self.leases.get(identity)
         if lease is None or lease.ending:
             raise Refused(ErrorCode.LEASE_NOT_FOUND)
@@ -376,14 +373,14 @@ class Attempt:
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def forget_leases(self) -> None:
-        """Private and ending leases go with their last key."""
+        """Delete private and ending leases that have no keys left."""
         alive = {version.lease for version in self.state.values()}
         for identity, lease in list(self.leases.items()):
             if (lease.private or lease.ending) and identity not in alive:
                 del self.leases[identity]
 
     def revoke(self, revoke: LeaseRevoke, result: Result) -> None:
-        """Ends a lease; in a transaction, which may write more, as a whole."""
+        """Revoke a lease; inside a transaction, all of its keys must fit the budget."""
         if revoke.lease not in self.leases:
             raise Refused(ErrorCode.LEASE_NOT_FOUND)
         if self.in_transaction and len(keys_of(revoke.lease, self.state)) > self.budget.keys:
@@ -393,7 +390,7 @@ class Attempt:
         result.lease_revoke.revision = self.revision()
 
     def end(self, identity: int) -> int:
-        """Removes the first keys of a lease."""
+        """Delete the first keys of a lease and return their number."""
         doomed = keys_of(identity, self.state)[: self.budget.keys]
         self.budget.keys -= len(doomed)
         lease = self.leases[identity]
@@ -405,7 +402,7 @@ class Attempt:
         return len(doomed)
 
     def expire(self, expire: LeaseExpire, result: Result) -> None:
-        """Ends leases whose time is over, each whole if that is possible at all."""
+        """Expire overdue leases, each in one step unless it exceeds the full budget."""
         result.done.SetInParent()
         for identity in expire.leases:
             lease = self.leases.get(identity)
@@ -419,7 +416,7 @@ class Attempt:
     # --- Reading ---
 
     def range(self, query: Range, result: Result) -> None:
-        """Reads inside a transaction: its own writes, or one key of the past."""
+        """Read inside a transaction: the current state, or one key at a past revision."""
         model = self.model
         if query.revision:
             if query.range_end:
@@ -435,13 +432,13 @@ class Attempt:
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def spend(self) -> None:
-        """A previous item cannot be cut."""
+        """Charge the budget for a previous item, which cannot be truncated."""
         if not self.budget.take():
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
 
 def _command(submission: Submission) -> Operation | Txn | LeaseExpire:
-    """A single command as the operation of a transaction that it also is; two are none."""
+    """Convert a command to an Operation; Txn and LeaseExpire are returned unchanged."""
     operation = Operation()
     arm = submission.WhichOneof("command")
     assert arm is not None

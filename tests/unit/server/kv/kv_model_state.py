@@ -1,4 +1,4 @@
-"""What the model of a group's map is made of: versions, leases, and how a state is read."""
+"""Building blocks of the key-value model: versions, leases and reads."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from kvorum_proto.command_pb2 import Compare, Item, Range, Result
 
 @dataclass(frozen=True)
 class Version:
-    """A key's value and where it came from."""
+    """A key's value and metadata."""
 
     value: bytes
     create_revision: int
@@ -21,7 +21,7 @@ State = dict[bytes, Version]
 
 @dataclass(frozen=True)
 class Lease:
-    """How long keys stay."""
+    """The TTL, deadline and flags of a lease."""
 
     ttl_ms: int
     deadline: int
@@ -31,14 +31,14 @@ class Lease:
 
 @dataclass
 class Budget:
-    """What a command may still touch."""
+    """The remaining keys and items that a command may touch."""
 
     keys: int
     items: int
     spent: bool = False
 
     def take(self) -> bool:
-        """One more item; the first always."""
+        """Charge one item and return whether it fits; the first always fits."""
         if self.spent and self.items == 0:
             return False
         self.spent = True
@@ -47,7 +47,7 @@ class Budget:
 
 
 def page(query: Range, state: State, result: Result, budget: Budget | None) -> None:
-    """The first page of a range of one state."""
+    """Fill `result` with the first page of a range."""
     answer = result.range
     for key in sorted(state, reverse=query.reverse):
         if not contains(query.key, query.range_end, key):
@@ -65,7 +65,7 @@ def page(query: Range, state: State, result: Result, budget: Budget | None) -> N
 
 
 def item(key: bytes, version: Version) -> Item:
-    """What a client sees of a key."""
+    """Return the Item that a client sees for a key."""
     return Item(
         key=key,
         value=version.value,
@@ -77,19 +77,19 @@ def item(key: bytes, version: Version) -> Item:
 
 
 def keys_of(lease: int, state: State) -> list[bytes]:
-    """The keys of a lease."""
+    """Return the keys attached to `lease`."""
     return sorted(key for key, version in state.items() if version.lease == lease)
 
 
 def contains(key: bytes, range_end: bytes, candidate: bytes) -> bool:
-    """Whether a range names a key."""
+    """Return whether the range contains `candidate`."""
     if not range_end:
         return candidate == key
     return key <= candidate and (range_end == b"\x00" or candidate < range_end)
 
 
 def compare_one(compare: Compare, version: Version | None) -> bool:
-    """Whether a compare holds for one key."""
+    """Return whether a compare holds for one key."""
     target = compare.WhichOneof("target")
     assert target is not None
     wanted = getattr(compare, target)

@@ -1,4 +1,4 @@
-"""From the rows of a group to items and back: the new group has the same present, and no past."""
+"""Backup and restore of rows: the new group has the current items but no history."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def leases_of(view: GroupView) -> list[BackupLease]:
 
 
 def restored(view: GroupView) -> Harness:
-    """A group on rows made from a view."""
+    """Return a group restored from `view`."""
     engine = MemoryEngine()
     meta = restored_meta(view.saved, BUMP)
     engine.write(restored_leases(SPACE, meta, leases_of(view)))
@@ -73,7 +73,7 @@ def with_history() -> Harness:
     return harness
 
 
-def test_a_backup_has_the_present_with_its_revisions_and_versions() -> None:
+def test_backup_has_current_items_with_revisions_and_versions() -> None:
     view = view_of(with_history())
     assert items_of(view) == [
         BackupItem(b"a", b"2", 2, 4, 2, 0),
@@ -100,7 +100,7 @@ def test_an_empty_group_is_at_revision_1() -> None:
     assert view.saved == BackupGroup(group=1, revision=1)
 
 
-def test_slices_keep_to_both_limits_and_a_larger_item_goes_alone() -> None:
+def test_slices_respect_limits_and_oversized_item_gets_its_own() -> None:
     harness = Harness()
     for number in range(10):
         harness.put(b"k%d" % number, b"v" * 90)
@@ -114,7 +114,7 @@ def test_slices_keep_to_both_limits_and_a_larger_item_goes_alone() -> None:
     assert alone == [1] * 10
 
 
-def test_a_restored_group_has_the_same_items_far_from_where_the_old_one_was() -> None:
+def test_restored_group_has_same_items_at_bumped_revision() -> None:
     old = with_history()
     new = restored(view_of(old))
     answers = [harness.read(Query(range=EVERYTHING)).range for harness in (old, new)]
@@ -136,7 +136,7 @@ def test_everything_before_the_restore_is_compacted() -> None:
         assert (error.code, error.oldest_revision) == (ErrorCode.COMPACTED, 7 + BUMP)
 
 
-def test_a_restored_group_goes_on_writing_history() -> None:
+def test_restored_group_records_new_history() -> None:
     new = restored(view_of(with_history()))
     assert new.put(b"a", b"new") == 8 + BUMP
     new.do(Submission(delete=Delete(key=b"c")))
@@ -164,7 +164,7 @@ def test_a_compare_and_set_that_was_prepared_before_still_holds(field: str) -> N
     assert new.get(b"a") == b"cas"
 
 
-def test_a_session_of_the_old_cluster_is_unknown_and_its_id_never_comes_again() -> None:
+def test_old_session_is_unknown_and_its_id_is_not_reused() -> None:
     old = Harness()
     session = old.open_session()
     command = Submission(
@@ -192,12 +192,12 @@ def test_a_session_of_the_old_cluster_is_unknown_and_its_id_never_comes_again() 
         (BackupItem(b"b", b"", 2, 2, 1, 6), "has lease 6, which its group has not"),
     ],
 )
-def test_items_that_no_group_can_have_are_found(item: BackupItem, reason: str | None) -> None:
+def test_invalid_items_are_detected(item: BackupItem, reason: str | None) -> None:
     found = contradiction(BackupGroup(group=1, revision=9), {5}, b"a", [item])
     assert found is None if reason is None else reason in str(found)
 
 
-def test_restored_leases_have_their_whole_time_again_and_keep_their_keys() -> None:
+def test_restored_leases_have_full_ttl_and_keep_their_keys() -> None:
     old = Harness(Config(range_keys_max=1))
     for lease in (5, 6):
         old.do(Submission(lease_grant=LeaseGrant(lease=lease, ttl_ms=1000)))
@@ -217,17 +217,17 @@ def test_restored_leases_have_their_whole_time_again_and_keep_their_keys() -> No
     assert list(due.lease_expire.leases) == [6]
 
 
-def test_rows_that_are_damaged_give_no_view() -> None:
+def test_view_of_corrupt_rows_raises() -> None:
     engine = MemoryEngine()
     engine.write({MetaRow.key(SPACE): b"\x00\x01rotten"})
     with pytest.raises(DamagedRows):
         GroupView(1, SPACE, engine.snapshot())
 
 
-# --- What a Host shows of itself ---
+# --- Views from a ReplicaManager ---
 
 
-def test_a_host_shows_its_partition_between_two_turns_and_nothing_else() -> None:
+def test_manager_provides_stable_views_of_partitions_only() -> None:
     machine = alone()
     machine.propose(put(b"a", b"1"), put(b"b", b"2"))
     machine.settle()
@@ -240,7 +240,7 @@ def test_a_host_shows_its_partition_between_two_turns_and_nothing_else() -> None
     assert machine.manager.view(99) is None
 
 
-def test_a_host_shows_nothing_of_a_state_that_is_lost() -> None:
+def test_manager_provides_no_view_of_lost_state() -> None:
     machine = trio().machines[0]
     assert machine.manager.view(GROUP) is not None
     machine.replica.consensus.lose_state()

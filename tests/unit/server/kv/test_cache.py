@@ -1,4 +1,4 @@
-"""The cache of current rows: never wrong, never larger than it was told, warm rows stay."""
+"""The cache of current rows is never stale, stays bounded and keeps hot rows."""
 
 import random
 
@@ -10,7 +10,7 @@ NOT_CACHED = b"not cached"
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_it_answers_is_the_newest_row(seed: int) -> None:
+def test_cache_hit_returns_newest_row(seed: int) -> None:
     randomness = random.Random(seed)
     cache = RowCache(bytes_max=20 * ROW_OVERHEAD_BYTES)
     rows: dict[bytes, bytes | None] = {}
@@ -30,10 +30,10 @@ def test_what_it_answers_is_the_newest_row(seed: int) -> None:
             case _:
                 found = cache.find(key, NOT_CACHED)
                 if found is not NOT_CACHED:
-                    assert key in rows, f"seed {seed}: a forgotten row came back"
-                    assert found == rows[key], f"seed {seed}: an old row"
+                    assert key in rows, f"seed {seed}: an invalidated row was returned"
+                    assert found == rows[key], f"seed {seed}: a stale row was returned"
                     answered += 1
-    assert answered > 50, "a cache that holds nothing is right and useless"
+    assert answered > 50, "the cache must have hits"
 
 
 def test_rows_that_are_used_outlive_those_that_are_not() -> None:
@@ -46,7 +46,7 @@ def test_rows_that_are_used_outlive_those_that_are_not() -> None:
     assert cache.find(b"cold", NOT_CACHED) is NOT_CACHED
 
 
-def test_a_cache_without_room_holds_one_row_at_most() -> None:
+def test_zero_size_cache_holds_at_most_one_row() -> None:
     cache = RowCache(bytes_max=0)
     cache.put(b"a", b"1")
     cache.put(b"b", b"1")

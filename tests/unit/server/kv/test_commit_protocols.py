@@ -1,4 +1,4 @@
-"""Two and three phases of commit, in many orders of messages, deaths and clocks."""
+"""Two-phase and three-phase commit under many interleavings of messages, crashes and clocks."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def test_all_groups_agree(three_phases: bool) -> None:
         theatre = Theatre(seed, three_phases=three_phases)
         theatre.run()
         told |= {client.told for client in theatre.clients}
-    assert told == {None, False, True}, "every end was reached"
+    assert told == {None, False, True}, "every outcome must occur"
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ def test_all_groups_agree(three_phases: bool) -> None:
     ids=[f"{mistake.__name__}-{'3pc' if three else '2pc'}" for mistake, three, _ in MUTANTS],
 )
 @pytest.mark.interpreted
-def test_a_mistake_is_noticed(
+def test_mutant_is_detected(
     mistake: Mistake, three_phases: bool, first_seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mistake(monkeypatch)

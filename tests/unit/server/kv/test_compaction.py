@@ -1,4 +1,4 @@
-"""Forgetting: what compaction refuses, what the clean-up leaves, when it is due."""
+"""History compaction: validation, garbage collection and automatic triggers."""
 
 from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, Submission
 from kvorum_server.config import Config
@@ -19,7 +19,7 @@ def count(harness: Harness, table: Table) -> int:
 
 
 def clear_all(harness: Harness) -> int:
-    """How many slices it took."""
+    """Collect all garbage and return the number of slices."""
     slices = 1
     while harness.machine.collect_garbage():
         harness.overlay.flush()
@@ -28,7 +28,7 @@ def clear_all(harness: Harness) -> int:
     return slices
 
 
-def test_compacting_twice_or_ahead_is_refused() -> None:
+def test_repeated_or_future_compaction_is_rejected() -> None:
     harness = Harness()
     harness.put(b"a", b"1")
     compact(harness, 2)
@@ -45,7 +45,7 @@ def test_a_key_overwritten_a_thousand_times_leaves_one_version() -> None:
         harness.apply(*(Submission(put=Put(key=b"a", value=b"%d" % m)) for m in range(100)))
         assert count(harness, Table.HISTORY) == 100 * (n + 1) - 1
     compact(harness, harness.machine.status().revision)
-    assert clear_all(harness) > 5, "the work came in slices"
+    assert clear_all(harness) > 5, "the work is done in slices"
     assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 0)
     assert harness.get(b"a") == b"99"
 
@@ -83,7 +83,7 @@ def test_an_entry_that_reaches_past_the_compacted_revision_is_left_whole() -> No
     assert [harness.get(b"a", revision) for revision in (3, 4, 5)] == [b"1", b"2", b"3"]
 
 
-def test_the_clean_up_goes_on_after_a_restart_where_it_was() -> None:
+def test_garbage_collection_resumes_after_restart() -> None:
     harness = Harness(Config(compaction_slice_rows=1))
     for n in range(6):
         harness.put(b"a", b"%d" % n)
@@ -97,7 +97,7 @@ def test_the_clean_up_goes_on_after_a_restart_where_it_was() -> None:
     assert harness.get(b"a", 7) == b"5"
 
 
-def test_nothing_to_clear_costs_nothing() -> None:
+def test_cleaner_without_garbage_reports_no_work() -> None:
     cleaner = Cleaner(1, Overlay(MemoryEngine()))
     assert not cleaner.advance(0, 1)
     assert not cleaner.advance(5, 1)
@@ -126,7 +126,9 @@ def test_compaction_by_age_follows_log_time() -> None:
     assert 1600 <= age_ms <= 1600 + 2 * 1600 // SAMPLES
     harness.restart()
     (again,) = harness.machine.maintenance(harness.stamp)
-    assert 0 < again.compact.revision <= due.compact.revision, "coarser, never too early"
+    assert 0 < again.compact.revision <= due.compact.revision, (
+        "after a restart the estimate is coarser but never too early"
+    )
 
 
 def test_without_limits_nothing_is_ever_due() -> None:

@@ -1,4 +1,4 @@
-"""Ranges of the past: what they show, whatever was written since, and how much they read for it."""
+"""Range reads at past revisions: results and cost."""
 
 import random
 from collections.abc import Callable, Iterator
@@ -24,35 +24,33 @@ ENGINES: dict[str, Callable[[Path], Engine]] = {
 
 @pytest.fixture(params=ENGINES)
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
-    """An engine of either kind."""
+    """Yield each kind of engine."""
     engine = ENGINES[request.param](tmp_path / "state")
     yield engine
     engine.close()
 
 
 class CountedView:
-    """An engine that counts the rows that are read of it."""
+    """An engine wrapper that counts the rows read."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.rows = 0
 
     def get(self, key: bytes) -> bytes | None:
-        """A row."""
         self.rows += 1
         return self.engine.get(key)
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows."""
         for row in self.engine.scan(start, end, reverse=reverse):
             self.rows += 1
             yield row
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_range_shows_what_its_keys_were(engine: Engine, seed: int) -> None:
+def test_past_range_matches_versions_of_its_keys(engine: Engine, seed: int) -> None:
     chance, harness = random.Random(seed), Harness()
     for _ in range(50 * WALKED_MAX // 4):
         key = chance.choice(KEYS[: chance.randint(1, len(KEYS))])
@@ -75,9 +73,7 @@ def test_a_range_shows_what_its_keys_were(engine: Engine, seed: int) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_key_that_was_written_often_costs_a_scan_as_much_as_a_few(
-    engine: Engine, reverse: bool
-) -> None:
+def test_scan_cost_is_bounded_for_frequently_written_key(engine: Engine, reverse: bool) -> None:
     harness = Harness()
     for key in (b"a", b"c"):
         harness.put(key, b"")

@@ -1,4 +1,4 @@
-"""What a transaction will write, made into puts and deletes that nothing can refuse any more."""
+"""Intents: a transaction's writes, converted to puts and deletes that cannot fail."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def intents_of(harness: Harness) -> Intents:
     return harness.machine._transactions.intents
 
 
-def test_an_increment_is_a_put_of_its_sum_that_leaves_the_lease(harness: Harness) -> None:
+def test_increment_becomes_put_that_keeps_lease(harness: Harness) -> None:
     delete = Operation(delete=Delete(key=b"gone"))
     part = TransactionPart(
         writes=[Operation(increment=Increment(key=b"count", by=3)), delete],
@@ -39,7 +39,7 @@ def test_an_increment_is_a_put_of_its_sum_that_leaves_the_lease(harness: Harness
     assert harness.get(b"count") == b"7", "intents change nothing before they are written"
 
 
-def test_what_was_read_must_be_as_it_was(harness: Harness) -> None:
+def test_changed_read_is_a_conflict(harness: Harness) -> None:
     part = TransactionPart(reads=[KeyRead(key=b"count", mod_revision=1)])
     with pytest.raises(Refusal) as refused:
         intents_of(harness).validate(part, Budget(Config()))

@@ -1,4 +1,4 @@
-"""What never enters the log, and under which name it is refused."""
+"""Admission of key-value commands, and the error codes of rejections."""
 
 import pytest
 
@@ -45,7 +45,7 @@ INVALID, LIMIT, MALFORMED = (
 
 def code(submission: Submission) -> "ErrorCode | None":
     error = Admission(CONFIG).admit(submission)
-    assert error is None or error.message, "every refusal says why"
+    assert error is None or error.message, "every rejection has a message"
     return None if error is None else error.code
 
 
@@ -86,7 +86,7 @@ def put(key: bytes) -> Operation:
         ),
     ],
 )
-def test_what_is_within_the_limits_is_admitted(submission: Submission) -> None:
+def test_command_within_limits_is_admitted(submission: Submission) -> None:
     assert code(submission) is None
 
 
@@ -130,7 +130,9 @@ def test_what_is_within_the_limits_is_admitted(submission: Submission) -> None:
         (txn(*[Operation(delete=Delete(key=b"k" * 8))] * 20), LIMIT),
     ],
 )
-def test_what_is_not_is_refused(submission: Submission, expected: ErrorCode) -> None:
+def test_invalid_or_oversized_command_is_rejected(
+    submission: Submission, expected: ErrorCode
+) -> None:
     assert code(submission) == expected
 
 
@@ -184,7 +186,7 @@ SEQUENTIAL = Operation(put=Put(key=b"a", sequential=True))
         (Operation(delete_range=DeleteRange(key=b"0", range_end=b"a0")), None),
     ],
 )
-def test_a_sequential_put_writes_one_of_many_keys(
+def test_sequential_put_conflicts_with_any_key_it_may_write(
     other: Operation, expected: "ErrorCode | None"
 ) -> None:
     config = Config()
@@ -192,7 +194,7 @@ def test_a_sequential_put_writes_one_of_many_keys(
     assert (None if error is None else error.code) == expected
 
 
-def test_deleting_twice_is_no_contradiction() -> None:
+def test_deleting_key_twice_is_allowed() -> None:
     delete = Operation(delete=Delete(key=b"a"))
     assert code(txn(delete, delete, put(b"b"))) is None
 
@@ -213,14 +215,14 @@ UPPER_HALF = TokenRange.of_partition(1, 2)
         Submission(txn=Txn(compares=[Compare(key=FOREIGN, version=0)])),
     ],
 )
-def test_a_key_of_another_partition_is_refused(submission: Submission) -> None:
-    assert Admission(Config()).admit(submission) is None, "alone it may have any key"
+def test_key_of_other_partition_is_rejected(submission: Submission) -> None:
+    assert Admission(Config()).admit(submission) is None, "a single partition accepts any key"
     error = Admission(Config(), UPPER_HALF).admit(submission)
     assert error is not None
     assert error.code == ErrorCode.WRONG_GROUP
 
 
-def test_a_partition_takes_its_own_keys_and_ranges_over_all() -> None:
+def test_partition_accepts_own_keys_and_global_ranges() -> None:
     admission = Admission(Config(), UPPER_HALF)
     assert admission.admit(txn(put(OWN), Operation(range=Range(range_end=b"\x00")))) is None
     assert admission.admit(Submission(delete_range=DeleteRange(range_end=b"\x00"))) is None

@@ -1,9 +1,9 @@
-"""Random stories told to a KvMachine and to the model: every answer and every readable past agree.
+"""Random scenarios on a KvMachine and on the model: all results and past revisions agree.
 
-A story mixes commands with what must not show: clean-up slices, engine writes at any place,
-restarts from rows. Log time passes, and the leader ends the leases that it finds due. A second
-machine lives through the same log on another engine without any of that, one entry at a time from
-the payload; its answers must be the same bytes, and so must its visible state.
+A scenario mixes commands with steps that must be invisible: garbage collection, engine writes and
+restarts. Log time advances, and the leader expires overdue leases. A second machine applies the
+same log from the payloads, on another engine and without those steps. Its results must be
+byte-identical, and its visible state must be the same.
 """
 
 from collections import Counter
@@ -54,7 +54,7 @@ ENDS = st.sampled_from([b"", b"\x00", b"a\x00\x00", b"b", b"n2"])
 VALUES = st.sampled_from([b"", b"x", b"y\x00", b"7", b"-3", b"007", b"9223372036854775807"])
 REVISIONS = st.integers(0, 12)
 LEASES = st.sampled_from([1, 2, 3, 1024, 2048, 3072])
-"""Some that clients choose, and some that the group does in its first entries."""
+"""IDs that clients choose, and IDs that the group assigns in its first entries."""
 TTLS = st.sampled_from([5, 30, 10_000])
 
 puts = st.builds(Put, key=KEYS, value=VALUES, previous=st.booleans())
@@ -110,7 +110,7 @@ plain_operations = st.one_of(
 
 
 def txns_of(operations: st.SearchStrategy[Operation]) -> st.SearchStrategy[Txn]:
-    """Transactions over some operations; those that write a key twice are thrown out later."""
+    """Return a strategy for transactions; those that write a key twice are filtered later."""
     return st.builds(
         Txn,
         compares=st.lists(compares, max_size=2),
@@ -163,14 +163,14 @@ steps = st.one_of(
 
 
 def without_text(result: Result) -> Result:
-    """The model knows codes, not messages."""
+    """Strip the error message, because the model has only codes."""
     if result.HasField("error"):
         return Result(error=Error(code=result.error.code))
     return result
 
 
 def assert_same_past(machine: Harness, model: Model) -> None:
-    """Every key and a few ranges, at every revision that can be read."""
+    """Compare every key and a few ranges at every readable revision."""
     keys = sorted({key for state in model.states.values() for key in state})
     for revision in (0, *model.readable()):
         for key in keys:
@@ -188,7 +188,7 @@ def assert_same_past(machine: Harness, model: Model) -> None:
 
 
 def assert_same_leases(machine: Harness, model: Model) -> None:
-    """All leases and their keys."""
+    """Compare all leases and their keys."""
     found = machine.read(Query(leases=LeasesQuery())).leases
     expected = model.infos(machine.stamp)
     assert list(found.leases) == expected[: CONFIG.scan_page_keys_max]
@@ -201,7 +201,7 @@ def assert_same_leases(machine: Harness, model: Model) -> None:
 
 
 def may_be_logged(machine: Harness, submission: Submission) -> bool:
-    """Whether it is admitted, or the leader's own."""
+    """Return whether the command is admitted or is internal to the leader."""
     return submission.HasField("lease_expire") or machine.machine.admit(submission) is None
 
 
@@ -215,8 +215,7 @@ TOO_MANY_GETS = [
 @given(story=st.lists(steps, max_size=25), level=st.sampled_from([2, 5]))
 @example(story=TOO_MANY_GETS, level=4)
 @example(story=TOO_MANY_GETS, level=5)
-def test_every_story_reads_like_the_model(story: list[list[Submission] | str], level: int) -> None:
-    """Answers and readable past agree with the model, whatever happens behind the scenes."""
+def test_every_scenario_matches_model(story: list[list[Submission] | str], level: int) -> None:
     model = Model(
         CONFIG.range_keys_max, CONFIG.scan_page_keys_max, CONFIG.leases_max, CONFIG.lease_keys_max
     )
@@ -252,8 +251,8 @@ def test_every_story_reads_like_the_model(story: list[list[Submission] | str], l
 
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 @given(story=st.lists(entries, max_size=12))
-def test_clearing_away_all_leaves_only_what_can_be_read(story: list[list[Submission]]) -> None:
-    """After compaction at the newest revision and full clean-up there is one row for each key."""
+def test_full_garbage_collection_leaves_only_current_rows(story: list[list[Submission]]) -> None:
+    """After compaction at the newest revision, one row per key remains."""
     machine = Harness(CONFIG)
     for submissions in story:
         machine.apply(*(one for one in submissions if may_be_logged(machine, one)))
@@ -266,5 +265,5 @@ def test_clearing_away_all_leaves_only_what_can_be_read(story: list[list[Submiss
     keys = machine.read(everything).range.count
     tables = Counter(key[4] for key, _ in machine.rows())
     assert tables[Table.CURRENT] == keys
-    assert tables[Table.HISTORY] == 0, "no version but the current ones is kept"
+    assert tables[Table.HISTORY] == 0, "only current versions are kept"
     assert tables[Table.EVENT] == 0

@@ -1,4 +1,4 @@
-"""The lease table by itself: time, the heap behind it, and what a transaction leaves of it."""
+"""The lease table in isolation: deadlines, the expiry heap and rollback."""
 
 import pytest
 
@@ -16,7 +16,7 @@ CONFIG = Config(range_keys_max=3, leases_max=10_000)
 
 
 class Table:
-    """A lease table over an engine; every change is an entry of its own."""
+    """A lease table over an engine that applies each change in its own entry."""
 
     def __init__(self, config: Config = CONFIG) -> None:
         self.config = config
@@ -48,12 +48,12 @@ class Table:
         return ttl_ms
 
 
-def test_due_are_those_whose_deadline_has_come_the_first_to_end_first() -> None:
+def test_due_returns_expired_leases_in_deadline_order() -> None:
     table = Table()
     for identity, ttl_ms in ((1, 300), (2, 100), (3, 200)):
         table.grant(identity, ttl_ms)
     assert [table.leases.due(now) for now in (99, 100, 250)] == [[], [2], [2, 3]]
-    assert table.leases.due(250) == [2, 3], "asking changes nothing: the command may be lost"
+    assert table.leases.due(250) == [2, 3], "due() is repeatable, because the command may be lost"
 
 
 def test_a_renewed_lease_is_due_at_its_new_deadline_and_once() -> None:
@@ -63,14 +63,14 @@ def test_a_renewed_lease_is_due_at_its_new_deadline_and_once() -> None:
     assert [table.leases.due(now) for now in (100, 159, 160)] == [[], [], [1]]
 
 
-def test_one_command_ends_as_many_as_it_may() -> None:
+def test_expiries_per_command_are_limited() -> None:
     table = Table()
     for identity in range(1, 6):
         table.grant(identity, identity)
     assert table.leases.due(1000) == [1, 2, 3]
 
 
-def test_what_is_in_memory_comes_back_from_rows() -> None:
+def test_leases_are_restored_from_rows() -> None:
     table = Table()
     table.grant(1, 100)
     table.renew(1, stamp=60)
@@ -83,7 +83,7 @@ def test_what_is_in_memory_comes_back_from_rows() -> None:
     assert (table.leases.due(159), table.leases.due(160)) == ([], [1])
 
 
-def test_keys_of_a_lease_that_is_not_there_are_damage() -> None:
+def test_keys_of_missing_lease_are_corruption() -> None:
     table = Table()
     table.grant(1, 100)
     table.begin(60).move(escape(b"a"), 0, 1)
@@ -93,7 +93,7 @@ def test_keys_of_a_lease_that_is_not_there_are_damage() -> None:
         table.restart()
 
 
-def test_an_id_that_the_group_chooses_is_new() -> None:
+def test_generated_lease_id_is_unused() -> None:
     table = Table()
     leases = table.begin(0)
     first = leases.grant(0, 100)
@@ -105,7 +105,7 @@ def test_an_id_that_the_group_chooses_is_new() -> None:
     assert table.begin(0).grant(0, 100) > first + 2
 
 
-def test_the_heap_does_not_grow_with_leases_that_come_and_go() -> None:
+def test_heap_does_not_grow_with_short_lived_leases() -> None:
     table = Table()
     table.grant(1, 10**9)
     for _ in range(10 * HEAP_SLACK):
@@ -129,7 +129,7 @@ def test_a_new_leader_catches_up_with_renewals_in_bounded_steps() -> None:
     assert [leases.due(120) for _ in range(3)] == [[], [2 * LOOKS_MAX], [2 * LOOKS_MAX]]
 
 
-def test_a_transaction_that_is_rolled_back_was_never_there() -> None:
+def test_rollback_undoes_all_lease_changes() -> None:
     table = Table()
     table.grant(1, 100)
     table.grant(2, 100)
@@ -148,7 +148,7 @@ def test_a_transaction_that_is_rolled_back_was_never_there() -> None:
     assert leases.find(3) is None
 
 
-def test_refusals_say_what_is_wrong() -> None:
+def test_rejections_have_specific_error_codes() -> None:
     table = Table(Config(leases_max=2, lease_keys_max=1))
     leases = table.begin(0)
     leases.grant(1, 100)

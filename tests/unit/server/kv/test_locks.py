@@ -1,4 +1,4 @@
-"""The lock table against the plain rule: nobody reads what is written, or writes what is read."""
+"""The lock table against a model: write locks block all access, read locks block writes."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -45,7 +45,7 @@ def writing(key: bytes, kind: int) -> Operation:
     keys,
     ranges,
 )
-def test_locks_are_the_rule(
+def test_lock_table_matches_model(
     parts: list[tuple[dict[bytes, int], list[bytes], list[tuple[bytes, bytes]]]],
     ended: set[int],
     key: bytes,

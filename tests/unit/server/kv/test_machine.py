@@ -1,4 +1,4 @@
-"""The state machine of a partition from outside: commands, queries, pages, slices, limits."""
+"""The state machine of a partition: commands, queries, pages, slices and limits."""
 
 import pytest
 
@@ -84,7 +84,7 @@ def test_a_submission_without_a_known_command_is_malformed() -> None:
     assert harness.machine.status().revision == 2
 
 
-def test_a_payload_that_is_no_batch_moves_the_applied_index_and_nothing_else() -> None:
+def test_unparsable_payload_only_advances_position() -> None:
     harness = Harness()
     before = harness.put(b"a", b"1")
     assert harness.machine.apply(Entry(2, 1, EntryKind.COMMANDS, 99, 1, b"\xff\xff")) == []
@@ -100,13 +100,13 @@ def test_entries_of_other_kinds_move_index_and_log_time(kind: EntryKind) -> None
     assert (status.applied_index, status.applied_term, status.log_time) == (1, 3, 50)
 
 
-def test_an_entry_out_of_order_is_a_bug_and_stops() -> None:
+def test_out_of_order_entry_asserts() -> None:
     with pytest.raises(AssertionError, match="in order"):
         Harness().machine.apply(Entry(2, 1, EntryKind.NO_OP, 0, 1, b""))
 
 
 @pytest.mark.parametrize("value", [b"", b"x", b"+1", b"01", b"-0", b"1 ", b"1_0", b"9" * 19])
-def test_what_is_no_integer_is_not_incremented(value: bytes) -> None:
+def test_non_integer_value_is_not_incremented(value: bytes) -> None:
     harness = Harness()
     harness.put(b"n", value)
     result = harness.do(Submission(increment=Increment(key=b"n", by=1)))
@@ -135,7 +135,7 @@ def test_increments_stay_within_64_bits(start: int, by: int, end: int | None) ->
         assert harness.get(b"n") == b"%d" % end
 
 
-def test_a_delete_range_takes_its_fill_and_says_where_to_go_on() -> None:
+def test_delete_range_stops_at_limit_and_returns_next_key() -> None:
     harness = filled(5, Config(range_keys_max=2))
     first = harness.do(Submission(delete_range=delete_all())).delete_range
     assert (first.deleted, first.next_key) == (2, b"k002")
@@ -145,8 +145,8 @@ def test_a_delete_range_takes_its_fill_and_says_where_to_go_on() -> None:
     assert harness.keys(read_all()) == [b"k002", b"k003", b"k004"]
 
 
-def test_the_limit_of_a_range_is_told_and_not_kept() -> None:
-    """What a session keeps must be the same on nodes of the release before, which told no limit."""
+def test_range_limit_is_in_response_but_not_in_stored_result() -> None:
+    """Stored session results must match the previous release, which did not include the limit."""
     harness = filled(3, Config(range_keys_max=2))
     session = harness.open_session()
     command = Submission(
@@ -185,7 +185,7 @@ def test_a_transaction_that_changes_nothing_takes_no_revision() -> None:
     harness = filled(1)
     reading = txn(Operation(range=read_all()), Operation(delete=Delete(key=b"missing")))
     assert harness.do(reading).txn.revision == harness.machine.status().revision == 2
-    assert harness.do(txn()).txn.succeeded, "no compares hold"
+    assert harness.do(txn()).txn.succeeded, "a transaction without compares succeeds"
 
 
 def test_a_transaction_reads_its_own_writes_under_its_own_revision() -> None:
@@ -248,14 +248,14 @@ def test_txn_get_of_absent_key_with_full_page_succeeds() -> None:
     assert [one.range.count for one in harness.do(txn(*gets)).txn.results] == [1, 0]
 
 
-def test_previous_items_that_do_not_fit_refuse_the_transaction() -> None:
+def test_oversized_previous_items_reject_transaction() -> None:
     harness = filled(3, Config(scan_page_bytes_max=150), value=b"v" * 60)
     puts = [Operation(put=Put(key=b"k%03d" % n, previous=True)) for n in range(3)]
     assert harness.do(txn(*puts)).error.code == ErrorCode.LIMIT_EXCEEDED
     assert harness.get(b"k000") == b"v" * 60
 
 
-def test_a_compacted_range_refuses_the_whole_transaction_wherever_the_clean_up_is() -> None:
+def test_compacted_read_rejects_txn_regardless_of_garbage_collection() -> None:
     results = []
     for cleared in (False, True):
         harness = Harness()
@@ -292,7 +292,7 @@ def test_a_path_names_the_branch_of_every_nested_transaction() -> None:
 # --- Queries ---
 
 
-def test_pages_end_at_the_limit_and_say_where_to_go_on() -> None:
+def test_page_ends_at_limit_and_returns_next_key() -> None:
     harness = filled(5)
     page = harness.read(Query(range=read_all(limit=2))).range
     assert ([item.key for item in page.items], page.next_key) == ([b"k000", b"k001"], b"k002")
@@ -301,7 +301,7 @@ def test_pages_end_at_the_limit_and_say_where_to_go_on() -> None:
     assert (last.count, last.next_key) == (2, b"")
 
 
-def test_a_page_backwards_goes_on_with_the_key_below() -> None:
+def test_reverse_page_continues_with_lower_key() -> None:
     harness = filled(5)
     page = harness.read(Query(range=read_all(limit=2, reverse=True))).range
     assert ([item.key for item in page.items], page.next_key) == ([b"k004", b"k003"], b"k002")
@@ -318,7 +318,7 @@ def test_a_page_has_at_least_one_item_however_large() -> None:
     assert [budget.take(100), budget.take(1)] == [True, False]
 
 
-def test_a_long_read_comes_in_slices_of_a_view_that_does_not_move() -> None:
+def test_long_read_is_sliced_over_stable_view() -> None:
     harness = filled(10, Config(scan_slice_rows=4))
     scan = harness.machine.read(Query(range=read_all(count_only=True)))
     assert not isinstance(scan, Result)
@@ -330,7 +330,7 @@ def test_a_long_read_comes_in_slices_of_a_view_that_does_not_move() -> None:
     scan.close()
 
 
-def test_all_keys_are_counted_once_and_then_followed() -> None:
+def test_total_key_count_is_scanned_once_then_maintained() -> None:
     harness = filled(10, Config(scan_slice_rows=4))
     everything = Query(range=Range(key=b"\x01", range_end=b"\x00", count_only=True))
     scan = harness.machine.read(everything)
@@ -345,11 +345,11 @@ def test_all_keys_are_counted_once_and_then_followed() -> None:
     harness.do(Submission(delete_range=delete_all()))
     harness.put(b"last", b"")
     answer = harness.machine.read(everything)
-    assert isinstance(answer, Result), "it takes no scan"
+    assert isinstance(answer, Result), "no scan is needed"
     assert answer.range == RangeResult(revision=harness.machine.status().revision, count=2)
 
 
-def test_a_scan_that_nobody_wants_any_more_is_closed() -> None:
+def test_abandoned_scan_can_be_closed_twice() -> None:
     harness = filled(10, Config(scan_slice_rows=4))
     scan = harness.machine.read(Query(range=read_all()))
     assert not isinstance(scan, Result)
@@ -363,7 +363,7 @@ def test_counts_have_no_page_and_no_items() -> None:
     assert (page.count, len(page.items), page.next_key) == (5, 0, b"")
 
 
-def test_following_the_past_costs_more_of_a_slice_than_reading_a_row() -> None:
+def test_historical_reads_use_more_slice_budget() -> None:
     harness = filled(3, Config(scan_slice_rows=10))
     for n in range(3):
         harness.put(b"k%03d" % n, b"new")
@@ -380,7 +380,7 @@ def test_following_the_past_costs_more_of_a_slice_than_reading_a_row() -> None:
     ("range_end", "expected"),
     [(b"", [b"k001"]), (b"\x00", [b"k001", b"k002"]), (b"k001", []), (b"a", [])],
 )
-def test_the_forms_of_a_range(range_end: bytes, expected: list[bytes]) -> None:
+def test_range_end_forms_select_expected_keys(range_end: bytes, expected: list[bytes]) -> None:
     harness = filled(3)
     for revision in (0, 4):
         query = Range(key=b"k001", range_end=range_end, revision=revision)
@@ -389,7 +389,7 @@ def test_the_forms_of_a_range(range_end: bytes, expected: list[bytes]) -> None:
         assert harness.keys(query) == expected[::-1]
 
 
-def test_revisions_that_cannot_be_read_are_refused_by_name() -> None:
+def test_unreadable_revisions_have_specific_error_codes() -> None:
     harness = Harness()
     for value in (b"1", b"2", b"3"):
         harness.put(b"a", value)
@@ -415,14 +415,14 @@ def test_revisions_that_cannot_be_read_are_refused_by_name() -> None:
         (Query(range=Range()), ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_queries_that_make_no_sense_are_refused(query: Query, code: ErrorCode) -> None:
+def test_invalid_queries_are_rejected(query: Query, code: ErrorCode) -> None:
     assert Harness().read(query).error.code == code
 
 
-# --- Rows that cannot be used ---
+# --- Unusable rows ---
 
 
-def test_rows_of_a_newer_program_are_refused_by_name() -> None:
+def test_rows_of_newer_format_are_rejected() -> None:
     engine = MemoryEngine()
     row = (ROWS_FORMAT + 1).to_bytes(2, "big") + MetaRow().encode()[2:]
     engine.write({MetaRow.key(SPACE): row})
@@ -430,7 +430,7 @@ def test_rows_of_a_newer_program_are_refused_by_name() -> None:
         KvMachine(space=SPACE, overlay=Overlay(engine), config=Config(), group=1)
 
 
-def test_a_meta_row_of_the_wrong_size_is_damage() -> None:
+def test_meta_row_of_wrong_size_is_corruption() -> None:
     engine = MemoryEngine()
     engine.write({MetaRow.key(SPACE): MetaRow().encode() + b"x"})
     with pytest.raises(DamagedRows):

@@ -1,4 +1,4 @@
-"""Writing versions and reading the past: what single entries leave in the tables."""
+"""Writing versions and reading past revisions: the rows that entries produce."""
 
 import pytest
 
@@ -58,7 +58,7 @@ def test_a_key_that_is_overwritten_points_to_its_old_versions() -> None:
     assert [harness.get(b"a", revision) for revision in (1, 2, 3, 4)] == [None, b"1", b"2", b"3"]
 
 
-def test_keys_of_zero_bytes_do_not_get_among_each_others_versions() -> None:
+def test_keys_with_zero_bytes_keep_separate_histories() -> None:
     harness = Harness()
     for value in (b"1", b"2"):
         for key in (b"a", b"a\x00", b"a\x00\x01", b"a\x01"):
@@ -70,7 +70,7 @@ def test_keys_of_zero_bytes_do_not_get_among_each_others_versions() -> None:
     ]
 
 
-def test_the_events_of_an_entry_are_one_row_and_tell_what_happened() -> None:
+def test_events_of_one_entry_share_one_row() -> None:
     harness = Harness()
     harness.apply(put(b"a", b"1"), put(b"b", b"2"), delete(b"a"), delete(b"a"))
     ((_, row),) = table(harness, Table.EVENT)
@@ -98,7 +98,7 @@ def test_events_split_at_64_kib_and_every_version_is_found_again() -> None:
     assert {key: harness.get(key, revision) for key in values} == values
 
 
-def test_a_transaction_reads_versions_of_its_own_entry_that_are_no_rows_yet() -> None:
+def test_transaction_reads_unwritten_versions_of_its_own_entry() -> None:
     harness = Harness()
     read = Operation(range=Range(key=b"a", revision=3))
     results = harness.apply(
@@ -110,7 +110,7 @@ def test_a_transaction_reads_versions_of_its_own_entry_that_are_no_rows_yet() ->
     assert results[-1].txn.results[1].range.items[0].value == b"1"
 
 
-def test_a_refused_transaction_leaves_no_trace_in_any_table() -> None:
+def test_rejected_transaction_leaves_no_rows() -> None:
     harness, untouched = Harness(), Harness()
     doomed = Txn(
         success=[
@@ -139,7 +139,7 @@ def test_a_version_that_compaction_has_passed_is_kept_inline_when_it_is_supersed
     assert harness.get(b"a", 3) == b"1"
 
 
-def test_a_version_knows_its_lease() -> None:
+def test_version_stores_its_lease() -> None:
     overlay = Overlay(MemoryEngine())
     leases = LeaseTable(1, overlay, Config())
     versions = Versions(1, overlay, leases, revision=1, compacted_revision=0)
@@ -150,7 +150,7 @@ def test_a_version_knows_its_lease() -> None:
     assert (lease_of(version), value_of(version)) == (77, b"value")
 
 
-def test_a_pointer_into_nothing_is_damage_and_not_an_empty_answer() -> None:
+def test_dangling_history_pointer_is_corruption() -> None:
     harness = Harness()
     harness.put(b"a", b"1")
     harness.put(b"a", b"2")
@@ -159,7 +159,7 @@ def test_a_pointer_into_nothing_is_damage_and_not_an_empty_answer() -> None:
         History(SPACE).version_at(harness.engine, b"a", 2)
 
 
-def test_a_pointer_to_another_keys_event_is_damage() -> None:
+def test_pointer_to_event_of_other_key_is_corruption() -> None:
     harness = Harness()
     harness.apply(put(b"a", b"1"), put(b"b", b"1"))
     harness.put(b"a", b"2")

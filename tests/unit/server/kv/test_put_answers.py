@@ -1,4 +1,4 @@
-"""The answers of puts are what protobuf makes of them, whatever the revision before."""
+"""The fast encoding of put results matches protobuf for any sequence of revisions."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,7 +11,7 @@ REVISIONS = st.one_of(st.integers(1, 1000), st.integers(1, REVISION_MAX))
 
 
 @given(st.lists(REVISIONS, max_size=20), st.integers(0, 300))
-def test_an_answer_is_what_protobuf_says(revisions: list[int], following: int) -> None:
+def test_put_result_matches_protobuf_encoding(revisions: list[int], following: int) -> None:
     answers = PutAnswers()
     for first in revisions:
         for revision in (first, min(first + following, REVISION_MAX)):

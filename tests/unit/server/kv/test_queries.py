@@ -1,4 +1,4 @@
-"""What a partition answers about leases; keys and ranges have golden stories of their own."""
+"""Lease queries of a partition; golden scripts cover keys and ranges."""
 
 import pytest
 
@@ -25,7 +25,7 @@ from tests.unit.server.kv.kv_harness import Harness
 
 
 def with_leases(count: int, config: Config) -> Harness:
-    """Leases 1, 2, 3... for two seconds; the first has a key for each of them."""
+    """Grant `count` two-second leases and attach `count` keys to the first."""
     harness = Harness(config)
     for lease in range(1, count + 1):
         harness.do(Submission(lease_grant=LeaseGrant(lease=lease, ttl_ms=2000)), stamp=1000)
@@ -40,9 +40,7 @@ def ask(harness: Harness, query: Query, log_time: int) -> Result:
 
 
 @pytest.mark.parametrize(("log_time", "remaining_ms"), [(0, 2000), (1700, 1300), (9999, 0)])
-def test_time_is_left_from_the_log_time_of_whoever_answers(
-    log_time: int, remaining_ms: int
-) -> None:
+def test_remaining_time_uses_log_time_of_serving_replica(log_time: int, remaining_ms: int) -> None:
     harness = with_leases(1, Config())
     one = ask(harness, Query(lease=LeaseQuery(lease=1)), log_time).lease
     assert one.lease.remaining_ms == remaining_ms
@@ -57,7 +55,7 @@ def test_no_page_is_longer_than_the_limit_of_the_node() -> None:
     assert (list(keys.keys), keys.next_key) == ([b"1", b"2", b"3"], b"4")
 
 
-def test_a_query_of_another_group_is_refused() -> None:
+def test_unsupported_query_is_rejected() -> None:
     harness = Harness()
     queries: Queries = harness.machine._queries
     with pytest.raises(Refusal) as refusal:
@@ -66,7 +64,7 @@ def test_a_query_of_another_group_is_refused() -> None:
 
 
 @pytest.mark.parametrize("query", [Query(get=Get(key=b"plain")), Query(range=Range(key=b"plain"))])
-def test_a_key_of_another_partition_is_not_said_to_be_absent(query: Query) -> None:
+def test_key_of_other_partition_returns_wrong_group(query: Query) -> None:
     upper_half = TokenRange.of_partition(1, 2)
     overlay = Overlay(MemoryEngine())
     machine = KvMachine(space=1, overlay=overlay, config=Config(), group=2, tokens=upper_half)

@@ -1,4 +1,4 @@
-"""Who watches a key, compared with looking at every watch."""
+"""The watch index, compared with a linear search of all watches."""
 
 from dataclasses import dataclass
 
@@ -28,7 +28,7 @@ RANGES = st.one_of(
 
 
 @given(st.lists(st.one_of(RANGES, KEYS, st.integers(0, 30)), max_size=120))
-def test_the_index_finds_who_watches_a_key(steps: list[Range | bytes | int]) -> None:
+def test_index_finds_all_watches_of_key(steps: list[Range | bytes | int]) -> None:
     index = WatchIndex[Range]()
     watching: list[Range] = []
     for step in steps:
@@ -38,7 +38,7 @@ def test_the_index_finds_who_watches_a_key(steps: list[Range | bytes | int]) -> 
                 watching.append(step)
             case bytes():
                 found = index.find(step)
-                assert len(found) == len(set(found)), "nobody is found twice"
+                assert len(found) == len(set(found)), "no watch is found twice"
                 assert set(found) == {one for one in watching if one.contains(step)}
             case int() if watching:
                 index.remove(watching.pop(step % len(watching)))
@@ -46,7 +46,7 @@ def test_the_index_finds_who_watches_a_key(steps: list[Range | bytes | int]) -> 
     assert len(index) == len(watching)
 
 
-def test_watches_that_come_and_go_leave_nothing_behind() -> None:
+def test_removed_watches_leave_no_spans() -> None:
     index = WatchIndex[Range]()
     index.add(Range(b"a", b"b"))
     index.find(b"a")
@@ -58,8 +58,8 @@ def test_watches_that_come_and_go_leave_nothing_behind() -> None:
     assert len(index._spans) == 1
 
 
-def test_a_key_meets_few_spans_that_it_is_not_in() -> None:
-    """Ten thousand neighbours: the way to one of them is short."""
+def test_lookup_visits_few_spans() -> None:
+    """With 10,000 adjacent ranges the tree stays shallow."""
     index = WatchIndex[Range]()
     for number in range(10_000):
         index.add(Range(b"%05d" % number, b"%05d" % (number + 1)))

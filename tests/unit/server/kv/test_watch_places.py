@@ -1,4 +1,4 @@
-"""Where the watches of a connection are, all together: what a progress mark is made of."""
+"""The combined position of a connection's watches, which progress notifications report."""
 
 import pytest
 
@@ -11,7 +11,7 @@ END: Position = (20, 0)
 
 
 def watch(number: int, position: Position, *, parked: bool = False) -> GroupWatch:
-    """A watch of a key, at a position."""
+    """Return a watch of one key at `position`."""
     return GroupWatch(
         connection=1,
         number=number,
@@ -32,7 +32,7 @@ def watch(number: int, position: Position, *, parked: bool = False) -> GroupWatc
     ],
     ids=["none", "in the future", "the hindmost", "parked", "another group"],
 )
-def test_together_they_are_where_the_hindmost_is(
+def test_combined_position_is_that_of_slowest_watch(
     watches: list[tuple[int, GroupWatch]], position: Position
 ) -> None:
     watcher = ConnectionWatches(

@@ -1,4 +1,4 @@
-"""A node whose clients watch, and the history that its watches should have told."""
+"""A test node that records the events delivered to its watches."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from random import Random
@@ -18,7 +18,7 @@ Told = tuple[bytes, int, int, bytes]
 
 
 class CountingEngine(SimulatedEngine):
-    """Counts the event rows that are read."""
+    """An engine that counts the event rows read."""
 
     event_rows_read = 0
 
@@ -31,7 +31,7 @@ class CountingEngine(SimulatedEngine):
 
 
 class WatchedMachine(Machine):
-    """Takes down what its watches are told, by connection and watch."""
+    """A machine that records watch output by connection and watch ID."""
 
     def __init__(self, identity: NodeId, config: Config = CONFIG) -> None:
         self.counting_engine = CountingEngine(Random(1))
@@ -50,8 +50,8 @@ class WatchedMachine(Machine):
         for watched in effects.watched:
             connection = watched.connection
             for number, encoded in watched.events:
-                assert (connection, number) not in self.ended, "after its end a watch is silent"
-                assert encoded, "nothing is not worth telling"
+                assert (connection, number) not in self.ended, "an ended watch must get no events"
+                assert encoded, "an event batch must not be empty"
                 events_of = self.told.setdefault((connection, number), [])
                 events_of += WatchEvents.FromString(encoded).events
             self.marks += ((connection, reached) for reached, _ in watched.progress.values())
@@ -60,7 +60,7 @@ class WatchedMachine(Machine):
         return effects
 
     def finish(self) -> int:
-        """Takes turns while there is something left to do; how many it took."""
+        """Run turns until no work is left and return their number."""
         turns = 1
         while self.turn().again:
             turns += 1
@@ -76,14 +76,14 @@ class WatchedMachine(Machine):
         since: int = 0,
         **options: bool,
     ) -> None:
-        """Begins a watch in a turn of its own."""
+        """Create a watch in its own turn."""
         created = WatchCreate(
             watch=number, group=GROUP, key=key, range_end=range_end, from_revision=since, **options
         )
         self.turn(WatchesAsked(connection, (created,)))
 
     def heard(self, number: int, connection: int = 1) -> list[Told]:
-        """What a watch was told, without the items that were there before."""
+        """Return the events that a watch received, without previous items."""
         return [summary(event.item) for event in self.told.get((connection, number), [])]
 
 
@@ -92,7 +92,7 @@ def summary(item: Item) -> Told:
 
 
 def alone(config: Config = CONFIG) -> WatchedMachine:
-    """A cluster of one node that leads its groups."""
+    """Return a single-node cluster that leads its groups."""
     return lead_alone(WatchedMachine(11, config))
 
 

@@ -1,7 +1,7 @@
-"""Rows that contradict each other, the log, or themselves: one function for each way.
+"""Ways to corrupt the rows of a replica, one function each.
 
-Each looks at the rows of a healthy replica and says which to write (None: to delete).
-``kvorum-server verify`` has to find them all (``test_verify.py``).
+Each function reads a healthy replica and returns the rows to write (None deletes a row).
+``kvorum-server verify`` must detect all of them; see ``test_verify.py``.
 """
 
 from collections.abc import Callable

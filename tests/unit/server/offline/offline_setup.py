@@ -1,7 +1,7 @@
-"""Data directories as a node leaves them behind: real files, made by a Host without a process.
+"""Real data directories, created by a ReplicaManager without a server process.
 
-:class:`DiskNode` is one node on a directory. The test gives it commands and stops it; what the
-tools then find is what ``kvorum-server`` would have left.
+:class:`DiskNode` is one node on a directory. After a test stops it, the directory looks like one
+that ``kvorum-server`` has left.
 """
 
 import hashlib
@@ -57,7 +57,7 @@ class DiskNode:
         )
 
     def turn(self, *events: Event) -> None:
-        """Turns until the node has nothing left to do by itself."""
+        """Run turns until the node has no work left."""
         waiting, again = self._perform(self.manager.turn(self.now, events))
         while waiting or again:
             waiting, again = self._perform(self.manager.turn(self.now, waiting))
@@ -78,12 +78,12 @@ class DiskNode:
         return done, effects.again
 
     def found(self) -> None:
-        """The cluster of this node alone begins, and it leads."""
+        """Bootstrap a single-node cluster and wait for its election."""
         self.turn(Bootstrapped(bootstrap_record([IDENTITY])))
         self.lead()
 
     def lead(self) -> None:
-        """Waits until this node leads all of its groups."""
+        """Tick until this node leads all of its groups."""
         for _ in range(4 * self.config.election_ticks_max):
             if all(replica.is_leader for replica in self.manager.replicas.values()):
                 return
@@ -91,24 +91,24 @@ class DiskNode:
         raise AssertionError("the node does not become a leader")
 
     def tick(self) -> None:
-        """Time passes."""
+        """Advance the clock by one tick."""
         self.now += self.config.tick_ms
         self.turn(Ticked(PLENTY))
 
     def submit(self, *submissions: wire.Submission) -> list[wire.Result]:
-        """Commands for the partition, as one entry, and what they came to."""
+        """Submit commands to the partition as one entry and return their results."""
         ids = tuple(range(self._last_request + 1, self._last_request + 1 + len(submissions)))
         self._last_request += len(submissions)
         self.turn(Proposed(CLIENT, GROUP, ids, encoded(*submissions)))
         return [self.answers[number] for number in ids]
 
     def log(self, records: Sequence[Record]) -> None:
-        """Records that no Host has made."""
+        """Append records directly, bypassing the ReplicaManager."""
         self._wal.append(records)
         self._wal.sync()
 
     def stop(self, *, flush: bool = True) -> None:
-        """Ends as after a silence: all is claimed. ``flush``: the rows are in files."""
+        """Stop with all writes claimed; if `flush` is true, also flush the engine."""
         self._wal.claim()
         self._wal.sync()
         if flush:
@@ -119,7 +119,7 @@ class DiskNode:
 
 
 def node_with_history(data: Path) -> None:
-    """A stopped node of a cluster of its own, with rows in all tables and several segments."""
+    """Create a stopped single-node cluster with rows in all tables and several segments."""
     node = DiskNode(data)
     node.found()
     (opened,) = node.submit(wire.Submission(session_open=wire.SessionOpen()))
@@ -149,7 +149,7 @@ def node_with_history(data: Path) -> None:
 def log_of_a_stranger(
     data: Path, records: Sequence[Record], *, members: Sequence[int], partitions: int = 1
 ) -> None:
-    """A log made by hand: a node of a cluster of ``members``, then these records."""
+    """Write a log with a bootstrap record for `members`, followed by `records`."""
     disk = FileDisk(data / "log")
     wal, _ = WriteAheadLog.open(
         disk, segment_bytes=CONFIG.segment_bytes, new_identity=lambda: IDENTITY
@@ -184,7 +184,7 @@ def survivor(
     more: Sequence[Record] = (),
     partitions: int = 1,
 ) -> None:
-    """The log of one of three nodes, in the catalog and the first partition."""
+    """Write the log of one of three nodes, with the catalog and the first partition."""
     configuration = Configuration.initial(tuple(members))
     own = configuration.replica_of(IDENTITY)
     assert own is not None
@@ -198,7 +198,7 @@ def survivor(
 
 
 def fingerprint(directory: Path) -> dict[str, tuple[str, int]]:
-    """Every file below a directory with its contents and the time of its last change."""
+    """Return the content hash and modification time of every path below `directory`."""
     return {
         str(path.relative_to(directory)): (
             hashlib.blake2b(path.read_bytes()).hexdigest(),

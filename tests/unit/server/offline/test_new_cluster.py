@@ -1,4 +1,4 @@
-"""``kvorum-server recover --force-new-cluster``: what a lone survivor has goes on, truthfully."""
+"""``kvorum-server recover --force-new-cluster``: a new cluster from one surviving node."""
 
 import shutil
 from pathlib import Path
@@ -46,7 +46,7 @@ LOG = [entry(number, put(b"key %d" % number)) for number in range(1, 6)]
 
 
 def recovered(data: Path) -> str:
-    """The warning that the operator read."""
+    """Force a new cluster and return the warning shown to the operator."""
     shown: list[str] = []
 
     def confirm(warning: str) -> str:
@@ -58,7 +58,7 @@ def recovered(data: Path) -> str:
     return shown[0]
 
 
-def test_a_lone_survivor_serves_all_that_it_had(tmp_path: Path) -> None:
+def test_single_survivor_serves_all_its_data(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, commit=3)
     recovered(tmp_path)
     assert verify(tmp_path, lambda what, done, count: None).is_clean
@@ -71,7 +71,7 @@ def test_a_lone_survivor_serves_all_that_it_had(tmp_path: Path) -> None:
         configuration = node.manager.replicas[group].consensus.configuration
         assert (configuration.voters, configuration.outgoing) == ((2,), ())
         assert configuration.members == (Member(2, IDENTITY),)
-        assert configuration.next_replica == THREE.next_replica, "replica ids are not used again"
+        assert configuration.next_replica == THREE.next_replica, "replica IDs are not reused"
         assert configuration.version > THREE.version
         assert node.manager.directory.catalog is not None
         placement = node.manager.directory.catalog.placement(group)
@@ -84,7 +84,7 @@ def test_a_lone_survivor_serves_all_that_it_had(tmp_path: Path) -> None:
     assert sorted(catalog.roster.removed) == [7, 9]
     for _ in range(40):
         node.tick()
-    assert "members change" not in node.names, "there is nothing left to be changed"
+    assert "members change" not in node.names, "no membership change remains"
     node.stop()
 
 
@@ -143,7 +143,7 @@ def test_the_new_cluster_has_another_id_and_remembers_the_old_one(tmp_path: Path
         node.stop()
 
 
-def test_the_warning_says_what_may_be_lost_and_what_must_not_be_done(tmp_path: Path) -> None:
+def test_warning_lists_possible_loss_and_forbidden_actions(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, commit=3)
     warning = recovered(tmp_path)
     assert "creates a NEW cluster on n2" in warning
@@ -153,8 +153,8 @@ def test_the_warning_says_what_may_be_lost_and_what_must_not_be_done(tmp_path: P
     assert "NEVER START THE OTHER NODES AGAIN with their data (n1, n3)" in warning
 
 
-def test_members_that_came_since_the_last_checkpoint_are_known(tmp_path: Path) -> None:
-    """They stand in the log of the catalog, and in no row on the disk yet."""
+def test_members_added_since_last_checkpoint_are_listed(tmp_path: Path) -> None:
+    """They are in the catalog log, but not yet in any row on disk."""
     node = DiskNode(tmp_path)
     node.found()
     add = wire.Submission(add_member=wire.AddMember(name="n9", address="h9:1"))
@@ -168,7 +168,7 @@ def test_members_that_came_since_the_last_checkpoint_are_known(tmp_path: Path) -
     assert "NEVER START THE OTHER NODES AGAIN with their data (n9)" in recovered(tmp_path)
 
 
-def test_what_has_no_replica_here_begins_anew(tmp_path: Path) -> None:
+def test_partition_without_local_replica_is_recreated_empty(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, partitions=2)
     assert "group 2: EVERYTHING; it has no replica here and is recreated empty" in recovered(
         tmp_path
@@ -190,8 +190,8 @@ def test_what_has_no_replica_here_begins_anew(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_a_newcomer_that_holds_nothing_yet_counts_as_lost(tmp_path: Path) -> None:
-    """Its leader had named it as a learner, and was lost before it sent anything."""
+def test_partition_with_empty_learner_counts_as_lost(tmp_path: Path) -> None:
+    """The leader added this learner and was lost before it sent any data."""
     learner = Configuration(
         voters=(1, 2),
         outgoing=(),
@@ -208,7 +208,7 @@ def test_a_newcomer_that_holds_nothing_yet_counts_as_lost(tmp_path: Path) -> Non
     node.stop()
 
 
-def test_revisions_begin_above_all_that_were_given_out(tmp_path: Path) -> None:
+def test_revisions_start_above_all_earlier_ones(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, partitions=2)
     recovered(tmp_path)
     node = DiskNode(tmp_path)
@@ -226,8 +226,8 @@ def test_revisions_begin_above_all_that_were_given_out(tmp_path: Path) -> None:
     node.stop()
 
 
-def test_a_clock_that_is_behind_takes_no_revision_back(tmp_path: Path) -> None:
-    """It may have been right when the cluster was recovered before."""
+def test_clock_behind_does_not_lower_revisions(tmp_path: Path) -> None:
+    """The clock may have been correct during an earlier recovery."""
     survivor(tmp_path, LOG)
     recovered(tmp_path)
     force_new_cluster(tmp_path, lambda _: NEW_ID.hex(), b"a third cluster.", revision=7)
@@ -237,8 +237,8 @@ def test_a_clock_that_is_behind_takes_no_revision_back(tmp_path: Path) -> None:
     node.stop()
 
 
-def test_transactions_that_lost_a_part_are_named_and_end(tmp_path: Path) -> None:
-    """One waits for the word of a lost partition; another was committed here, and there."""
+def test_transactions_with_lost_partition_are_listed_and_resolved(tmp_path: Path) -> None:
+    """One awaits the decision of a lost partition; another committed with a lost participant."""
     waits = wire.TransactionId(number=b"w" * 16, primary=LOST, not_after=9_000)
     prepare = wire.Prepare(
         transaction=waits,
@@ -263,11 +263,11 @@ def test_transactions_that_lost_a_part_are_named_and_end(tmp_path: Path) -> None
         wire.Query(transactions=wire.TransactionsQuery())
     )
     assert isinstance(answer, wire.Result)
-    assert not answer.transactions.transactions, "nothing is locked, and nobody is waited for"
+    assert not answer.transactions.transactions, "no lock or unsettled transaction remains"
     node.stop()
 
 
-def test_the_lost_nodes_are_named_for_those_who_start_nodes(tmp_path: Path) -> None:
+def test_lost_node_names_are_recorded(tmp_path: Path) -> None:
     survivor(tmp_path, LOG)
     recovered(tmp_path)
     assert read_lost_nodes(tmp_path) == {"n1", "n3"}
@@ -281,7 +281,7 @@ def test_a_wrong_cluster_id_changes_nothing(tmp_path: Path) -> None:
     assert fingerprint(tmp_path) == before
 
 
-def test_what_is_damaged_or_no_member_is_refused(tmp_path: Path) -> None:
+def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None:
     lost = tmp_path / "lost"
     survivor(lost, LOG, more=[StateLost(GROUP, 2)])
     with pytest.raises(ToolRefused, match="the state of group 1 is lost on this node"):

@@ -1,4 +1,4 @@
-"""``kvorum-server recover``: what a person decides is durable, obeyed, and refused when unfit."""
+"""``kvorum-server recover``: operator decisions are validated, durable and applied."""
 
 import io
 import re
@@ -35,7 +35,7 @@ OLD_ID = (b"c" * 16).hex()
 
 
 def checksum_shown(data: Path, index: int) -> int:
-    """As the operator gets it."""
+    """Return the checksum of an entry as shown to the operator."""
     match = re.search(r"^checksum  ([0-9a-f]{8})$", show_entry(data, GROUP, index), re.MULTILINE)
     assert match is not None
     return int(match[1], 16)
@@ -46,7 +46,7 @@ def checksum_shown(data: Path, index: int) -> int:
 
 @pytest.fixture
 def stopped(tmp_path: Path) -> Path:
-    """A node that has a, b and c in its log, and has applied none of it."""
+    """Return a stopped node with unapplied puts of a, b and c in its log."""
     data = tmp_path / "data"
     node = DiskNode(data)
     node.found()
@@ -58,7 +58,7 @@ def stopped(tmp_path: Path) -> Path:
 
 
 def place_of(data: Path, key: bytes) -> int:
-    """The index of the entry that puts a key."""
+    """Return the index of the entry that puts `key`."""
     report = verify(data, lambda what, done, count: None)
     for index in range(report.groups[GROUP].log_first, report.groups[GROUP].log_last + 1):
         if f'key: "{key.decode()}"' in show_entry(data, GROUP, index):
@@ -82,8 +82,8 @@ def test_a_skipped_entry_is_applied_as_an_empty_one(stopped: Path) -> None:
     node.stop()
 
 
-def test_a_skipped_entry_leaves_the_log_at_once(stopped: Path) -> None:
-    """A partition may move to another node before a checkpoint is due by itself."""
+def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
+    """The partition may move to another node before the next regular checkpoint."""
     patient = Config(segment_bytes=16 * KIB, checkpoint_entries=10_000, log_tail_entries=1000)
     index = place_of(stopped, b"b")
     skip_entry(stopped, EntryName(GROUP, index, checksum_shown(stopped, index)))
@@ -93,7 +93,7 @@ def test_a_skipped_entry_leaves_the_log_at_once(stopped: Path) -> None:
     node.tick()
     start = node.manager.replicas[GROUP].log_start
     node.stop()
-    assert start >= index, "a newcomer that gets the log would apply what is skipped"
+    assert start >= index, "a new replica that received the log would apply the skipped entry"
     assert verify(stopped, lambda what, done, count: None).groups[GROUP].skipped == []
 
 
@@ -132,7 +132,7 @@ def test_an_entry_of_a_later_level_needs_an_upgrade(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_the_one", [True, False])
-def test_the_decision_waits_for_an_entry_that_is_still_to_come(
+def test_skip_of_future_entry_applies_only_if_checksum_matches(
     tmp_path: Path, is_the_one: bool
 ) -> None:
     log = [entry(1, put(b"a")), entry(2, put(b"b"))]
@@ -162,7 +162,7 @@ def test_the_cluster_id_may_be_given_beforehand(
     assert "kvorum member add" in shown
 
 
-def test_without_an_operator_nothing_is_recovered(
+def test_recovery_without_confirmation_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     survivor(tmp_path, [entry(1, put(b"a"))])
@@ -186,7 +186,7 @@ def test_without_an_operator_nothing_is_recovered(
         (["verify", "--data", "/nowhere"], "is not the data directory of a node"),
     ],
 )
-def test_a_wrong_option_is_one_line(
+def test_invalid_option_gives_one_line_error(
     arguments: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(arguments[0], arguments[1:]) == 2
@@ -197,7 +197,7 @@ def test_a_wrong_option_is_one_line(
 
 
 @pytest.mark.parametrize("tool", TOOLS)
-def test_every_tool_explains_itself(tool: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_tool_has_help(tool: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         run(tool, ["--help"])
     assert ended.value.code == 0

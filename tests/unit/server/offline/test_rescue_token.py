@@ -1,4 +1,4 @@
-"""``kvorum-server token`` on directories that have nothing to make one of."""
+"""``kvorum-server token`` on directories from which no token can be created."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from kvorum_server.offline.token import main
 from tests.unit.server.offline.offline_setup import DiskNode, fingerprint
 
 
-def test_nobody_is_locked_out_where_rights_do_not_count(tmp_path: Path) -> None:
+def test_token_is_rejected_when_auth_is_disabled(tmp_path: Path) -> None:
     node = DiskNode(tmp_path)
     node.found()
     node.stop()

@@ -1,4 +1,4 @@
-"""The log of a stopped node is read whole, written on in one piece, and left alone when unfit."""
+"""Reading and appending to the log of a stopped node."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from tests.unit.server.multigroup.manager_setup import GROUP, put
 from tests.unit.server.offline.offline_setup import entry, survivor
 
 
-def test_what_is_written_on_is_found_by_the_next_one(tmp_path: Path) -> None:
+def test_appended_records_are_visible_on_next_open(tmp_path: Path) -> None:
     survivor(tmp_path, [entry(1, put(b"a"))])
     with stopped_node(tmp_path) as (disk, check):
         replica = check.replicas[GROUP]
@@ -25,7 +25,7 @@ def test_what_is_written_on_is_found_by_the_next_one(tmp_path: Path) -> None:
         assert [one.index for one in check.replicas[GROUP].entries] == [1, 2, 3]
 
 
-def test_what_is_no_whole_log_is_refused(tmp_path: Path) -> None:
+def test_missing_or_corrupt_log_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="it has no log/"), stopped_node(tmp_path):
         pass
     (tmp_path / "log").mkdir()

@@ -1,4 +1,4 @@
-"""``kvorum-server verify``: finds what is damaged, says where, and changes nothing."""
+"""``kvorum-server verify`` locates corruption and changes nothing."""
 
 import json
 import re
@@ -45,14 +45,14 @@ def healthy(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def data(healthy: Path, tmp_path: Path) -> Path:
-    """A copy of a healthy directory, to be damaged."""
+    """Return a copy of a healthy directory that the test may corrupt."""
     copy = tmp_path / "data"
     shutil.copytree(healthy, copy)
     return copy
 
 
 def checked(data: Path) -> DirectoryReport:
-    """The report; whatever it says, looking has changed nothing."""
+    """Return the report, asserting that verification changed no file."""
     before = fingerprint(data)
     report = verify(data, lambda what, done, count: None)
     assert fingerprint(data) == before
@@ -65,13 +65,13 @@ def only_finding(report: DirectoryReport) -> Finding:
 
 
 def segments(data: Path) -> list[Path]:
-    """The segments that hold something, oldest first."""
+    """Return the non-empty segments, oldest first."""
     found = sorted((data / "log").glob("*.wal"))
     return [path for path in found if path.read_bytes()[PREFIX_BYTES:].strip(b"\0")]
 
 
 def writes_in(path: Path) -> list[tuple[int, int]]:
-    """Where each write of a segment begins and ends."""
+    """Return the start and end offset of each write in a segment."""
     content = path.read_bytes()
     offset, writes = PREFIX_BYTES, []
     while (write := write_at(content, int(path.stem), offset)) is not None:
@@ -86,7 +86,7 @@ def flip(path: Path, offset: int) -> None:
     path.write_bytes(content)
 
 
-# --- What is well ---
+# --- Healthy directories ---
 
 
 def test_a_healthy_directory_is_clean_and_stays_as_it_was(
@@ -100,7 +100,7 @@ def test_a_healthy_directory_is_clean_and_stays_as_it_was(
     assert fingerprint(healthy) == before
 
 
-def test_the_report_says_what_there_is(healthy: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_report_describes_directory(healthy: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--data", str(healthy), "--output", "json"]) == 0
     report = json.loads(capsys.readouterr().out)
     assert report["clean"]
@@ -126,7 +126,7 @@ def test_progress_is_shown_on_a_terminal_and_nowhere_else(
     assert re.search(r"log segments \[=+ *\] 1 of \d", capsys.readouterr().err)
 
 
-def test_a_node_that_never_flushed_is_well(tmp_path: Path) -> None:
+def test_node_that_never_flushed_is_clean(tmp_path: Path) -> None:
     node = DiskNode(tmp_path)
     node.found()
     node.stop(flush=False)
@@ -146,7 +146,7 @@ def test_a_torn_tail_is_a_note(data: Path) -> None:
     assert "the next start truncates it" in note
 
 
-def test_rows_of_no_replica_are_a_note(data: Path) -> None:
+def test_orphaned_rows_are_a_note(data: Path) -> None:
     engine = RocksEngine(data / "state", CONFIG)
     engine.write({table_prefix(99, Table.CURRENT) + escape(b"left"): b"over"})
     engine.close()
@@ -155,7 +155,7 @@ def test_rows_of_no_replica_are_a_note(data: Path) -> None:
     assert "space 99 with 1 rows belongs to no replica" in report.notes[0]
 
 
-# --- Where it refuses to look ---
+# --- Rejected directories ---
 
 
 def test_a_running_node_is_left_alone(data: Path) -> None:
@@ -172,7 +172,7 @@ def test_a_copy_without_its_lock_file_can_be_checked(data: Path) -> None:
     assert ReadOnlyDisk(data / "log").names()
 
 
-def test_what_is_no_data_directory_is_said_so(tmp_path: Path) -> None:
+def test_non_data_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="is not the data directory of a node: it has no log/"):
         verify(tmp_path, lambda what, done, count: None)
     (tmp_path / "log").mkdir()
@@ -183,11 +183,11 @@ def test_what_is_no_data_directory_is_said_so(tmp_path: Path) -> None:
 # --- The log ---
 
 
-def test_a_flip_in_any_write_is_found_where_it_is(healthy: Path, tmp_path: Path) -> None:
+def test_bit_flip_in_any_write_is_located(healthy: Path, tmp_path: Path) -> None:
     path = segments(healthy)[0]
     writes = writes_in(path)
     assert len(writes) > 2
-    # The last write of the log is the claim itself; before it, everything was promised.
+    # The last write is the claim itself; it covers all earlier writes.
     for start, end in writes[:-1][::3]:
         copy = tmp_path / str(start)
         shutil.copytree(healthy, copy)
@@ -196,7 +196,7 @@ def test_a_flip_in_any_write_is_found_where_it_is(healthy: Path, tmp_path: Path)
         assert (finding.file, finding.offset) == (f"log/{path.name}", start)
 
 
-def test_damage_of_the_log_is_exit_code_one(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_log_corruption_exits_with_code_1(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = segments(data)[0]
     flip(path, 5)
     assert main(["--data", str(data)]) == 1
@@ -245,7 +245,7 @@ def test_entries_that_do_not_parse_or_go_back_in_time_are_found(tmp_path: Path) 
 # --- The state ---
 
 
-def test_a_flip_in_a_file_of_the_engine_is_found_where_it_is(data: Path) -> None:
+def test_bit_flip_in_engine_file_is_located(data: Path) -> None:
     path = max((data / "state").glob("*.sst"), key=lambda file: file.stat().st_size)
     flip(path, path.stat().st_size // 4)
     finding = only_finding(checked(data))
@@ -255,7 +255,7 @@ def test_a_flip_in_a_file_of_the_engine_is_found_where_it_is(data: Path) -> None
     assert "checksum mismatch" in finding.message
 
 
-def test_a_state_that_is_gone_is_found(data: Path) -> None:
+def test_missing_state_is_detected(data: Path) -> None:
     shutil.rmtree(data / "state")
     catalog, partition = checked(data).findings.kept
     assert catalog.line().startswith("state: it is missing, but a checkpoint of group 0 at")
@@ -276,7 +276,7 @@ def test_a_row_of_the_catalog_that_does_not_parse_is_found(data: Path) -> None:
     assert finding.message.endswith("it does not parse as Placement")
 
 
-def test_what_a_running_node_found_is_told_again(data: Path) -> None:
+def test_corruption_found_at_runtime_is_reported(data: Path) -> None:
     note_damage(data, StateDamaged(1, 2, 3))
     finding = only_finding(checked(data))
     assert finding.file == "state/damage.txt"
@@ -299,7 +299,7 @@ def test_rows_that_contradict_each_other_are_found(
     assert all("group 1, row " in finding.message for finding in report.findings.kept)
 
 
-def test_a_replica_that_applied_nothing_has_no_rows_and_that_is_well() -> None:
+def test_replica_that_applied_nothing_is_clean_without_rows() -> None:
     findings = Findings()
     check = LogCheck(findings, [])
     assert not check.used_segments
@@ -337,7 +337,7 @@ def test_an_entry_is_shown_with_its_commands(
     ]
 
 
-def test_an_entry_that_the_log_does_not_hold(healthy: Path) -> None:
+def test_entry_not_in_log_is_rejected(healthy: Path) -> None:
     with pytest.raises(ConfigError, match=r"no entry 9999 of group 1; it holds \d+ to \d+"):
         show_entry(healthy, 1, 9999)
     with pytest.raises(ConfigError, match="no entry 1 of group 7; it holds none"):

@@ -1,4 +1,4 @@
-"""What may enter the log: commands of our schema within their limits, and nothing else."""
+"""Admission: only well-formed commands within their limits enter the log."""
 
 import pytest
 from hypothesis import given
@@ -28,10 +28,10 @@ from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, alone, del
 
 MACHINE = Harness().machine
 UNKNOWN_FIELD = b"\xf8\x07\x01"
-"""Field 127, a number."""
+"""Field 127, a varint."""
 
 
-def judged(commands: bytes, count: int = 1, *, shortage: str = "", level: int = 1) -> Admitted:
+def admit_batch(commands: bytes, count: int = 1, *, shortage: str = "", level: int = 1) -> Admitted:
     return admit(commands, tuple(range(count)), MACHINE, shortage, level=level)
 
 
@@ -40,7 +40,7 @@ def codes(admitted: Admitted) -> list[int]:
 
 
 def with_unknown_field(message: bytes, *path: int) -> bytes:
-    """The message with an unknown field where a path of field numbers leads to."""
+    """Return `message` with an unknown field at the given path of field numbers."""
     if not path:
         return message + UNKNOWN_FIELD
     inner = with_unknown_field(b"", *path[1:])
@@ -49,25 +49,25 @@ def with_unknown_field(message: bytes, *path: int) -> bytes:
     return message + head + bytes([len(inner)]) + inner
 
 
-def test_the_bytes_of_the_client_are_those_of_the_log() -> None:
+def test_client_bytes_enter_log_unchanged() -> None:
     commands = encoded(put(b"a"), delete(b"b"))
-    admitted = judged(commands, 2)
+    admitted = admit_batch(commands, 2)
     assert admitted.encoded is commands
     assert admitted.ids == [0, 1]
     assert not admitted.refusals
 
 
-def test_a_request_id_waits_for_the_feature_level_that_knows_it() -> None:
+def test_request_id_requires_its_feature_level() -> None:
     command = put(b"a")
     command.request.CopyFrom(RequestId(id=b"r", digest=b"d" * 16))
-    early = judged(encoded(put(b"b"), command), 2, level=2)
+    early = admit_batch(encoded(put(b"b"), command), 2, level=2)
     assert (early.ids, codes(early)) == ([0], [UNAVAILABLE])
-    assert judged(encoded(command), level=3).encoded == encoded(command)
+    assert admit_batch(encoded(command), level=3).encoded == encoded(command)
 
 
-def test_one_refused_command_does_not_refuse_its_neighbours() -> None:
+def test_rejected_command_does_not_affect_others_in_batch() -> None:
     large = put(b"k" * (MACHINE._config.key_bytes_max + 1))
-    admitted = judged(encoded(put(b"a"), large, put(b"c")), 3)
+    admitted = admit_batch(encoded(put(b"a"), large, put(b"c")), 3)
     assert (admitted.ids, admitted.refused_ids) == ([0, 2], [1])
     assert codes(admitted) == [LIMIT_EXCEEDED]
     assert admitted.encoded == encoded(put(b"a"), put(b"c"))
@@ -82,29 +82,29 @@ def test_an_unknown_field_however_deep_is_malformed(path: tuple[int, ...]) -> No
     submission = with_unknown_field(b"", *path)
     assert len(submission) < 128
     commands = b"\x0a" + bytes([len(submission)]) + submission
-    admitted = judged(commands)
+    admitted = admit_batch(commands)
     assert codes(admitted) == [MALFORMED]
     assert admitted.encoded == b""
 
 
-def test_other_encodings_of_what_we_know_are_taken_as_they_are() -> None:
-    explicit_zero = b"\x10\x00"  # of the sequence, which protobuf leaves out
+def test_non_canonical_encoding_is_admitted_unchanged() -> None:
+    explicit_zero = b"\x10\x00"  # sequence = 0, which protobuf normally omits
     submission = explicit_zero + put(b"a").SerializeToString()
     commands = b"\x0a" + bytes([len(submission)]) + submission
-    admitted = judged(commands)
+    admitted = admit_batch(commands)
     assert (admitted.encoded, admitted.refusals) == (commands, [])
 
 
 def test_an_unknown_field_of_one_command_spares_the_others() -> None:
     strange = with_unknown_field(put(b"b").SerializeToString())
     commands = encoded(put(b"a")) + b"\x0a" + bytes([len(strange)]) + strange
-    admitted = judged(commands, 2)
+    admitted = admit_batch(commands, 2)
     assert (admitted.ids, admitted.refused_ids) == ([0], [1])
     assert admitted.encoded == encoded(put(b"a"))
 
 
-def test_an_unknown_field_beside_the_commands_refuses_them_all() -> None:
-    assert codes(judged(encoded(put(b"a")) + UNKNOWN_FIELD)) == [MALFORMED]
+def test_unknown_batch_field_rejects_all_commands() -> None:
+    assert codes(admit_batch(encoded(put(b"a")) + UNKNOWN_FIELD)) == [MALFORMED]
 
 
 @pytest.mark.parametrize(
@@ -128,15 +128,15 @@ def test_an_unknown_field_beside_the_commands_refuses_them_all() -> None:
         "nothing",
     ],
 )
-def test_what_is_no_batch_is_malformed(commands: bytes) -> None:
-    admitted = judged(commands)
+def test_invalid_batch_is_malformed(commands: bytes) -> None:
+    admitted = admit_batch(commands)
     assert codes(admitted) == [MALFORMED]
     assert admitted.encoded == b""
 
 
 @given(st.binary(max_size=100), st.integers(1, 3))
-def test_arbitrary_bytes_are_admitted_whole_or_refused(data: bytes, count: int) -> None:
-    admitted = judged(data, count)
+def test_arbitrary_bytes_are_admitted_whole_or_rejected(data: bytes, count: int) -> None:
+    admitted = admit_batch(data, count)
     assert sorted(admitted.ids + admitted.refused_ids) == list(range(count))
     batch = wire.CommandBatch.FromString(admitted.encoded)
     assert list(batch.submissions) == admitted.submissions
@@ -150,7 +150,7 @@ def test_a_mutated_command_never_enters_the_log_in_another_form(
 ) -> None:
     mutated = bytearray(encoded(put(b"key", value)))
     mutated[place % len(mutated)] = byte
-    admitted = judged(bytes(mutated))
+    admitted = admit_batch(bytes(mutated))
     if admitted.ids:
         assert admitted.submissions == list(
             wire.CommandBatch.FromString(bytes(mutated)).submissions
@@ -163,7 +163,7 @@ LEADER = alone()
 
 
 @given(st.binary(max_size=60))
-def test_what_is_refused_never_reaches_the_log(data: bytes) -> None:
+def test_rejected_command_never_reaches_log(data: bytes) -> None:
     last = LEADER.replica.consensus.status().last_index
     (request,) = LEADER.request()
     LEADER.turn(Proposed(CLIENT, GROUP, (request,), data))
@@ -177,21 +177,21 @@ def test_what_is_refused_never_reaches_the_log(data: bytes) -> None:
 @pytest.mark.parametrize(
     "command", [field.name for field in Submission.DESCRIPTOR.oneofs[0].fields]
 )
-def test_a_full_disk_takes_only_what_frees_space(command: str) -> None:
+def test_full_disk_admits_only_commands_that_free_space(command: str) -> None:
     submission = Submission()
     getattr(submission, command).SetInParent()
-    admitted = judged(encoded(submission), shortage="there are 7 free bytes")
+    admitted = admit_batch(encoded(submission), shortage="there are 7 free bytes")
     refused_for_space = codes(admitted) == [DISK_FULL]
-    otherwise_admitted = not judged(encoded(submission)).refusals
+    otherwise_admitted = not admit_batch(encoded(submission)).refusals
     assert refused_for_space == (otherwise_admitted and command not in FREEING_COMMANDS)
 
 
 def packed(config: Config, *sizes: int) -> list[int]:
-    """How many commands each entry of a turn holds, when clients send so many each."""
+    """Return the command count of each entry when clients send batches of `sizes`."""
     batcher = Batcher(config, lambda lease: 0)
     for connection, size in enumerate(sizes):
         commands = encoded(*[put(b"k", b"v" * 10)] * size)
-        batcher.add(connection, judged(commands, size))
+        batcher.add(connection, admit_batch(commands, size))
     batches = batcher.take()
     assert batcher.take() == []
     for batch in batches:
@@ -205,7 +205,9 @@ def test_commands_of_a_turn_fill_as_few_entries_as_the_limits_allow() -> None:
     assert packed(Config(), 1, 2, 3) == [6]
     assert packed(Config(entry_commands_max=4), 1, 2, 3) == [3, 3]
     assert packed(Config(entry_commands_max=4), 9) == [4, 4, 1]
-    assert packed(Config(entry_bytes_max=1), 3) == [1, 1, 1], "a larger command goes alone"
+    assert packed(Config(entry_bytes_max=1), 3) == [1, 1, 1], (
+        "an oversized command gets its own entry"
+    )
     assert packed(Config(), 0) == []
 
 
@@ -237,13 +239,13 @@ def txn_of(*ranges: wire.Range) -> Submission:
         (txn_of(wire.Range(key=b"k", range_end=b"l"), wire.Range(key=b"x", range_end=b"y")), 53),
     ],
 )
-def test_a_command_weighs_what_it_may_touch(submission: Submission, weight: int) -> None:
+def test_command_weight_reflects_keys_it_may_touch(submission: Submission, weight: int) -> None:
     batcher = Batcher(Config(range_keys_max=50), {1: 20}.__getitem__)
     batcher.add(CLIENT, Admitted([submission], [1], b"encoded"))
     assert [batch.weight for batch in batcher.take()] == [weight]
 
 
-def test_refusals_are_results_that_a_client_can_read() -> None:
+def test_rejections_are_encoded_as_results() -> None:
     busy = wire.Result.FromString(busy_result(20)).error
     assert (busy.code, busy.retry_after_ms) == (wire.BUSY, 20)
     moved = wire.Result.FromString(error_result(wire.NOT_LEADER, "no", leader="n1:1")).error

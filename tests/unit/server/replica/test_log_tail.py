@@ -9,7 +9,7 @@ from kvorum_server.types import Entry, EntryKind
 ENTRIES = [Entry(9 + n, 3 + n // 2, EntryKind.COMMANDS, 100 + n, 1, b"%d" % n) for n in range(4)]
 
 
-def test_it_goes_on_from_any_place_behind_its_start() -> None:
+def test_tail_is_readable_from_any_index_after_start() -> None:
     overlay = Overlay(MemoryEngine())
     tail = LogTail(overlay, 7, (8, 2))
     assert not tail.reaches_on_from(8), "there is nothing after the snapshot yet"
@@ -20,5 +20,5 @@ def test_it_goes_on_from_any_place_behind_its_start() -> None:
     assert tail.after(8, 1 << 20) == (2, tuple(ENTRIES))
     assert tail.after(10, 1 << 20) == (3, tuple(ENTRIES[2:]))
     assert tail.after(9, 2 * (ENTRY_OVERHEAD_BYTES + 1)) == (3, tuple(ENTRIES[1:3]))
-    assert tail.after(9, 1) == (3, (ENTRIES[1],)), "one at least"
+    assert tail.after(9, 1) == (3, (ENTRIES[1],)), "at least one entry is returned"
     assert overlay.engine.spaces() == [7]

@@ -1,4 +1,4 @@
-"""What a turn produces is gathered by where it goes."""
+"""The output of a turn is grouped by destination."""
 
 from kvorum_server.events import Effects
 from kvorum_server.replica.outbox import Outbox

@@ -1,4 +1,4 @@
-"""Queries on their way: rounds that are shared, indexes that are waited for, scans in slices."""
+"""Query processing: shared read rounds, waiting for the read index, and sliced scans."""
 
 import dataclasses
 
@@ -23,7 +23,7 @@ SLICED = dataclasses.replace(CONFIG, scan_slice_rows=2)
 
 
 def count_all() -> Query:
-    """By reading them: the count of the whole partition would be remembered."""
+    """Return a count that scans rows; the count of the whole partition would be cached."""
     return Query(range=wire.Range(key=b"\x02", range_end=b"\x00", count_only=True))
 
 
@@ -58,8 +58,8 @@ def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
         assert leader.answers[request].get.item.value == b"%d" % number
 
 
-def test_an_idle_group_tells_what_the_time_is_now() -> None:
-    """And not when its last entry was: transactions reckon from there."""
+def test_idle_group_reports_current_log_time() -> None:
+    """Transaction deadlines are computed from this time, so it must not be that of the last entry."""
     machine = alone()
     for _ in range(100):
         machine.now += CONFIG.tick_ms
@@ -69,7 +69,7 @@ def test_an_idle_group_tells_what_the_time_is_now() -> None:
     assert reply.log_time >= machine.replica.machine.status().log_time + 100 * CONFIG.tick_ms
 
 
-def test_a_long_scan_takes_many_turns_and_nobody_waits_for_it() -> None:
+def test_long_scan_takes_many_turns_without_blocking_reads() -> None:
     machine = filled(20)
     (scan,) = machine.ask(count_all())
     (quick,) = machine.ask(get(b"key 00"))
@@ -91,7 +91,7 @@ def test_many_scans_take_turns() -> None:
     assert [machine.answers[scan].range.count for scan in scans] == [20] * len(scans)
 
 
-def test_the_queries_of_a_client_that_went_away_are_not_run() -> None:
+def test_queries_of_disconnected_client_are_dropped() -> None:
     machine = filled(20)
     others = CLIENT + 1
     machine.ask(count_all(), get(b"key 00"))
@@ -107,10 +107,10 @@ def test_the_queries_of_a_client_that_went_away_are_not_run() -> None:
     assert not {98, 99} & set(machine.answers)
 
 
-# --- What a turn may read, and who comes first ---
+# --- Limits per turn and fairness ---
 
 
-def test_a_crowd_of_scans_is_read_in_slices_a_few_a_turn() -> None:
+def test_many_scans_share_limited_slices_per_turn() -> None:
     machine = filled(20)
     scans = machine.ask(*[count_all()] * 40)
     turns = 0
@@ -121,7 +121,7 @@ def test_a_crowd_of_scans_is_read_in_slices_a_few_a_turn() -> None:
     assert [machine.answers[scan].range.count for scan in scans] == [20] * 40
 
 
-def test_a_get_passes_a_crowd_of_scans_and_a_scan_waits_for_its_turn_only() -> None:
+def test_many_scans_do_not_starve_other_connections() -> None:
     machine = filled(20)
     flood = machine.ask(*[count_all()] * 400)
     (quick,) = machine.ask(get(b"key 00"), connection=CLIENT + 1)
@@ -131,11 +131,11 @@ def test_a_get_passes_a_crowd_of_scans_and_a_scan_waits_for_its_turn_only() -> N
     while scan not in machine.answers:
         assert machine.turn().again
         turns += 1
-    assert turns <= 20, "as many turns as it has slices, and some"
+    assert turns <= 20, "about one turn per slice"
     assert sum(request in machine.answers for request in flood) < 20
 
 
-def test_single_keys_are_answered_up_to_a_limit_a_turn_in_rotation() -> None:
+def test_gets_per_turn_are_limited_and_served_round_robin() -> None:
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=4))
     flood = machine.request(40)
     (one,) = machine.request()
@@ -150,7 +150,7 @@ def test_single_keys_are_answered_up_to_a_limit_a_turn_in_rotation() -> None:
     assert set(flood) <= set(machine.answers)
 
 
-def test_a_turn_answers_with_so_many_bytes_and_goes_on_in_the_next() -> None:
+def test_reply_bytes_per_turn_are_limited() -> None:
     machine = alone(dataclasses.replace(CONFIG, turn_reply_bytes_max=100))
     machine.propose(put(b"k", b"v" * 60))
     machine.settle()
@@ -160,7 +160,7 @@ def test_a_turn_answers_with_so_many_bytes_and_goes_on_in_the_next() -> None:
     assert sum(request in machine.answers for request in requests) == 4
 
 
-def test_one_connection_has_few_scans_under_way_at_once() -> None:
+def test_open_scans_per_connection_are_limited() -> None:
     machine = filled(20)
     machine.ask(*[count_all()] * (SCANS_OPEN_MAX * 3))
     readers = machine.replica.requests.readers
@@ -172,13 +172,13 @@ def test_one_connection_has_few_scans_under_way_at_once() -> None:
     assert readers.waiting == 0
 
 
-def test_nothing_is_read_for_a_client_that_takes_no_replies() -> None:
+def test_queries_of_paused_client_are_not_run() -> None:
     machine = filled(20)
     machine.turn(BackpressureOn(CLIENT))
     waiting = machine.ask(get(b"key 00"), count_all())
     (served,) = machine.ask(get(b"key 00"), connection=CLIENT + 1)
     assert served in machine.answers
-    assert not machine.turn().again, "who is paused costs no turns"
+    assert not machine.turn().again, "a paused client causes no turns"
     assert not set(waiting) & set(machine.answers)
     machine.turn(BackpressureOff(CLIENT))
     while machine.turn().again:
@@ -186,7 +186,7 @@ def test_nothing_is_read_for_a_client_that_takes_no_replies() -> None:
     assert set(waiting) <= set(machine.answers)
 
 
-def test_a_paused_client_that_goes_away_leaves_nothing_behind() -> None:
+def test_disconnect_of_paused_client_drops_its_queries() -> None:
     machine = filled(20)
     machine.ask(count_all())
     machine.turn(BackpressureOn(CLIENT))
@@ -196,7 +196,7 @@ def test_a_paused_client_that_goes_away_leaves_nothing_behind() -> None:
     assert not machine.turn().again
 
 
-def test_too_many_stale_queries_are_busy_as_well() -> None:
+def test_too_many_stale_queries_return_busy() -> None:
     machine = alone(dataclasses.replace(SLICED, pending_commands_max=3))
     machine.propose(put(b"a"), put(b"b"), put(b"c"))
     machine.settle()

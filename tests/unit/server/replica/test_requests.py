@@ -1,4 +1,4 @@
-"""The clients of a replica, and the commands that a node has itself."""
+"""Client requests to a replica, and the node's internal commands."""
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Received, Ticked
@@ -27,7 +27,7 @@ def compact() -> wire.Submission:
     return wire.Submission(compact=wire.Compact(revision=1))
 
 
-def test_commands_of_the_node_itself_are_limited_and_nobody_is_answered() -> None:
+def test_internal_commands_are_limited_and_get_no_reply() -> None:
     machine = alone()
     before = machine.replica.applied[0]
     for _ in range(5):
@@ -40,10 +40,10 @@ def test_commands_of_the_node_itself_are_limited_and_nobody_is_answered() -> Non
     machine.settle()
     machine.turn(Ticked(machine.free_bytes))
     machine.settle()
-    assert machine.replica.applied[0] == before + 2, "what is over makes room for the next"
+    assert machine.replica.applied[0] == before + 2, "a completed command allows the next one"
 
 
-def test_own_commands_go_on_while_clients_keep_the_log_busy() -> None:
+def test_internal_commands_proceed_while_clients_write() -> None:
     machine = alone()
     machine.propose(put(b"a"))
     requests(machine).submit_own(compact())
@@ -51,7 +51,7 @@ def test_own_commands_go_on_while_clients_keep_the_log_busy() -> None:
     assert machine.replica.consensus.last[0] == machine.replica.applied[0] + 2
 
 
-def test_a_leader_that_is_deposed_tells_whom_it_appended_for() -> None:
+def test_deposed_leader_fails_pending_requests() -> None:
     cluster = trio()
     first, second, _ = cluster.machines
     cluster.cut_off = {11}
@@ -68,19 +68,19 @@ def test_a_leader_that_is_deposed_tells_whom_it_appended_for() -> None:
     requests(first).check_invariants(is_leader=first.is_leader(GROUP))
 
 
-def test_an_optimistic_read_is_the_leaders_and_asks_nobody() -> None:
+def test_optimistic_read_is_served_by_leader_without_round() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     leader.propose(put(b"a", b"1"))
     cluster.settle()
     query = wire.Query(get=wire.Get(key=b"a"), consistency=wire.Query.OPTIMISTIC)
     (request,) = leader.ask(query)
-    assert leader.answers[request].get.item.value == b"1", "no message has left"
+    assert leader.answers[request].get.item.value == b"1", "no message was delivered"
     (request,) = follower.ask(query)
     assert follower.error(request).code == wire.NOT_LEADER
 
 
-def test_only_renewals_may_jump_the_line() -> None:
+def test_only_renewals_may_be_urgent() -> None:
     machine = alone()
     renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=[7]))
     machine.propose(put(b"a"))
@@ -92,7 +92,7 @@ def test_only_renewals_may_jump_the_line() -> None:
 
 
 def with_lock(machine: Machine) -> Machine:
-    """A transaction of another group is about to write a key."""
+    """Prepare a transaction of another group that locks one key."""
     part = wire.TransactionPart(writes=[wire.Operation(put=wire.Put(key=b"a", value=b"new"))])
     _, opening = machine.propose(
         put(b"a", b"old"), wire.Submission(session_open=wire.SessionOpen())
@@ -105,8 +105,8 @@ def with_lock(machine: Machine) -> Machine:
     return machine
 
 
-def tell_to_finish(machine: Machine, peer: int = PEER) -> None:
-    """The group that has decided sends word."""
+def send_finish(machine: Machine, peer: int = PEER) -> None:
+    """Deliver the primary's Finish command."""
     finish = wire.Submission(finish=wire.Finish(transaction=TRANSACTION, committed=True))
     call = GroupCall(1, encoded(finish))
     machine.turn(Received(peer, (Envelope(GROUP, 0, 0, call),)))
@@ -117,39 +117,39 @@ def last_index(machine: Machine) -> int:
     return machine.replica.consensus.last[0]
 
 
-def test_a_transaction_that_nobody_waits_for_ends_with_the_next_entry() -> None:
+def test_uncontended_finish_is_batched_with_next_entry() -> None:
     machine = with_lock(alone())
     before = last_index(machine)
-    tell_to_finish(machine)
+    send_finish(machine)
     assert last_index(machine) == before
     (request,) = machine.propose(put(b"a", b"newest"))
     machine.settle()
-    assert machine.answers[request].HasField("put"), "the lock is gone before the put"
+    assert machine.answers[request].HasField("put"), "the lock is released before the put"
     assert last_index(machine) == before + 1
     answers = [one.message for _, one in machine.sent if isinstance(one.message, GroupAnswer)]
     assert [answer.number for answer in answers] == [1]
 
 
-def test_it_ends_at_the_next_tick_at_the_latest() -> None:
+def test_finish_is_proposed_by_next_tick() -> None:
     machine = with_lock(alone())
-    tell_to_finish(machine)
+    send_finish(machine)
     assert machine.value(b"a") == b"old"
     machine.tick()
     assert machine.value(b"a") == b"new"
 
 
-def test_a_question_waits_for_the_lock_that_it_has_met() -> None:
+def test_query_waits_for_lock() -> None:
     machine = with_lock(alone())
     (request,) = machine.ask(get(b"a"))
     machine.settle()
     assert request not in machine.answers
-    tell_to_finish(machine)
+    send_finish(machine)
     assert machine.answers[request].get.item.value == b"new"
 
 
-def test_who_asks_after_the_decision_brings_the_end_about() -> None:
+def test_query_triggers_pending_finish() -> None:
     machine = with_lock(alone())
-    tell_to_finish(machine)
+    send_finish(machine)
     (request,) = machine.ask(get(b"a"))
     machine.settle()
     machine.turn()
@@ -157,7 +157,7 @@ def test_who_asks_after_the_decision_brings_the_end_about() -> None:
     assert machine.answers[request].get.item.value == b"new"
 
 
-def test_who_waits_for_a_dead_client_is_told_of_the_lock() -> None:
+def test_query_blocked_by_dead_client_returns_locked() -> None:
     machine = with_lock(alone())
     (request,) = machine.ask(get(b"a"))
     (gone,) = machine.ask(get(b"a"), connection=8)
@@ -168,11 +168,11 @@ def test_who_waits_for_a_dead_client_is_told_of_the_lock() -> None:
     assert requests(machine).readers.waiting == 0
 
 
-def test_a_leader_that_is_deposed_gives_back_what_it_was_to_finish() -> None:
+def test_deposed_leader_drops_pending_finish() -> None:
     cluster = trio()
     first, second, _ = cluster.machines
     cluster.cut_off = {11}
-    tell_to_finish(first, second.identity)
+    send_finish(first, second.identity)
     assert requests(first).pending_commands == 1
     cluster.elect(second)
     cluster.cut_off = set()

@@ -1,4 +1,4 @@
-"""Whose state is right, and who is told: the leader's judgement of the replicas' hashes."""
+"""The leader compares the state hashes of the replicas and notifies those that differ."""
 
 from dataclasses import replace
 
@@ -29,15 +29,15 @@ JOINT = Configuration(
         (TRIO, {1: 7, 2: 8, 3: 9}, None, (1, 2, 3), ()),
         (FIVE, {1: 7, 2: 7, 3: 8, 4: 8, 5: 7}, 7, (3, 4), ()),
         (FIVE, {1: 7, 2: 7, 3: 8, 4: 8}, None, (1, 2, 3, 4), (5,)),
-        # A learner has no say in what is right, and may be wrong.
+        # A learner does not count toward the quorum, but its hash is checked.
         (WITH_LEARNER, {1: 7, 2: 7, 3: 7, 4: 8}, 7, (4,), ()),
         (WITH_LEARNER, {1: 7, 4: 7}, None, (), (2, 3)),
-        # A joint configuration takes a quorum of both halves.
+        # A joint configuration needs a quorum of both halves.
         (JOINT, {3: 7, 4: 7, 5: 7}, None, (), (1, 2)),
         (JOINT, {2: 7, 3: 7, 4: 7, 5: 8}, 7, (5,), (1,)),
     ],
 )
-def test_what_a_quorum_of_the_voters_has_is_right(
+def test_hash_shared_by_quorum_of_voters_is_correct(
     configuration: Configuration,
     answers: dict[int, int],
     agreed: int | None,
@@ -68,7 +68,7 @@ def test_what_a_quorum_of_the_voters_has_is_right(
         ),
     ],
 )
-def test_a_verdict_is_one_line(verdict: StateCheckResult, line: str) -> None:
+def test_result_is_described_in_one_line(verdict: StateCheckResult, line: str) -> None:
     assert verdict.describe() == line
 
 
@@ -76,7 +76,7 @@ COMPARING = replace(CONFIG, state_hash_interval_ms=500)
 
 
 def compared(cluster: Trio) -> Machine:
-    """Some keys, and a round that is over; the leader."""
+    """Write some keys, complete one comparison and return the leader."""
     leader = cluster.machines[0]
     for number in range(4):
         leader.propose(put(b"key%d" % number))
@@ -87,7 +87,7 @@ def compared(cluster: Trio) -> Machine:
     return leader
 
 
-def test_who_is_told_of_damage_looks_for_itself() -> None:
+def test_follower_verifies_corruption_notice() -> None:
     cluster = trio(COMPARING)
     leader = compared(cluster)
     follower = cluster.machines[1].replica
@@ -99,7 +99,7 @@ def test_who_is_told_of_damage_looks_for_itself() -> None:
     right, wrong = StateDamage(term, index, agreed), StateDamage(term, index, agreed + 1)
     assert not comparison.is_damaged(follower, leader.replica.replica, right)
     assert comparison.is_damaged(follower, leader.replica.replica, wrong)
-    assert not comparison.is_damaged(follower, 3, wrong), "only the leader judges"
+    assert not comparison.is_damaged(follower, 3, wrong), "only the leader's notice counts"
     assert not comparison.is_damaged(
         follower, leader.replica.replica, StateDamage(term - 1, index, agreed + 1)
     )
@@ -107,10 +107,12 @@ def test_who_is_told_of_damage_looks_for_itself() -> None:
         follower, leader.replica.replica, StateDamage(term, index - 1, agreed + 1)
     )
     comparison.reset()
-    assert not comparison.is_damaged(follower, leader.replica.replica, wrong), "another state now"
+    assert not comparison.is_damaged(follower, leader.replica.replica, wrong), (
+        "the state has been replaced"
+    )
 
 
-def test_lost_hashes_are_sent_again_but_not_for_ever() -> None:
+def test_lost_hashes_are_resent_limited_times() -> None:
     cluster = trio(COMPARING)
     sent: list[int] = []
 
@@ -131,8 +133,8 @@ def test_lost_hashes_are_sent_again_but_not_for_ever() -> None:
     assert not verdict.differs
 
 
-def test_a_leader_in_doubt_gives_its_state_to_nobody() -> None:
-    """Its state may be the wrong one: a lagging replica must not make it that of a quorum."""
+def test_leader_with_disputed_state_sends_no_snapshot() -> None:
+    """The leader's state may be the corrupt one, and a snapshot would give it a quorum."""
     config = replace(COMPARING, checkpoint_entries=10, log_tail_entries=0, log_bytes_max=1)
     cluster = trio(config)
     leader, follower, away = cluster.machines
@@ -157,7 +159,7 @@ def test_a_leader_in_doubt_gives_its_state_to_nobody() -> None:
     cluster.tick(60)
     assert not chunks
     assert away.replica.applied < leader.replica.applied
-    # The difference is gone: the one that lags gets its snapshot.
+    # Once the states match, the lagging replica gets its snapshot.
     follower.engine.write({start + b"ghost\x00\x01": None})
     cluster.tick(300)
     assert chunks

@@ -1,4 +1,4 @@
-"""The hash of a state: the same for the same rows, however they lie and however it is taken."""
+"""The state hash depends only on the rows, not on their space or on slicing."""
 
 from random import Random
 
@@ -19,7 +19,7 @@ CONFIG = Config(compaction_slice_rows=1)
 
 
 class State:
-    """The rows of one replica of a group that applies what it is told."""
+    """The state machine and rows of one replica."""
 
     def __init__(self, space: int = 1) -> None:
         self.space = space
@@ -28,14 +28,14 @@ class State:
         self.machine = KvMachine(space=space, overlay=self.overlay, config=CONFIG, group=1)
 
     def apply(self, *submissions: wire.Submission) -> None:
-        """The next entry."""
+        """Apply `submissions` as the next entry."""
         index = self.machine.status().applied_index + 1
         payload = wire.CommandBatch(submissions=submissions).SerializeToString()
         self.machine.apply(Entry(index, 1, EntryKind.COMMANDS, 10 * index, 1, payload))
         self.overlay.flush()
 
     def collect_garbage(self, slices: int) -> bool:
-        """Some slices of the clean-up; whether there is more."""
+        """Run `slices` steps of garbage collection and return whether more remains."""
         more = True
         for _ in range(slices):
             more = self.machine.collect_garbage()
@@ -43,7 +43,7 @@ class State:
         return more
 
     def hash(self, rows_max: int = 1 << 30) -> int:
-        """The hash of the state, taken in slices."""
+        """Return the state hash, computed in slices of `rows_max` rows."""
         hasher = StateHasher(index=1, view=self.engine.snapshot(), space=self.space)
         while True:
             found = hasher.advance(rows_max)
@@ -56,7 +56,7 @@ def put(key: bytes, value: bytes = b"v") -> wire.Submission:
 
 
 def work(state: State, seed: int) -> None:
-    """Puts, deletes, sessions and compactions, the same for the same seed."""
+    """Apply puts, deletes, sessions and compactions, determined by `seed`."""
     generator = Random(seed)
     state.apply(wire.Submission(session_open=wire.SessionOpen()))
     for _ in range(60):
@@ -78,7 +78,7 @@ def test_the_hash_does_not_depend_on_slices_or_on_the_number_of_the_space() -> N
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_hash_does_not_depend_on_how_far_the_clean_up_has_come(seed: int) -> None:
+def test_hash_is_independent_of_garbage_collection_progress(seed: int) -> None:
     lazy, busy = State(), State()
     for state in (lazy, busy):
         work(state, seed)
@@ -90,7 +90,7 @@ def test_the_hash_does_not_depend_on_how_far_the_clean_up_has_come(seed: int) ->
     assert dict(busy.engine.scan(b"", b"\xff")) != dict(lazy.engine.scan(b"", b"\xff"))
 
 
-def test_the_hash_stays_that_of_the_view_while_the_state_moves_on() -> None:
+def test_hash_is_unaffected_by_later_writes() -> None:
     state = State()
     work(state, seed=2)
     expected = state.hash()
@@ -103,7 +103,7 @@ def test_the_hash_stays_that_of_the_view_while_the_state_moves_on() -> None:
 
 
 def test_every_shared_row_counts() -> None:
-    """Changing, losing or adding any one of them moves the hash."""
+    """Changing, deleting or adding any shared row changes the hash."""
     state = State()
     work(state, seed=3)
     while state.collect_garbage(slices=1):
@@ -126,7 +126,7 @@ def test_every_shared_row_counts() -> None:
     assert state.hash() != expected
 
 
-def test_where_a_key_ends_counts() -> None:
+def test_row_hash_depends_on_key_boundary() -> None:
     assert row_hash(b"\x01a", b"bc") != row_hash(b"\x01ab", b"c")
 
 
@@ -134,11 +134,11 @@ def test_an_empty_group_has_a_hash() -> None:
     assert State().hash() == 0
 
 
-def test_a_command_asks_for_a_hash_once() -> None:
+def test_hash_command_requests_hash_once() -> None:
     state = State()
     state.apply(put(b"a"), wire.Submission(hash_state=wire.HashState(format=HASH_FORMAT)))
     assert state.machine.hash_due
     state.apply(put(b"a"))
     assert not state.machine.hash_due
     state.apply(wire.Submission(hash_state=wire.HashState(format=HASH_FORMAT + 1)))
-    assert not state.machine.hash_due, "what another version hashes would look like damage"
+    assert not state.machine.hash_due, "a hash of another format would look like corruption"

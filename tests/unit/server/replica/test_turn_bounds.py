@@ -1,8 +1,7 @@
-"""What one turn may cost: however much is asked for at once, heartbeats wait for a bounded piece of
-it.
+"""The work per turn is bounded, so that heartbeats are not delayed under load.
 
-Work is counted in rows of the engine, read and written, because a test must not judge how fast a
-machine is. The limits are small, so that what has no limit would stand out by a factor of hundreds.
+Work is counted in engine rows read and written, so the tests do not depend on machine speed. The
+limits are small, so unbounded work would exceed them hundreds of times.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -45,18 +44,19 @@ SMALL = Config(
 KEYS = 300
 
 WORK_MAX = 250
-"""Rows that a turn may touch under SMALL: 16 commands and one entry more, five rows for each key
-that they write, 40 rows of ranges, 16 keys, some of compaction and of a snapshot."""
+"""Rows that a turn may touch under SMALL: 16 commands plus one entry, five rows per written key, 40
+range rows, 16 keys, and some rows for compaction and a snapshot.
+"""
 
 FIRST, END = b"\x01", b"\x00"
-"""The range of everything."""
+"""The range of all keys."""
 
 
 COMPARED = wire.Compare(key=FIRST, range_end=END)
 
 
 class CountingEngine(SimulatedEngine):
-    """Counts the rows that are looked at and written."""
+    """An engine that counts the rows read and written."""
 
     __slots__ = ("work",)
 
@@ -87,7 +87,7 @@ class CountingEngine(SimulatedEngine):
 
 
 class CountingSnapshot(MemorySnapshot):
-    """Its rows count, too."""
+    """A snapshot whose reads count toward the work of its engine."""
 
     __slots__ = ("_engine",)
 
@@ -102,7 +102,7 @@ class CountingSnapshot(MemorySnapshot):
 
 
 class Measured(Machine):
-    """A node that knows what each of its turns has cost."""
+    """A node that records the work of each turn."""
 
     def __init__(self, identity: NodeId, config: Config) -> None:
         self.costs: list[int] = []
@@ -129,7 +129,7 @@ def count() -> Query:
 
 
 def large_txn(number: int) -> Submission:
-    """Reads a page and writes a few keys."""
+    """Return a transaction that reads a page and writes a few keys."""
     operations = [Operation(range=wire.Range(key=FIRST, range_end=END))]
     operations += [
         Operation(put=wire.Put(key=b"t %d %d" % (number, n), value=b"v")) for n in (1, 2)
@@ -138,7 +138,7 @@ def large_txn(number: int) -> Submission:
 
 
 def filled() -> Trio:
-    """A leader with many rows and old versions, and a follower that needs a snapshot of them."""
+    """Return a cluster with many rows and versions, and a follower that needs a snapshot."""
     cluster = Trio(SMALL, make=Measured)
     leader, _, behind = cluster.machines
     cluster.elect(leader)
@@ -152,7 +152,7 @@ def filled() -> Trio:
 
 
 def work_off(cluster: Trio) -> None:
-    """Ticks, messages and turns until nobody has anything left to do."""
+    """Run ticks, messages and turns until all work is done."""
     for _ in range(60):
         cluster.tick()
         for machine in cluster.machines:
@@ -160,7 +160,7 @@ def work_off(cluster: Trio) -> None:
                 machine.settle()
 
 
-def test_no_turn_does_more_than_its_share_whatever_is_asked_for_at_once() -> None:
+def test_work_per_turn_is_bounded_under_any_load() -> None:
     cluster = filled()
     leader, follower, behind = cluster.machines
     assert isinstance(leader, Measured)
@@ -187,15 +187,15 @@ def test_no_turn_does_more_than_its_share_whatever_is_asked_for_at_once() -> Non
     assert behind.replica.applied == leader.replica.applied, "the snapshot has arrived"
     for machine in (leader, follower):
         assert max(machine.costs) <= WORK_MAX, sorted(machine.costs)[-5:]
-    assert sum(leader.costs) > 100 * WORK_MAX, "there was more to do than one turn may"
+    assert sum(leader.costs) > 100 * WORK_MAX, "the total work far exceeds one turn's limit"
 
 
 def test_a_leader_sends_its_heartbeats_while_it_works_off_a_backlog() -> None:
     cluster = filled()
     leader, *_ = cluster.machines
     leader.turn(Asked(CLIENT, GROUP, leader.request(200), (count(),) * 200))
-    cluster.deliver()  # the read round goes out
-    cluster.deliver()  # and comes back
+    cluster.deliver()  # send the read round
+    cluster.deliver()  # deliver the responses
     turns = 0
     beats = 0
     while leader.turn().again and turns < 200:

@@ -1,4 +1,4 @@
-"""The listener of a node, and behind it nothing but the handlers that a test brings."""
+"""A node's listener with only the handlers that a test supplies."""
 
 import asyncio
 import contextlib
@@ -20,7 +20,7 @@ async def listening(
     tls: Tls | None = None,
     admission: TlsPolicy | None = None,
 ) -> AsyncIterator[str]:
-    """Serves the methods, such as ``KV/Session``; where. What a handler raises, this raises."""
+    """Serve `handlers` and yield the address; re-raise the first handler exception."""
     failures: list[BaseException] = []
     (port,) = free_ports(1)
     sockets = SocketDirectory()

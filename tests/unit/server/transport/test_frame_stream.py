@@ -1,4 +1,4 @@
-"""What gathers while a frame is being written goes out together."""
+"""Items queued while a frame is being written are sent together."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from tests.unit.client.client_calls_setup import Context
 
 
 class Numbers(QueuedStream[int]):
-    """Each frame holds all numbers that waited, behind a greeting."""
+    """A stream whose frames contain a greeting followed by all queued numbers."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,7 +26,7 @@ async def breathe() -> None:
         await asyncio.sleep(0)
 
 
-async def test_everything_that_gathered_becomes_one_frame() -> None:
+async def test_queued_items_become_one_frame() -> None:
     stream, context = Numbers(), Context(b"a", b"b", leaves=False)
     driving = asyncio.create_task(drive(stream, context, lambda error: None))
     stream.put(1, 10)
@@ -46,7 +46,7 @@ async def test_everything_that_gathered_becomes_one_frame() -> None:
     assert stream.received == [b"a", b"b"]
 
 
-async def test_a_nudge_is_for_a_stream_that_has_something_to_say_by_itself() -> None:
+async def test_repeated_nudges_produce_one_frame() -> None:
     stream, context = Numbers(), Context(leaves=False)
     driving = asyncio.create_task(drive(stream, context, lambda error: None))
     await breathe()
@@ -59,7 +59,7 @@ async def test_a_nudge_is_for_a_stream_that_has_something_to_say_by_itself() -> 
     assert context.written == [b"hello"]
 
 
-async def test_the_end_is_told_at_once_with_its_reason() -> None:
+async def test_stream_end_is_reported_with_its_error() -> None:
     stream, context = Numbers(), Context(leaves=False)
     context.fails_to_write = True
     told: list[BaseException | None] = []
@@ -69,7 +69,7 @@ async def test_the_end_is_told_at_once_with_its_reason() -> None:
     assert [type(error) for error in errors] == [asyncio.InvalidStateError]
 
 
-async def test_who_sends_nothing_more_still_gets_what_waits() -> None:
+async def test_half_closed_peer_receives_queued_items() -> None:
     stream, context = Numbers(), Context(b"a")
     stream.put(1, 10)
     assert await drive(stream, context, lambda error: None) == []

@@ -1,4 +1,4 @@
-"""Who gets to the gRPC server behind a listener, and what is known of them there."""
+"""Caller identification behind the listener, and its socket directory."""
 
 import asyncio
 import fcntl
@@ -29,13 +29,13 @@ METHOD = "Test/Who"
 
 @pytest.fixture
 def parent() -> Iterator[Path]:
-    """A directory with a short path, as a system's temporary one has."""
+    """Yield a directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(dir="/tmp") as path:
         yield Path(path)
 
 
-def test_a_handler_can_tell_who_calls_by_grpc_and_by_frames() -> None:
-    async def story() -> None:
+def test_handler_identifies_caller_over_grpc_and_frames() -> None:
+    async def scenario() -> None:
         sockets = SocketDirectory()
         failures: list[BaseException] = []
         listener = Listener(
@@ -86,14 +86,14 @@ def test_a_handler_can_tell_who_calls_by_grpc_and_by_frames() -> None:
         assert by_grpc.startswith(b"127.0.0.1:")
         assert by_grpc.endswith(b" abc")
         assert by_grpc not in (by_frames, f"{address} abc".encode())
-        assert not listener._grpc._connections, "nobody is remembered who has left"
+        assert not listener._grpc._connections, "closed connections are removed"
         assert not failures
 
-    uvloop.run(story())
+    uvloop.run(scenario())
 
 
-async def test_a_connection_that_has_just_gone_is_not_waited_for() -> None:
-    """Its callbacks have not run yet when the listener closes, and close lets none run."""
+async def test_close_does_not_wait_for_just_closed_connection() -> None:
+    """The callbacks of the connection have not run yet, and `close` does not let them run."""
 
     class Gone:
         def __init__(self) -> None:
@@ -119,7 +119,7 @@ async def test_a_connection_that_has_just_gone_is_not_waited_for() -> None:
     assert not listener._ends
 
 
-def test_only_the_user_of_the_node_can_enter_its_directory_of_sockets(parent: Path) -> None:
+def test_socket_directory_is_private(parent: Path) -> None:
     sockets = SocketDirectory(parent)
     assert stat.S_IMODE(sockets.path.stat().st_mode) == 0o700
     sockets.close()
@@ -127,7 +127,7 @@ def test_only_the_user_of_the_node_can_enter_its_directory_of_sockets(parent: Pa
     assert list(parent.iterdir()) == []
 
 
-def test_what_a_killed_node_has_left_behind_goes_and_that_of_a_living_one_stays(
+def test_socket_directory_of_killed_node_is_removed_and_others_stay(
     parent: Path,
 ) -> None:
     program = (
@@ -148,7 +148,7 @@ def test_what_a_killed_node_has_left_behind_goes_and_that_of_a_living_one_stays(
     another.close()
 
 
-def test_a_long_temporary_directory_is_no_place_for_sockets(tmp_path: Path) -> None:
+def test_long_temporary_directory_falls_back_to_tmp(tmp_path: Path) -> None:
     parent = tmp_path / ("x" * PATH_BYTES_MAX)
     parent.mkdir()
     sockets = SocketDirectory(parent)
@@ -158,7 +158,7 @@ def test_a_long_temporary_directory_is_no_place_for_sockets(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["a file", "a directory that is locked"])
-def test_what_is_not_ours_stays(name: str, parent: Path) -> None:
+def test_cleanup_keeps_files_and_locked_directories(name: str, parent: Path) -> None:
     other = parent / "kvorum-sockets-other"
     if name == "a file":
         other.write_text("text")

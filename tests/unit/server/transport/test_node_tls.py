@@ -1,4 +1,4 @@
-"""What a node says at its start about files that no other node would take."""
+"""A node validates its TLS files and options at startup and on reload."""
 
 from pathlib import Path
 
@@ -12,8 +12,8 @@ from kvorum_server.transport.node_tls import open_tls
 from tests.kit.certificates import Authority
 
 
-def told(files: TlsFiles) -> str:
-    """Why node n1 does not start; empty when it does."""
+def startup_error(files: TlsFiles) -> str:
+    """Return the startup error of node n1, or an empty string."""
     config = Config(tls_ca=files.ca, tls_certificate=files.certificate, tls_key=files.key)
     try:
         assert open_tls(config, print) is not None
@@ -25,20 +25,24 @@ def told(files: TlsFiles) -> str:
 def test_a_node_checks_its_own_files(tmp_path: Path) -> None:
     ours, other = Authority(tmp_path / "ours"), Authority(tmp_path / "other", "Another CA")
     good = ours.node("n1")
-    assert told(good) == ""
-    assert "is not the certificate of n1: it needs the DNS name n1.node" in told(ours.node("n2"))
-    assert "the certificate has expired" in told(ours.node("n1", file="old", days=-1))
+    assert startup_error(good) == ""
+    assert "is not the certificate of n1: it needs the DNS name n1.node" in startup_error(
+        ours.node("n2")
+    )
+    assert "the certificate has expired" in startup_error(ours.node("n1", file="old", days=-1))
     mixed = TlsFiles(other.ca, good.certificate, good.key)
-    assert "when verifying it against" in told(mixed)
-    assert "the certificate is of an unknown CA" in told(mixed)
-    assert "cannot read" in told(TlsFiles(ours.ca, good.certificate, str(tmp_path / "none.key")))
-    assert "they do not belong together" in told(
+    assert "when verifying it against" in startup_error(mixed)
+    assert "the certificate is of an unknown CA" in startup_error(mixed)
+    assert "cannot read" in startup_error(
+        TlsFiles(ours.ca, good.certificate, str(tmp_path / "none.key"))
+    )
+    assert "they do not belong together" in startup_error(
         TlsFiles(ours.ca, good.certificate, ours.node("n2").key)
     )
-    assert told(ours.server("localhost")), "it is for servers only, and nodes dial each other"
+    assert startup_error(ours.server("localhost")), "a server-only certificate cannot dial peers"
 
 
-def test_a_new_certificate_that_would_not_do_is_not_taken_up(
+def test_invalid_renewed_certificate_is_not_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "LOOK_SECONDS", 0.0)
@@ -70,6 +74,6 @@ def test_without_the_options_there_is_no_tls() -> None:
         (["--tls-plain", "sometimes"], "must be refused or accepted"),
     ],
 )
-def test_options_that_do_not_go_together(flags: list[str], complaint: str) -> None:
+def test_incompatible_tls_options_are_rejected(flags: list[str], complaint: str) -> None:
     with pytest.raises(ConfigError, match=complaint):
         load(flags, {})

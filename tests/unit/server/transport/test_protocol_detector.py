@@ -1,4 +1,4 @@
-"""Who is led where by its first words, however the network cuts them."""
+"""Protocol detection from the first bytes, however they are split."""
 
 import asyncio
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ FRAME = HEAD.pack(5) + b"hello"
 
 
 class Transport(asyncio.Transport):
-    """Notes what is written."""
+    """A transport that records its writes."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 5000)})
@@ -32,7 +32,7 @@ class Transport(asyncio.Transport):
 
 
 class Conversation:
-    """Somebody who speaks to a node that has the stream KV/Session."""
+    """A connection to a node that serves KV/Session."""
 
     def __init__(self, admission: TlsPolicy | None = None) -> None:
         self.transport = Transport()
@@ -70,7 +70,7 @@ def pieces(words: bytes, size: int) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
-async def test_a_stream_begins_when_its_first_frame_is_whole(size: int) -> None:
+async def test_stream_starts_when_first_frame_is_complete(size: int) -> None:
     said = Conversation()
     words = b"kvorum/1 KV/Session abc\n" + FRAME
     for piece in pieces(words, size):
@@ -84,7 +84,7 @@ async def test_a_stream_begins_when_its_first_frame_is_whole(size: int) -> None:
 @pytest.mark.parametrize(
     ("words", "language"), [(b"GET / HTTP/1.1\r\n", "http"), (b"PRI * HTTP/2.0\r\n", "grpc")]
 )
-async def test_the_others_are_led_on_as_soon_as_they_are_known(
+async def test_http_and_grpc_are_dispatched_once_recognized(
     words: bytes, language: str, size: int
 ) -> None:
     said = Conversation()
@@ -97,7 +97,7 @@ async def test_the_others_are_led_on_as_soon_as_they_are_known(
     assert said.led == [(language, None, heard)]
 
 
-async def test_who_will_be_refused_need_not_say_more() -> None:
+async def test_stream_to_be_rejected_is_dispatched_without_first_frame() -> None:
     for method, admission in (
         ("KV/Sing", TlsPolicy()),
         ("KV/Session", TlsPolicy(speaks_tls=True, takes_plain=False)),
@@ -108,11 +108,11 @@ async def test_who_will_be_refused_need_not_say_more() -> None:
     said = Conversation()
     head = HEAD.pack(MESSAGE_BYTES_MAX + 1)
     said.detector.data_received(b"kvorum/1 KV/Session\n" + head)
-    assert said.led == [("frames", Opening("KV/Session"), head)], "its frame is too large"
+    assert said.led == [("frames", Opening("KV/Session"), head)], "the frame is too large"
 
 
 @pytest.mark.parametrize("words", [b"kvorum/1 " + b"x" * OPENING_BYTES_MAX, b"\x16\x03\x01"])
-async def test_some_are_sent_away_at_once(words: bytes) -> None:
+async def test_oversized_preamble_and_unexpected_tls_are_dropped(words: bytes) -> None:
     said = Conversation()
     said.detector.data_received(words)
     assert said.transport.is_gone

@@ -1,4 +1,4 @@
-"""Who may call a node that speaks TLS, in each of its languages, and what the others hear."""
+"""Access to a TLS node over each protocol, and the errors that rejected callers get."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ def authority(tmp_path: Path) -> Authority:
 
 @contextlib.asynccontextmanager
 async def serving(files: TlsFiles, **options: str) -> AsyncIterator[Node]:
-    """Node n1 with these files."""
+    """Yield node n1, running with these TLS files."""
     (port,) = free_ports(1)
     node = Node("n1", 1, {"n1": f"127.0.0.1:{port}"})
     node.config = dataclasses.replace(
@@ -69,7 +69,7 @@ async def _tell_caller(request: web.Request) -> web.Response:
 
 
 async def asked(transport: str, address: str, method: str = STATUS, tls: Tls | None = None) -> str:
-    """With which status a call is refused, and why; empty when it is answered."""
+    """Return the status and reason of a rejected call, or an empty string on success."""
     try:
         opened = await DIALS[transport](address, method, tls=tls)
     except StreamBroken as broken:
@@ -87,7 +87,9 @@ async def asked(transport: str, address: str, method: str = STATUS, tls: Tls | N
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
-async def test_who_may_call(transport: str, authority: Authority) -> None:
+async def test_access_depends_on_certificate_and_tls_options(
+    transport: str, authority: Authority
+) -> None:
     nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
     async with serving(authority.node("n1")) as node:
         address = node.config.listen
@@ -111,7 +113,7 @@ async def test_who_may_call(transport: str, authority: Authority) -> None:
 async def ask(
     address: str, path: str, tls: ssl.SSLContext | None, *headers: str
 ) -> tuple[int, str]:
-    """Asks by HTTP; status and text."""
+    """Send an HTTP GET and return status and body."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)
     lines = [f"GET {path} HTTP/1.1", f"Host: {address}", "Connection: close", *headers, "", ""]
@@ -121,7 +123,7 @@ async def ask(
     return int(head.split()[1]), text
 
 
-async def test_pages(authority: Authority) -> None:
+async def test_http_pages_require_tls_and_certificate(authority: Authority) -> None:
     nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
     async with serving(authority.node("n1")) as node:
         address = node.config.listen
@@ -137,7 +139,7 @@ async def test_pages(authority: Authority) -> None:
         assert await ask(address, "/caller", ann.client(), cookie) == (200, "ann def True")
 
 
-async def test_health_is_told_to_who_has_no_certificate(authority: Authority) -> None:
+async def test_health_check_needs_no_client_certificate(authority: Authority) -> None:
     async with serving(authority.node("n1")) as node:
         credentials = grpc.ssl_channel_credentials(Path(authority.ca).read_bytes())
         async with grpc.aio.secure_channel(node.config.listen, credentials) as channel:
@@ -146,8 +148,8 @@ async def test_health_is_told_to_who_has_no_certificate(authority: Authority) ->
             assert answer.status == health_pb2.HealthCheckResponse.NOT_SERVING
 
 
-async def test_the_inner_grpc_server_answers_nobody_else(authority: Authority) -> None:
-    """As a local process would, of the same user, that knows where its socket is."""
+async def test_internal_grpc_server_rejects_direct_connections(authority: Authority) -> None:
+    """Connect like a local process of the same user that knows the socket path."""
     async with serving(authority.node("n1"), tls_plain="accepted") as node:
         path = node.server._sockets.socket(GRPC_SOCKET)
         async with grpc.aio.insecure_channel(f"unix:{path}") as channel:
@@ -168,7 +170,7 @@ async def test_the_inner_grpc_server_answers_nobody_else(authority: Authority) -
                 assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-async def test_new_certificates_are_taken_up_while_streams_go_on(
+async def test_renewed_certificates_are_loaded_without_closing_streams(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
@@ -235,7 +237,7 @@ async def test_intermediate_ca_as_trust_anchor_excludes_its_siblings(
         assert "unknown CA" in await asked(transport, node.config.listen, tls=Tls(ann))
 
 
-async def test_each_machine_that_speaks_plain_is_told_once(authority: Authority) -> None:
+async def test_each_plaintext_host_is_reported_once(authority: Authority) -> None:
     async def tell(_: object, call: ServicerContext) -> None:
         await call.read()
         await call.write(b"done")
@@ -252,7 +254,7 @@ async def test_each_machine_that_speaks_plain_is_told_once(authority: Authority)
     assert hosts == ["127.0.0.1"]
 
 
-async def test_who_speaks_tls_hears_that_a_node_does_not(authority: Authority) -> None:
+async def test_tls_client_detects_plaintext_node(authority: Authority) -> None:
     async with listening({}) as address:
         for dial in (stream.dial, grpc_stream.dial):
             with pytest.raises(SpeaksNoTls):

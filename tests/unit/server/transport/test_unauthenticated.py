@@ -1,4 +1,4 @@
-"""Who has to make room when more connect than a node has places, memory or files for."""
+"""Eviction of unauthenticated connections at the count, memory and file limits."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from kvorum_server.transport.unauthenticated import (
 
 
 class Crowd:
-    """Strangers by name, in books with little room."""
+    """Named unauthenticated connections in a tracker with small limits."""
 
     def __init__(self, *, files_max: int = 100, strangers_max: int = 4, bytes_max: int = 100):
         self.books = UnauthenticatedConnections(
@@ -18,7 +18,7 @@ class Crowd:
         self.people: dict[str, UnauthenticatedConnection] = {}
 
     def enter(self, name: str, network: str) -> list[str]:
-        """Somebody comes; who goes."""
+        """Add a connection and return the names of those evicted."""
         self.people[name] = UnauthenticatedConnection(network, lambda: None)
         return self.names(self.books.enter(self.people[name]))
 
@@ -26,7 +26,7 @@ class Crowd:
         return [name for name, one in self.people.items() if one in leaving]
 
 
-def test_the_oldest_one_goes_from_where_most_come_from() -> None:
+def test_oldest_connection_of_busiest_source_is_evicted() -> None:
     crowd = Crowd()
     crowd.enter("quiet", "10.0.0.1")
     for number in range(3):
@@ -36,7 +36,7 @@ def test_the_oldest_one_goes_from_where_most_come_from() -> None:
     assert crowd.books.count == 4
 
 
-def test_who_is_no_stranger_any_more_takes_no_place() -> None:
+def test_authenticated_connection_does_not_count_toward_limit() -> None:
     crowd = Crowd()
     for number in range(4):
         crowd.enter(str(number), "10.0.0.1")
@@ -50,7 +50,7 @@ def test_who_is_no_stranger_any_more_takes_no_place() -> None:
     assert (crowd.books.count, crowd.books.files, crowd.books.buffered_bytes) == (0, 0, 0)
 
 
-def test_a_large_first_request_goes_when_there_is_no_memory() -> None:
+def test_largest_buffer_is_evicted_at_memory_limit() -> None:
     crowd = Crowd()
     for name, network in (("small", "10.0.0.1"), ("large", "10.0.0.1"), ("other", "10.0.0.2")):
         crowd.enter(name, network)
@@ -59,12 +59,12 @@ def test_a_large_first_request_goes_when_there_is_no_memory() -> None:
     assert crowd.names(crowd.books.buffer(crowd.people["small"], 1)) == ["large"]
     assert crowd.books.buffered_bytes == 41
     crowd.books.settle(crowd.people["other"])
-    assert crowd.books.buffer(crowd.people["other"], 1000) == [], "it is known"
+    assert crowd.books.buffer(crowd.people["other"], 1000) == [], "the connection is authenticated"
 
 
 @pytest.mark.parametrize("known", [3, 4])
-def test_files_are_kept_for_the_log(known: int) -> None:
-    """Known ones may have all places that there are: then nobody else gets one."""
+def test_file_limit_is_enforced(known: int) -> None:
+    """Authenticated connections may use all files; new connections are then dropped."""
     crowd = Crowd(files_max=4)
     for number in range(known):
         crowd.enter(str(number), "10.0.0.1")
