@@ -126,6 +126,8 @@ class Settings:
         }
         if self.user is not None:
             given[USER_VARIABLE] = self.user
+            if os.environ.get(TOKEN_VARIABLE):
+                given[TOKEN_VARIABLE] = ""  # the option overrides an inherited token
         return {
             ENDPOINTS_VARIABLE: self.endpoints_or_default,
             NAMESPACE_VARIABLE: self.namespace_or_default,
@@ -204,10 +206,13 @@ def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
     """
     variables = {**os.environ, **chosen.variables}
     user = variables.get(USER_VARIABLE) or None
-    is_token = chosen.user is None and bool(variables.get(TOKEN_VARIABLE))
-    if user is None or is_token:
+    if chosen.user == "":
+        raise click.UsageError("--user is empty; give a name, or omit the option")
+    if user is None and chosen.password_file is not None:
+        raise click.UsageError(f"--password-file requires --user or {USER_VARIABLE}")
+    if user is None or variables.get(TOKEN_VARIABLE):
         return None, None, None
-    file = variables.get(PASSWORD_FILE_VARIABLE)
+    file = variables.get(PASSWORD_FILE_VARIABLE) or None
     has_certificate = chosen.user is None and bool(tls_paths(chosen)["tls_certificate"])
     if file is None and (variables.get(PASSWORD_VARIABLE) or has_certificate):
         return user, None, None

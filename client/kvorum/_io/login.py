@@ -214,12 +214,13 @@ def login_of(
 
     Raises InvalidRequest if they are incomplete, contradictory or unreadable.
     """
+    if user == "":
+        raise InvalidRequest("user is empty; give a name, or omit it to use the certificate's user")
     if password is not None and password_file is not None:
         raise InvalidRequest("give either password or password_file, not both")
     has_password = password is not None or password_file is not None
     if user is None and not has_password and token is None:
-        token = environment.get(TOKEN_VARIABLE) or None
-        user = None if token else environment.get(USER_VARIABLE) or None
+        user, token = _user_or_token_in(environment)
     if token is not None:
         if user is not None or has_password:
             raise InvalidRequest("give either a token, or user and password, not both")
@@ -236,9 +237,20 @@ def login_of(
         password_file = environment.get(source) or None
         password = environment.get(PASSWORD_VARIABLE) or None
     if password_file is None:
-        return Login(user, password) if user or password is not None else None
+        return Login(user, password)
     path = str(expand_home(os.fspath(password_file), lambda _: None).absolute())
     try:
         return Login(user, read_password_file(path), password_file=path)
     except ValueError as error:
         raise InvalidRequest(f"{source}: {error}") from None
+
+
+def _user_or_token_in(environment: Mapping[str, str]) -> tuple[str | None, str | None]:
+    """Return the user and the token in `environment`, of which at most one is set."""
+    user, token = environment.get(USER_VARIABLE), environment.get(TOKEN_VARIABLE)
+    if user and token:
+        raise InvalidRequest(f"both {USER_VARIABLE} and {TOKEN_VARIABLE} are set; unset one")
+    for name in (PASSWORD_FILE_VARIABLE, PASSWORD_VARIABLE):
+        if environment.get(name) and not (user or token):
+            raise InvalidRequest(f"{name} is set without a user; set {USER_VARIABLE} as well")
+    return user or None, token or None

@@ -233,6 +233,27 @@ def test_what_is_no_text_is_refused(variables: dict[str, str], reason: str) -> N
         login_of(None, None, None, variables)
 
 
+@pytest.mark.parametrize(
+    ("user", "variables", "reason"),
+    [
+        ("", {}, "user is empty"),
+        (None, {"KVORUM_PASSWORD": "secret"}, "KVORUM_PASSWORD is set without a user"),
+        (None, {"KVORUM_USER": "", "KVORUM_PASSWORD_FILE": "pw"}, "_FILE is set without a user"),
+        (None, {"KVORUM_USER": "ann", "KVORUM_TOKEN": "t"}, "both KVORUM_USER and KVORUM_TOKEN"),
+    ],
+)
+def test_login_with_a_missing_or_ambiguous_user_is_rejected(
+    user: str | None, variables: dict[str, str], reason: str
+) -> None:
+    with pytest.raises(InvalidRequest, match=reason):
+        login_of(user, None, None, variables)
+
+
+def test_login_with_empty_variables_has_no_credentials() -> None:
+    names = ("KVORUM_USER", "KVORUM_PASSWORD", "KVORUM_PASSWORD_FILE", "KVORUM_TOKEN")
+    assert login_of(None, None, None, dict.fromkeys(names, "")) is None
+
+
 def test_a_password_file_that_is_not_there_is_named() -> None:
     variables = {"KVORUM_USER": "ann", "KVORUM_PASSWORD_FILE": "/nowhere/password"}
     with pytest.raises(InvalidRequest, match="cannot read /nowhere/password: No such file"):
