@@ -7,7 +7,7 @@
     block    = kind (1)  count (4)  length (4)  payload (length)  digest (16)
     item     = key length (4)  value length (4)
                create revision (8)  mod revision (8)  version (8)  lease (8)  key  value
-    lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)
+    lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)  [owner (8)]
 
 Integers are big-endian. Blocks come in this order: one HEADER (a ``BackupHeader``), then for each
 group one GROUP (a ``BackupGroup``), any number of LEASES and any number of ITEMS (``count`` leases
@@ -49,6 +49,9 @@ PREAMBLE = struct.Struct(">8sI")
 BLOCK_HEAD = struct.Struct(">BII")
 ITEM_HEAD = struct.Struct(">IIqqqq")
 LEASE = struct.Struct(">qq??")
+OWNED_LEASE = struct.Struct(">qq??Q")
+"""A lease from feature level 5 on. The format number is unchanged, because older clients copy these
+bytes without reading them, and older servers reject the file for its level."""
 
 
 class BlockKind(IntEnum):
@@ -114,6 +117,8 @@ class BackupLease(NamedTuple):
     ttl_ms: int
     is_ending: bool
     is_private: bool
+    owner: int | None = None
+    """The user's number, or 0 for no user; None in a backup below feature level 5."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,9 +132,10 @@ class LeasesBlock:
 
     def leases(self) -> list[BackupLease]:
         """The leases, by id. Raises DamagedBackup when the payload is no list of them."""
-        if len(self.payload) != self.count * LEASE.size:
+        layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
+        if len(self.payload) != self.count * layout.size:
             raise DamagedBackup(self.name, self.offset, "bytes that are no lease")
-        return [BackupLease(*fields) for fields in LEASE.iter_unpack(self.payload)]
+        return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,13 +178,17 @@ def encode_item(
     return head + key + value
 
 
-def encode_lease(lease: int, ttl_ms: int, is_ending: bool, is_private: bool) -> bytes:
+def encode_lease(
+    lease: int, ttl_ms: int, is_ending: bool, is_private: bool, owner: int | None = None
+) -> bytes:
     """A lease as a block of leases holds it.
 
     >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()
-    [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True)]
+    [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True, owner=None)]
     """
-    return LEASE.pack(lease, ttl_ms, is_ending, is_private)
+    if owner is None:
+        return LEASE.pack(lease, ttl_ms, is_ending, is_private)
+    return OWNED_LEASE.pack(lease, ttl_ms, is_ending, is_private, owner)
 
 
 def checksum_of(payload: bytes) -> bytes:

@@ -26,7 +26,7 @@ from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, Error
 from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import GroupView, Slice, slices
+from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
 from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
 
 BUSY_RETRY_MS = 10_000
@@ -86,7 +86,7 @@ class BackupService:
         with contextlib.closing(view):
             start = BackupStart(header=header, group=view.saved)
             await self._write(context, BackupChunk(start=start))
-            for part in self._slices(view.leases()):
+            for part in self._slices(view.leases(with_owners=header.level >= LEASE_OWNERS_LEVEL)):
                 digest = checksum_of(part.payload)
                 chunk = BackupChunk(leases=part.payload, count=part.count, checksum=digest)
                 await self._write(context, chunk)

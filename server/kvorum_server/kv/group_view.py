@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
 from kvorum_server.kv.mvcc import FIRST_REVISION
-from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION
+from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
 from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
@@ -27,6 +27,9 @@ from kvorum_server.types import GroupId
 
 REVISION_BUMP_DEFAULT = 1_000_000_000
 """Larger than the number of writes by which a surviving replica or backup can be behind."""
+
+LEASE_OWNERS_LEVEL = 5
+"""The first feature level at which a backup stores the owners of leases."""
 
 COUNTER_MAX = 1 << 52
 """Upper bound for a plausible revision, index, term or time. It leaves space for further growth."""
@@ -62,12 +65,13 @@ class GroupView:
             log_time=meta.stamp,
         )
 
-    def leases(self) -> Iterator[bytes]:
+    def leases(self, *, with_owners: bool = False) -> Iterator[bytes]:
         """Yield the encoded leases in id order. The view must still be open."""
         for rest, row in self._rows(Table.LEASE):
             (lease,) = LEASE_ID.unpack(rest)
             ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
-            yield encode_lease(lease, ttl_ms, is_ending, is_private)
+            owner = owner_in(row, LEASE_ROW.size) if with_owners else None
+            yield encode_lease(lease, ttl_ms, is_ending, is_private, owner)
 
     def items(self) -> Iterator[bytes]:
         """Yield the encoded items in key order. The view must still be open."""
@@ -148,10 +152,10 @@ def restored_leases(
     """
     prefix = table_prefix(space, Table.LEASE)
     rows: dict[bytes, bytes | None] = {}
-    for lease, ttl_ms, is_ending, is_private in leases:
+    for lease, ttl_ms, is_ending, is_private, owner in leases:
         deadline = meta.stamp if is_ending else meta.stamp + ttl_ms
         row = LEASE_ROW.pack(ttl_ms, deadline, is_ending, is_private)
-        rows[prefix + LEASE_ID.pack(lease)] = row
+        rows[prefix + LEASE_ID.pack(lease)] = row + encoded_owner(owner or 0)
     return rows
 
 
@@ -192,7 +196,7 @@ def impossible_lease(last: int, leases: Iterable[BackupLease]) -> str | None:
     >>> impossible_lease(5, [BackupLease(5, 1000, False, False)])
     'lease 5 with a ttl of 1000 ms cannot follow lease 5'
     """
-    for lease, ttl_ms, _, _ in leases:
+    for lease, ttl_ms, _, _, _ in leases:
         if lease <= last or not 0 < ttl_ms <= COUNTER_MAX:
             return f"lease {lease} with a ttl of {ttl_ms} ms cannot follow lease {last}"
         last = lease

@@ -72,8 +72,11 @@ class Loading:
         revision_min: int,
         places: dict[GroupId, RestoredGroup],
         report: Report,
+        last_user: int,
     ) -> None:
         self.places = dict(places)
+        self._last_user = last_user
+        """The highest user number that the new cluster has assigned; 0 without users."""
         self._path = path
         self._reader = reader
         self._bump = revision_bump
@@ -132,7 +135,11 @@ class Loading:
         self._old_leases = {}
 
     def _read_leases(self, saved: BackupGroup, block: LeasesBlock) -> None:
-        leases = block.leases()
+        # A higher number would be assigned to a new user, who must not inherit the lease.
+        leases = [
+            lease._replace(owner=0) if (lease.owner or 0) > self._last_user else lease
+            for lease in block.leases()
+        ]
         reason = impossible_lease(max(self._old_leases, default=0), leases)
         if reason is not None:
             raise self._damaged(reason)

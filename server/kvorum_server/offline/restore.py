@@ -158,6 +158,7 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
                 wanted.revision_min,
                 places,
                 report,
+                bootstrap.users.last_number,
             )
             items = loading.run()
             _write_log(staging / "log", identity, bootstrap, loading.places)

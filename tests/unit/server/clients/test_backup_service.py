@@ -8,8 +8,8 @@ import pytest
 
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest
-from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP
-from kvorum_proto.wire.backup_file import ItemsBlock, checksum_of
+from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, LeaseGrant, Submission
+from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView
@@ -208,3 +208,15 @@ async def test_a_request_that_is_none_is_refused() -> None:
 def assert_closed(view: GroupView) -> None:
     with pytest.raises(AssertionError, match="closed"):
         next(view.items())
+
+
+@pytest.mark.parametrize(("level", "owner", "size"), [(4, None, 18), (5, 7, 26)])
+async def test_backup_from_level_5_has_lease_owners(
+    level: int, owner: int | None, size: int
+) -> None:
+    node = Node()
+    node.group.level, node.header = level, BackupHeader(partitions=1, level=level)
+    node.group.do(Submission(principal=7, lease_grant=LeaseGrant(lease=5, ttl_ms=1000)))
+    payload = (await asked(node))[1].leases
+    assert len(payload) == size
+    assert LeasesBlock("test", 0, 1, payload).leases()[0].owner == owner

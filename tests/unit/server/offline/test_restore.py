@@ -1,5 +1,6 @@
 """The data directory that a restore makes: whole, or not there at all."""
 
+import contextlib
 import dataclasses
 import io
 import json
@@ -10,7 +11,7 @@ from random import Random
 
 import pytest
 
-from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.backup_file import (
     BackupItem,
@@ -26,6 +27,7 @@ from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.kv.group_view import REVISION_BUMP_DEFAULT, slices
+from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.offline.loading import RestoreRefused
 from kvorum_server.offline.restore import (
@@ -35,6 +37,7 @@ from kvorum_server.offline.restore import (
     restore,
 )
 from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.wal import WriteAheadLog
@@ -55,6 +58,7 @@ def file_of(
     groups: Sequence[BackupGroup] = (GROUP,),
     leases: Sequence[BackupLease] = (),
     prefix: bytes = b"",
+    users: BackupUsers | None = None,
 ) -> Path:
     """A backup with the leases and items in every group, three items in a block. ``prefix`` is that
     of the keys in all groups but the first.
@@ -68,6 +72,7 @@ def file_of(
             level=level,
             protocol=protocol,
             settings={"session_window": 64},
+            users=users,
         )
     )
     for group in groups:
@@ -314,7 +319,7 @@ def test_a_file_that_is_no_cluster_leaves_nothing_behind(
     ("options", "reason"),
     [
         ({"level": FEATURE_LEVEL + 1}, "upgrade"),
-        ({"protocol": "telepathy"}, "agrees by 'telepathy'"),
+        ({"protocol": "telepathy"}, "protocol 'telepathy'"),
         ({"partitions": 0, "groups": ()}, "a cluster of 0 partitions"),
         ({"partitions": 1 << 30}, "a cluster of 1073741824 partitions"),
     ],
@@ -426,3 +431,16 @@ def test_what_is_wrong_is_one_line(
 def test_options_that_are_missing_are_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="--token"):
         main(command(tmp_path)[:-2])
+
+
+@pytest.mark.parametrize(("with_users", "owners"), [(True, {2: {5}}), (False, {})])
+def test_restored_leases_keep_only_owners_that_the_cluster_knows(
+    tmp_path: Path, with_users: bool, owners: dict[int, set[int]]
+) -> None:
+    leases = [BackupLease(5, 2000, False, False, 2), BackupLease(6, 2000, False, False, 3)]
+    file_of(tmp_path / "a.kvb", level=5, leases=leases, users=BackupUsers(last_number=2))
+    restore(wanted(tmp_path, with_users=with_users), quiet)
+    with contextlib.closing(RocksEngine(tmp_path / "n1" / "state", Config())) as engine:
+        (space,) = engine.spaces()
+        table = LeaseTable(space, Overlay(engine), Config())
+        assert (len(table), table.owners.by_user) == (2, owners)
