@@ -121,6 +121,9 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 
     Renewals are frequent, so only the first RENEWAL_KEYS_CHECKED keys are checked.
     """
+    # A lease has no keys in some partitions, but its holder loses it if any part ends.
+    if not permissions.writes:
+        return False
     return _has_all(
         permissions.may_write, lease, lambda one: islice(lease_keys(one), RENEWAL_KEYS_CHECKED)
     )
@@ -154,6 +157,8 @@ def _check_operation(
         case "lease_keep_alive":  # may_renew has checked each lease
             return ""
         case "lease_revoke":
+            if not permissions.writes:
+                return "none of your roles may write anything"
             if not _has_all(permissions.may_write, step.lease_revoke.lease, lease_keys):
                 return (
                     "none of your roles may write all keys of this lease, which would be "

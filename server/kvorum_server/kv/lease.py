@@ -176,7 +176,9 @@ class LeaseTable:
 
     # --- Commands ---
 
-    def grant(self, identity: int, ttl_ms: int, *, is_private: bool = False) -> int:
+    def grant(
+        self, identity: int, ttl_ms: int, *, is_private: bool = False, replaced: int = 0
+    ) -> int:
         """Create a lease and return its id. If `identity` is 0, choose an id.
 
         Raises Refusal if the id exists or a lease limit is reached.
@@ -187,7 +189,10 @@ class LeaseTable:
             raise Refusal(
                 ErrorCode.LIMIT_EXCEEDED, f"the group has leases_max ({self._leases_max}) leases"
             )
-        if 0 < self.user_leases_max <= self.owners.count(self.user):
+        # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
+        old = self._leases.get(replaced)
+        is_refresh = old is not None and old.is_private and old.owner == self.user
+        if not is_refresh and 0 < self.user_leases_max <= self.owners.count(self.user):
             raise Refusal(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"this user has user_leases_max ({self.user_leases_max}) leases in the group; "

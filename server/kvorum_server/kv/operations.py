@@ -76,7 +76,8 @@ class Operations:
                 _spend(budget, present)
                 fill_item(result.put.previous, key, present)
         if put.ttl_ms:
-            lease = self._leases.grant(0, put.ttl_ms, is_private=True)
+            replaced = 0 if present is None else lease_of(present)
+            lease = self._leases.grant(0, put.ttl_ms, is_private=True, replaced=replaced)
         versions.put(key, value, lease)
         result.put.revision = versions.revision_so_far
 

@@ -233,7 +233,7 @@ OF_NODES = {
 }
 FOR_ALL_KNOWN = {
     *("pre_commit", "recover", "prepare", "decide", "session_open", "session_close"),
-    *("lease_keep_alive", "lease_revoke", "txn"),
+    *("lease_keep_alive", "txn"),
     *("lease", "reserve", "validate"),
 }
 """Requests that need no permission unless they name keys."""

@@ -121,6 +121,16 @@ def test_leases_at_the_user_limit_are_rejected_for_that_user_only(command: wire.
     assert not node.do(command, BOB).code
 
 
+def test_put_with_ttl_at_the_user_limit_may_replace_only_its_own_lease() -> None:
+    node = node_with(user_leases_max=1)
+    own, foreign = (wire.Submission(put=put_with_ttl(key)) for key in (b"a/bob", b"a/dan"))
+    node.do(own, BOB)
+    node.do(foreign, DAN)
+    assert not node.do(own, BOB).code
+    assert "user_leases_max" in node.do(foreign, BOB).message
+    assert counts(node) == (0, 2)
+
+
 @pytest.mark.parametrize(("level", "leases"), [(LIMITS_LEVEL - 1, 2), (LIMITS_LEVEL, 1)])
 def test_apply_obeys_the_limit_in_the_entry_and_not_its_own_options(
     level: int, leases: int
@@ -131,6 +141,19 @@ def test_apply_obeys_the_limit_in_the_entry_and_not_its_own_options(
     command.principal, command.limits.leases_max = BOB.number, 1
     machine.apply(Entry(1, 1, EntryKind.COMMANDS, 0, level, encoded(command, command)))
     assert machine.status().leases == leases
+
+
+def test_ownerless_lease_without_keys_requires_a_write_permission() -> None:
+    node = node_with()
+    node.change(set_auth=wire.SetAuth(enabled=False))
+    lease = node.answer(grant(), None).lease_grant.lease
+    node.change(set_auth=wire.SetAuth(enabled=True))
+    renew = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=[lease]))
+    revoke = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=lease))
+    denied = node.answer(renew, CAT)
+    assert node.do(revoke, CAT).code == wire.PERMISSION_DENIED
+    assert list(node.answer(renew, BOB).lease_keep_alive.ttl_ms) == [YEAR_MS]
+    assert list(denied.lease_keep_alive.ttl_ms) == [0]
 
 
 def test_removing_a_user_ends_only_its_sessions_and_leases() -> None:

@@ -336,7 +336,7 @@ def test_lease_is_not_renewed_without_permission_for_its_keys(node: Guarded) -> 
     assert not node.do(attach, BOB).code
     renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [60_000, 60_000]
-    node.change_role("team-a", revoked=[BELOW_A])
+    node.change_role("team-a", revoked=[BELOW_A], granted=[wire.Grant(key=b"b", write=True)])
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0, 60_000]
 
 
