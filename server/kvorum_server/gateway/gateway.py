@@ -8,17 +8,17 @@ user's token, so the normal permission checks apply. Nothing is loaded before th
 
 import asyncio
 import contextlib
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
 from kvorum_proto.store_pb2 import DESCRIPTOR
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.config import Config
-from kvorum_server.gateway.origin import ORIGIN_LEVEL, on_behalf_of
+from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
 from kvorum_server.initial_cluster import is_everywhere, split_address
 from kvorum_server.transport.call_guard import Refuse, status_of
 from kvorum_server.transport.context import GrpcContext
@@ -35,6 +35,12 @@ USERS_MAX = 64
 """Idle per-user clients are closed when there are more clients than this."""
 CREDENTIALS_CHECK_SECONDS = 1.0
 
+ClientKey: TypeAlias = tuple[int, bool] | None
+"""A user's number and whether it logged in with a password; None while auth is disabled.
+
+Password logins have their own client, so that the serving node verifies the password version too.
+"""
+
 
 class Shares:
     """The limits that all gateway calls on a node share."""
@@ -45,6 +51,9 @@ class Shares:
         )
         self.streams_max = config.client_connections_max
         self.streams = 0
+        self.user_streams_max = config.user_connections_max
+        self.user_streams: Counter[int] = Counter()
+        """Streaming calls by user number."""
 
 
 class Gateway:
@@ -72,9 +81,9 @@ class Gateway:
         self._token = token
         self._refuse = refuse
         self._shares = Shares(config)
-        self._user_streams_max = config.user_connections_max
-        self._stores: OrderedDict[Identity | None, Store] = OrderedDict()
-        self._in_use: dict[Identity | None, int] = {}
+        self._stores: OrderedDict[ClientKey, Store] = OrderedDict()
+        self._identities: dict[ClientKey, Identity | None] = {}
+        self._in_use: dict[ClientKey, int] = {}
         self._is_closed = False
         self.answers: dict[str, Callable[[bytes, GrpcContext], Awaitable[bytes]]] = {}
         self.downloads: dict[str, Callable[[bytes, GrpcContext], Awaitable[None]]] = {}
@@ -102,34 +111,42 @@ class Gateway:
     async def _store(
         self, identity: Identity | None, caller: RemoteCaller
     ) -> "AsyncGenerator[Store]":
-        self._in_use[identity] = self._in_use.get(identity, 0) + 1
+        key = None if identity is None else (identity.number, bool(identity.password_version))
+        # After a password change the client reconnects with the new version and keeps its sessions.
+        # A replaced client could not close them, because its token is invalid.
+        self._identities[key] = identity
+        self._in_use[key] = self._in_use.get(key, 0) + 1
         try:
-            store = await self._open(identity)
-            with on_behalf_of(caller.address if self._level() >= ORIGIN_LEVEL else ""):
+            store = await self._open(key)
+            with on_behalf_of(format_origin(caller) if self._level() >= ORIGIN_LEVEL else ""):
                 yield store
         finally:
-            self._in_use[identity] -= 1
-            if not self._in_use[identity]:
-                del self._in_use[identity]
+            self._in_use[key] -= 1
+            if not self._in_use[key]:
+                del self._in_use[key]
                 await self._close_idle()
 
-    async def _open(self, identity: Identity | None) -> "Store":
-        if identity not in self._stores:
+    async def _open(self, key: ClientKey) -> "Store":
+        if key not in self._stores:
             node_client, store = await asyncio.to_thread(_load)  # slower than a heartbeat
-            if identity not in self._stores:
-                client = node_client(self._address, self._dialler, partial(self._token, identity))
-                streams_max = 0 if identity is None else self._user_streams_max
-                self._stores[identity] = store(client, self._shares, self._level, streams_max)
+            if key not in self._stores:
+                client = node_client(
+                    self._address, self._dialler, lambda: self._token(self._identities.get(key))
+                )
+                user = None if key is None else key[0]
+                self._stores[key] = store(client, self._shares, self._level, user)
                 if self._is_closed:
                     await client.close()
-        self._stores.move_to_end(identity)
-        return self._stores[identity]
+        self._stores.move_to_end(key)
+        return self._stores[key]
 
     async def _close_idle(self) -> None:
         """Close the least recently used idle clients beyond USERS_MAX."""
-        idle = [identity for identity in self._stores if identity not in self._in_use]
-        for identity in idle[: max(0, len(self._stores) - USERS_MAX)]:
-            await self._stores.pop(identity).client.close()
+        idle = [key for key in self._stores if key not in self._in_use]
+        for key in idle[: max(0, len(self._stores) - USERS_MAX)]:
+            await self._stores.pop(key).client.close()
+            if key not in self._stores and key not in self._in_use:
+                self._identities.pop(key, None)
 
     async def _answer(self, method: str, request: bytes, context: GrpcContext) -> bytes:
         async with self._store(self._identity(context.caller), context.caller) as store:

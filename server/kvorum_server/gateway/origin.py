@@ -9,16 +9,33 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Final
 
+from kvorum_server.transport.remote_caller import RemoteCaller
+
 ORIGIN_LEVEL: Final = 5
 """The feature level from which all nodes accept a request with an origin."""
 
 ORIGIN: ContextVar[str] = ContextVar("origin", default="")
 
 
+def format_origin(caller: RemoteCaller) -> str:
+    """Return ``host:port``, preceded by ``user@`` if the caller's certificate names a user."""
+    return f"{caller.names.user}@{caller.address}" if caller.names.user else caller.address
+
+
+def parse_origin(origin: str) -> tuple[str, str]:
+    """Return the user and the address of an origin.
+
+    >>> parse_origin("ann@example.org@10.0.0.7:5000"), parse_origin("10.0.0.7:5000")
+    (('ann@example.org', '10.0.0.7:5000'), ('', '10.0.0.7:5000'))
+    """
+    user, _, address = origin.rpartition("@")
+    return user, address
+
+
 @contextlib.contextmanager
-def on_behalf_of(address: str) -> Iterator[None]:
-    """Mark the requests of this task, and of the tasks that it starts, as sent for `address`."""
-    token = ORIGIN.set(address)
+def on_behalf_of(origin: str) -> Iterator[None]:
+    """Mark the requests of this task, and of the tasks that it starts, as sent for `origin`."""
+    token = ORIGIN.set(origin)
     try:
         yield
     finally:

@@ -59,10 +59,10 @@ class Store:
     """Has one method for each method of the service."""
 
     def __init__(
-        self, client: AsyncClient, shares: Shares, level: Callable[[], int], streams_max: int
+        self, client: AsyncClient, shares: Shares, level: Callable[[], int], user: int | None
     ) -> None:
-        """`streams_max` limits the streaming calls of this client's user; 0 = no limit."""
-        self._streams, self._streams_max = 0, streams_max
+        """`user` is the number of this client's user, or None while auth is disabled."""
+        self._user = user
         self.client = client
         self._caller = client._caller
         self._level = level
@@ -85,12 +85,13 @@ class Store:
         the default timeout.
         """
         kind, handler = STREAMS[method]
-        shares = self._shares
+        shares, user = self._shares, self._user
         shares.streams += 1
-        self._streams += 1
+        if user is not None:
+            shares.user_streams[user] += 1
         try:
-            if 0 < self._streams_max < self._streams:
-                limit = self._streams_max
+            limit = shares.user_streams_max
+            if user is not None and 0 < limit < shares.user_streams[user]:
                 raise Busy(f"this user has user_connections_max ({limit}) streams on this node")
             if shares.streams > shares.streams_max:
                 raise Busy(f"the node serves {shares.streams_max} streams already; ask another one")
@@ -102,7 +103,10 @@ class Store:
             await refuse(error, context)
         finally:
             shares.streams -= 1
-            self._streams -= 1
+            if user is not None:
+                shares.user_streams[user] -= 1
+                if not shares.user_streams[user]:
+                    del shares.user_streams[user]
 
     def _admit(self, context: GrpcContext) -> float:
         """Return the seconds that the cluster may spend on a call."""

@@ -14,6 +14,7 @@ from kvorum import AsyncClient
 from kvorum import _errors as errors
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.node_client import NodeClient
@@ -200,3 +201,23 @@ async def test_the_variables_of_a_node_are_not_for_its_clients(
     async with NodeClient(NOBODY, NodeDialler(), lambda: "token") as kv:
         with pytest.raises(errors.Unavailable, match=NOBODY):
             await kv.get("a", timeout=0.1)
+
+
+async def test_user_with_other_credentials_keeps_its_client_and_stream_count() -> None:
+    identities = [Identity(1, "dan", password_version=5)]
+    config = Config(listen=NOBODY, user_connections_max=1)
+    gateway = Gateway(config, lambda: 1, identity=lambda _: identities[-1])
+    async with gateway.client(SOMEBODY) as first:
+        pass
+    watch = api.WatchRequest().SerializeToString()
+    waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
+    await asyncio.sleep(0)
+    identities.append(Identity(1, "dan", password_version=6))
+    async with gateway.client(SOMEBODY) as second:
+        assert second is first
+    identities.append(Identity(1, "dan"))
+    assert (await refusal(gateway, api.ScanRequest()))[0] == "BUSY"
+    waiting.cancel()
+    await asyncio.wait((waiting,))
+    assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
+    await gateway.close()
