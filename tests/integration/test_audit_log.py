@@ -17,7 +17,8 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.gateway.origin import ORIGIN_LEVEL
 from tests.integration.released import raise_level
-from tests.kit.cluster import eventually, running_cluster
+from tests.kit.cluster import eventually, run_program, running_cluster
+from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
 Line = dict[str, Any]
@@ -154,3 +155,33 @@ async def test_connection_without_a_certificate_or_tls_leaves_a_line(tmp_path: P
         reasons = " ".join(line["reason"] for line in audit.lines(act="KV/Session"))
         assert "wants a certificate" in reasons
         assert "speaks TLS only" in reasons
+
+
+async def test_store_call_with_auth_disabled_has_the_certificate_user(tmp_path: Path) -> None:
+    audit = Audit(tmp_path)
+    async with guarded_cluster(tmp_path, 1, options=audit.options) as cluster:
+        async with cluster.client() as root:
+            await root.disable_auth()
+        files = cluster.authority.user("dan")
+        credentials = grpc.ssl_channel_credentials(
+            *(Path(name).read_bytes() for name in (files.ca, files.key, files.certificate))
+        )
+        async with grpc.aio.secure_channel(cluster.endpoints, credentials) as channel:
+            put = channel.unary_unary("/kvorum.v1.Store/Put")
+            await put(api.PutRequest(key=b"team/1").SerializeToString())
+        line = await audit.line(act="put")
+        assert (line.get("user"), line["address"].split(":")[0]) == ("dan", "127.0.0.1")
+
+
+async def test_doctor_with_only_the_status_capability_leaves_no_rejection(tmp_path: Path) -> None:
+    audit = Audit(tmp_path)
+    async with guarded_cluster(tmp_path, 1, options=audit.options) as cluster:
+        files = cluster.authority.user("status")
+        options = ["--endpoints", cluster.endpoints, "--tls-ca", files.ca]
+        options += ["--tls-certificate", files.certificate, "--tls-key", files.key]
+        done = await asyncio.to_thread(run_program, KVORUM, *options, "doctor")
+        assert "complete backup" in done.stdout, done
+        async with cluster.client() as root:
+            await root.put("team/last", "")
+        await audit.line(act="put")
+        assert not audit.lines(outcome="refused")

@@ -6,6 +6,7 @@ import re
 import signal
 import ssl
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import get_args
 
@@ -261,23 +262,39 @@ async def test_revocation_reaches_a_new_member_by_snapshot(tmp_path: Path) -> No
 
 
 @each_transport
-async def test_revoked_node_certificates_lose_peer_streams_until_renewed(
+async def test_node_certificate_can_be_revoked_only_while_it_is_not_in_use(
     transport: Transport, tmp_path: Path
 ) -> None:
     options = ("--peer-transport", transport)
     async with guarded_cluster(tmp_path, options=options) as cluster, cluster.client() as root:
+        nodes = (await root.cluster_status()).nodes
+
+        async def has_peers(endpoint: str, count: int) -> bool:
+            status = await root.status(endpoint)
+            return sum(one.connected for one in status.members if one.name != status.name) == count
+
+        for one in nodes:
+            await eventually(partial(has_peers, one.endpoint, 2), "all nodes are connected")
+        async with cluster.client_of("users") as kv:
+            for one in nodes:
+                with pytest.raises(InvalidRequest, match=f"node {one.name} uses the certificate"):
+                    await kv.revoke_certificate(one.certificate_serial.lower())
+
         # The smaller identity dials, so the middle one has a stream in each direction.
-        middle = sorted((await root.cluster_status()).nodes, key=lambda one: one.identity)[1]
+        middle = sorted(nodes, key=lambda one: one.identity)[1]
+        process = next(node for node in cluster.nodes if node.name == middle.name)
+        flags = cluster.flags(middle.name)
+        serial = serial_of(flags[1])
+        await stop(process)
+        await root.revoke_certificate(serial)
+        process.start(*flags)
 
-        async def has_peers(count: int) -> bool:
-            members = (await root.status(middle.endpoint)).members
-            return sum(one.connected for one in members if one.name != middle.name) == count
+        async def is_rejected() -> bool:
+            return "is revoked" in process.log
 
-        await eventually(lambda: has_peers(2), "all nodes are connected")
-        await root.revoke_certificate(middle.certificate_serial)
-        await eventually(lambda: has_peers(0), "both streams are closed")
+        await eventually(is_rejected, "the peers reject the revoked certificate")
         cluster.authority.node(middle.name)
-        await eventually(lambda: has_peers(2), "the new certificate is accepted")
+        await eventually(lambda: has_peers(middle.endpoint, 2), "the new certificate is accepted")
 
 
 async def test_removed_node_certificate_cannot_read_status_until_added_again(

@@ -6,7 +6,6 @@ Each issuing command also prints the next step. The files are written by
 
 from __future__ import annotations
 
-import contextlib
 import importlib.util
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -39,7 +38,6 @@ from kvorum_cli.views.output import (
 )
 
 if TYPE_CHECKING:
-    from kvorum import AsyncClient
     from kvorum_cli.certificates import Certificate, Made
 
 DAYS_MAX = 36_500
@@ -223,12 +221,9 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
     """
     number, name = _to_revoke(file, serial)
 
-    async def change(client: AsyncClient) -> None:
-        if not undo:
-            await _check_not_in_use(client, number)
-        await client.revoke_certificate(number, name=name, undo=undo)
-
-    call(change)
+    if not undo:
+        _check_not_own(number)
+    call(lambda client: client.revoke_certificate(number, name=name, undo=undo))
     if settings().json:
         write_json({"serial": number, "revoked": not undo})
     else:
@@ -255,10 +250,8 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
     return found.serial, found.name
 
 
-async def _check_not_in_use(client: AsyncClient, serial: str) -> None:
-    """Raise Stop if the revocation would disconnect the caller or a running node."""
-    from kvorum import PermissionDenied
-
+def _check_not_own(serial: str) -> None:
+    """Raise Stop if the revocation would disconnect the caller."""
     path = tls_paths(settings())["tls_certificate"]
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates
@@ -269,13 +262,6 @@ async def _check_not_in_use(client: AsyncClient, serial: str) -> None:
                 f"this command connects with the certificate {serial}, so revoking it could lock "
                 "you out: connect with another certificate",
             )
-    with contextlib.suppress(PermissionDenied):  # revoking does not require the capability status
-        for node in (await client.cluster_status()).nodes:
-            if node.certificate_serial == serial:
-                raise Stop(
-                    Exit.REFUSED,
-                    f"node {node.name} uses the certificate {serial}: give it a new one first",
-                )
 
 
 @cert.command(

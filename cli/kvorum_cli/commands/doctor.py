@@ -122,7 +122,7 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
         reasons = "; ".join(reason for _, reason in status.unreachable)
         raise Unavailable(f"no node answers: {reasons}")
     try:
-        transactions = await client.transactions()
+        transactions = await client.transactions() if await _may_list_transactions(client) else ()
     except KvorumError:  # no quorum, which the status already reports
         return status, []
     return status, [
@@ -134,6 +134,17 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
         for one in transactions
         if one.age > LOCKS_SECONDS_MAX
     ]
+
+
+async def _may_list_transactions(client: AsyncClient) -> bool:
+    """Check the capability first, because a rejected request is written to the audit log."""
+    from kvorum import Malformed
+
+    try:
+        identity = await client.whoami()
+    except Malformed:  # nodes of release 0.2 cannot report it
+        return True
+    return not identity.auth_enabled or "members" in identity.capabilities
 
 
 def status_problems(status: ClusterStatus) -> list[Problem]:

@@ -4,7 +4,7 @@ The shell's main entry point is ``effects = manager.turn(now, events)``.
 """
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP
@@ -95,6 +95,7 @@ class ReplicaManager:
         self.stopping = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
+        self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._last_collected: GroupId = 0
@@ -111,6 +112,7 @@ class ReplicaManager:
             leader_address=lambda group: self.directory.leader_address(group),
             quorum_without=lambda identity: self._membership.quorum_without(identity),
             unguarded=self._unguarded,
+            node_using=lambda serial: self.node_using(serial),
         )
         self.replicas = self._replicas.by_group
         self.directory = ClusterView(self.replicas)

@@ -61,6 +61,7 @@ class ReplicaRegistry:
         leader_address: Callable[[GroupId], str],
         quorum_without: Callable[[NodeId], str],
         unguarded: Callable[[], str],
+        node_using: Callable[[str], str],
     ) -> None:
         self.by_group: dict[GroupId, Replica] = {}
         self.retired: dict[GroupId, ReplicaId] = dict(recovered.retired)
@@ -75,6 +76,7 @@ class ReplicaRegistry:
         self._leader_address = leader_address
         self._quorum_without = quorum_without
         self._unguarded = unguarded
+        self._node_using = node_using
         self._last_transfer = recovered.boot << 32
         self._unwritten: list[Record] = []
         """Records produced during recovery that are not yet in the write-ahead log."""
@@ -230,6 +232,7 @@ class ReplicaRegistry:
                 bootstrap=self.bootstrap,
                 quorum_without=self._quorum_without,
                 unguarded=self._unguarded,
+                node_using=self._node_using,
             )
         partitions = self.bootstrap.partitions
         return KvMachine(

@@ -33,6 +33,7 @@ from kvorum_server.compilation import compilation_warning
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.discovery.rate_limit import Counts
 from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.on_demand import HttpOnDemand
@@ -205,6 +206,7 @@ class Node:
         self.last_backups = LastBackups(self.config.data)
         self.clock_steps = ClockSteps(time.time(), boot_time())
         self.certificates = Certificates(self._tls)
+        manager.node_using = self._node_using
         self._activity = ActivityLog(self._instruments, self._loop.time())
         note = self._open_audit_log(resources)
         guard, logins = CallGuard(manager.access, note), Logins(manager.access, note)
@@ -316,7 +318,9 @@ class Node:
                 address, via = "" if caller is None else caller.address, ""
                 # Without TLS any client can claim to be a node, so `via` records the real sender.
                 if act.origin and caller is not None and (caller.names.node or self._tls is None):
-                    address, via = shorten(act.origin), address
+                    user, origin = parse_origin(act.origin)
+                    address, via = shorten(origin), address
+                    proved = user if caller.names.node else ""
                 self._audit.write(
                     user=self.core.manager.access.name_of(act.user) or proved,
                     address=address,
@@ -445,6 +449,12 @@ class Node:
         self._write_audit_records(effects.acts)
         self._slow_requests.look(effects.served, ended_at)
         self._close_revoked()
+
+    def _node_using(self, serial: str) -> str:
+        """Return the name of this node or of the connected peer that uses a certificate, if any."""
+        if serial == self.certificates.validity().serial:
+            return self.config.name
+        return self._peers.node_using(serial)
 
     def _close_revoked(self) -> None:
         """Close the connections of certificates that were revoked in this turn."""

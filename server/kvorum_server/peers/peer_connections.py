@@ -12,7 +12,7 @@ from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
 from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, StreamDecision
-from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext, Transport
+from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.node_tls import AnyStream, NodeDialler
 from kvorum_server.transport.stream_tasks import drive
@@ -41,7 +41,7 @@ class PeerConnections:
         self._dialler = dialler or NodeDialler()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closing = False
-        self._transports: dict[NodeId, Transport] = {}
+        self._transports: dict[NodeId, AnyStream | ServicerContext] = {}
         self._only_frames: set[str] = set()
         """Addresses of release 0.1 nodes, which do not accept peers over gRPC."""
 
@@ -53,6 +53,14 @@ class PeerConnections:
             if isinstance(transport, Stream | FramedCall)
         }
         return {identity: seconds for identity, seconds in times.items() if seconds is not None}
+
+    def node_using(self, serial: str) -> str:
+        """Return the name of the connected peer that presented this certificate, if any."""
+        for transport in self._transports.values():
+            names = transport.names if isinstance(transport, AnyStream) else transport.caller.names
+            if names.serial == serial:
+                return names.node
+        return ""
 
     def close_revoked(self) -> None:
         """Close the streams that this node has dialled if the peer's certificate is revoked."""
@@ -165,7 +173,9 @@ class PeerConnections:
 
     # --- Established streams ---
 
-    async def _exchange(self, peer: PeerHello, transport: Transport) -> StreamDecision:
+    async def _exchange(
+        self, peer: PeerHello, transport: AnyStream | ServicerContext
+    ) -> StreamDecision:
         """Run an established stream and return how this node ends it."""
         stream = self.streams.begin(peer)
         verdicts: list[StreamDecision] = []

@@ -29,6 +29,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
+from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
 from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, AccountTable
@@ -81,6 +82,7 @@ class CatalogMachine:
         bootstrap: Bootstrap,
         quorum_without: Callable[[NodeId], str] = lambda _: "",
         unguarded: Callable[[], str] = lambda: "",
+        node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
         """Load the rows of `space`, or initialize them from `bootstrap` if there are none.
 
@@ -93,6 +95,7 @@ class CatalogMachine:
         self._config = config
         self._quorum_without = quorum_without
         self._unguarded = unguarded
+        self._node_using = node_using
         self._meta_key = MetaRow.key(space)
         self._level_key = self._meta_key + _LEVEL_KEY
         if overlay.get(self._meta_key) is None:
@@ -105,10 +108,8 @@ class CatalogMachine:
             self._write({}, dict(self._rows(roster)))
             if bootstrap.HasField("users"):
                 self._write_users(AccountTable(), AccountTable.from_backup(bootstrap.users))
-        self._replaced_versions: set[tuple[int, int]] = set()
-        """User numbers with replaced password versions that the log index can still reach."""
-        self._has_reused_version = False
-        """Whether tokens of an old password are valid again. Neither field is replicated."""
+        self._must_replace_key = False
+        """Whether a password version did not rise since the last key. It is not stored."""
         self.effort = 0
         self.hash_due = False
         """Whether the last applied entry requests a hash of the state."""
@@ -174,6 +175,8 @@ class CatalogMachine:
                 f"cluster has {self._level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {REVOCATION_FIRST_LEVEL}'"
             )
+        if submission.HasField("revoke_certificate") and not submission.revoke_certificate.undo:
+            return self._check_not_in_use(submission.revoke_certificate.serial)
         if self._level < USERS_FIRST_LEVEL:
             return _invalid(
                 f"users need feature level {USERS_FIRST_LEVEL}, this cluster has {self._level}; "
@@ -182,6 +185,19 @@ class CatalogMachine:
         if submission.HasField("set_auth") and submission.set_auth.enabled:
             reason = "" if self.accounts.enabled else self._unguarded()
             return _invalid(f"auth cannot be enabled yet: {reason}") if reason else None
+        return None
+
+    def _check_not_in_use(self, text: str) -> Error | None:
+        """Reject a revocation that would disconnect a node: an undo might then lack a quorum."""
+        try:
+            serial = parse_serial(text)
+        except ValueError as error:
+            return _invalid(str(error))
+        if name := self._node_using(serial):
+            return _invalid(
+                f"node {name} uses the certificate {serial}: restart the node with a new "
+                "certificate, or stop or remove it first"
+            )
         return None
 
     def _admit_removal(self, name: str) -> Error | None:
@@ -251,26 +267,19 @@ class CatalogMachine:
             return _invalid(str(refusal))
         self._write_users(before, self.accounts)
         if submission.HasField("set_token_key"):
-            self._has_reused_version = False
+            self._must_replace_key = False
         elif submission.HasField("set_password"):
+            # Below feature level 5, the version in a restored cluster can fall and later repeat.
             name = submission.set_password.name
-            self._note_version(before.users[name], self.accounts.users[name])
+            if self.accounts.users[name].password_version <= before.users[name].password_version:
+                self._must_replace_key = True
         return None
-
-    def _note_version(self, before: User, after: User) -> None:
-        """Detect a password version that a restored cluster uses again, below feature level 5."""
-        if before.password_version >= after.password_version:
-            self._replaced_versions.add((before.number, before.password_version))
-        self._has_reused_version |= (
-            after.number,
-            after.password_version,
-        ) in self._replaced_versions
 
     @property
     def needs_token_key(self) -> bool:
         """Whether the leader should generate a new key for signing tokens."""
         has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
-        return has_no_key or self._has_reused_version
+        return has_no_key or self._must_replace_key
 
     def _write_users(self, before: AccountTable, after: AccountTable) -> None:
         self._write_changed(Table.USER, before.users, after.users)

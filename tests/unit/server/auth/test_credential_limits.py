@@ -102,8 +102,7 @@ def test_key_rotation_below_level_5_is_rejected() -> None:
     assert "requires feature level 5" in error.message
 
 
-@pytest.mark.parametrize("changes", [1, 2])
-async def test_reused_password_version_at_level_4_invalidates_old_credentials(changes: int) -> None:
+async def test_reused_password_version_at_level_4_invalidates_old_credentials() -> None:
     node = Node(GuardedAtLevel4())
     guarded, access = node.guarded, node.guarded.machine.manager.access
     # As after a restore: the version is the index of an entry that is still to come.
@@ -111,11 +110,10 @@ async def test_reused_password_version_at_level_4_invalidates_old_credentials(ch
     assert user is not None
     replica = guarded.machine.manager.replicas[CATALOG_GROUP]
     assert isinstance(replica.machine, CatalogMachine)
-    version = user.password_version = replica.applied[0] + changes
+    version = user.password_version = replica.applied[0] + 1
     replica.machine._write_users(AccountTable(), replica.machine.accounts)
     caller = await node.logins.caller("bob", "correct horse", FAR)
-    for _ in range(changes):
-        guarded.change(set_password=wire.SetPassword(name="bob", password=hash_password("new")))
+    guarded.change(set_password=wire.SetPassword(name="bob", password=hash_password("new")))
     guarded.machine.tick(10)
     user = access.user("bob")
     assert user is not None
@@ -123,3 +121,18 @@ async def test_reused_password_version_at_level_4_invalidates_old_credentials(ch
     assert node.guard.refuse("KV/Session", caller) is not None
     with pytest.raises(LoginRefused, match="has this password"):
         await node.logins.check("bob", "correct horse", FAR)
+
+
+def test_password_version_that_falls_at_level_4_replaces_the_key() -> None:
+    """The version may repeat after a restart, when no node remembers the earlier one."""
+    guarded = GuardedAtLevel4()
+    guarded.machine.tick(10)
+    catalog = guarded.machine.manager.replicas[CATALOG_GROUP].machine
+    assert isinstance(catalog, CatalogMachine)
+    catalog.accounts.users["bob"].password_version = 1000
+    catalog._write_users(AccountTable(), catalog.accounts)
+    for is_replaced in (True, False):
+        key = catalog.accounts.state.token_key
+        guarded.change(set_password=wire.SetPassword(name="bob"))
+        guarded.machine.tick(10)
+        assert (catalog.accounts.state.token_key != key) == is_replaced
