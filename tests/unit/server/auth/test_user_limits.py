@@ -1,4 +1,4 @@
-"""Per-user limits, the reserve for administrators, and what ends when a user is removed."""
+"""Per-user limits, the reserve for administrators, and cleanup after a user is removed."""
 
 import contextlib
 from dataclasses import replace

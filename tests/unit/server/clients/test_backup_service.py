@@ -1,4 +1,4 @@
-"""A node that is asked for a backup: what it streams, what it refuses, and whom it waits for."""
+"""The backup service: streamed contents, rejections, waiting and cleanup."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,7 @@ CONFIG = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=50)
 
 
 class Node:
-    """Backups of one group, whose rows the test writes."""
+    """A backup service for one group, whose rows the test writes."""
 
     def __init__(self, config: Config = CONFIG) -> None:
         self.group = Harness()
@@ -72,7 +72,7 @@ async def until(condition: Callable[[], bool]) -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_stream_begins_with_where_the_group_stands_and_ends_with_an_end() -> None:
+async def test_stream_has_header_item_chunks_and_end_marker() -> None:
     node = Node()
     node.fill(7)
     start, *parts, end = await asked(node)
@@ -88,7 +88,7 @@ async def test_a_stream_begins_with_where_the_group_stands_and_ends_with_an_end(
     ]
 
 
-async def test_what_is_written_while_it_streams_is_not_in_it() -> None:
+async def test_writes_during_backup_are_excluded() -> None:
     node, context = Node(), Context()
     node.fill(4)
     context.takes_replies.clear()
@@ -102,7 +102,7 @@ async def test_what_is_written_while_it_streams_is_not_in_it() -> None:
     assert sum(part.count for part in parts) == 4
 
 
-async def test_a_node_that_is_behind_waits_until_it_is_not() -> None:
+async def test_lagging_node_waits_for_minimum_revision() -> None:
     node, context = Node(), Context()
     node.fill(1)
     serving = asyncio.ensure_future(node.serve(context, revision_min=5))
@@ -115,7 +115,7 @@ async def test_a_node_that_is_behind_waits_until_it_is_not() -> None:
     assert part.count == 3
 
 
-async def test_a_node_that_stays_behind_says_so() -> None:
+async def test_node_that_stays_behind_returns_unavailable() -> None:
     node = Node()
     node.fill(1)
     (refusal,) = await asked(node, revision_min=9)
@@ -123,7 +123,7 @@ async def test_a_node_that_stays_behind_says_so() -> None:
     assert "is at revision 2 and has not reached 9" in refusal.error.message
 
 
-async def test_a_group_that_is_not_here_and_a_cluster_that_is_not_yet() -> None:
+async def test_absent_group_and_missing_cluster_are_rejected() -> None:
     node = Node()
     (refusal,) = await asked(node, group=7)
     assert refusal.error.code == WRONG_GROUP
@@ -132,7 +132,7 @@ async def test_a_group_that_is_not_here_and_a_cluster_that_is_not_yet() -> None:
     assert refusal.error.code == UNAVAILABLE
 
 
-async def test_more_backups_than_the_limit_are_busy_until_one_has_ended() -> None:
+async def test_backups_over_limit_return_busy() -> None:
     node = Node(Config(backup_streams_max=1))
     node.fill(3)
     first, second, third = Context(), Context(), Context()
@@ -149,7 +149,7 @@ async def test_more_backups_than_the_limit_are_busy_until_one_has_ended() -> Non
     assert chunks(third)[-1].last
 
 
-async def test_a_client_that_takes_nothing_is_given_up_and_its_view_is_closed() -> None:
+async def test_stalled_client_is_aborted_and_view_is_closed() -> None:
     node, context = Node(), Context()
     node.fill(3)
 
@@ -161,7 +161,7 @@ async def test_a_client_that_takes_nothing_is_given_up_and_its_view_is_closed() 
     assert (await asked(node))[-1].last
 
 
-async def test_a_client_that_hangs_up_leaves_nothing_behind() -> None:
+async def test_client_disconnect_closes_view() -> None:
     node, context = Node(), Context()
     node.fill(3)
     context.fails_to_write = True
@@ -170,7 +170,7 @@ async def test_a_client_that_hangs_up_leaves_nothing_behind() -> None:
     assert not node.failures
 
 
-async def test_a_call_that_is_cancelled_leaves_nothing_behind() -> None:
+async def test_cancelled_call_closes_view() -> None:
     node, context = Node(), Context()
     node.fill(3)
     context.takes_replies.clear()
@@ -182,7 +182,7 @@ async def test_a_call_that_is_cancelled_leaves_nothing_behind() -> None:
     assert_closed(node.views[-1])
 
 
-async def test_rows_that_cannot_be_read_stop_the_node() -> None:
+async def test_unreadable_rows_stop_node() -> None:
     node = Node()
 
     def broken(group: int) -> GroupView:
@@ -199,7 +199,7 @@ async def test_rows_that_cannot_be_read_stop_the_node() -> None:
     assert [type(failure) for failure in node.failures] == [EngineDamage]
 
 
-async def test_a_request_that_is_none_is_refused() -> None:
+async def test_malformed_request_is_rejected() -> None:
     with pytest.raises(Aborted, match="not a BackupRequest") as aborted:
         await Node().backups.serve(b"\xff", checked(Context()))
     assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT

@@ -1,4 +1,4 @@
-"""The calls of ``kvorum.v1.Store`` without a cluster: what is refused, and how that is told."""
+"""Request validation and error reporting of ``kvorum.v1.Store``, without a cluster."""
 
 import asyncio
 import re
@@ -29,11 +29,11 @@ PAGE = Path(__file__).resolve().parents[4] / "docs/guide/other-languages.md"
 
 
 class Ended(Exception):
-    """What gRPC raises in a handler that ends its call."""
+    """Stands in for the exception that gRPC raises when a handler aborts its call."""
 
 
 class Call:
-    """A call as gRPC hands it to a handler."""
+    """A fake gRPC servicer context."""
 
     caller = RemoteCaller("10.0.0.7:52114")
 
@@ -63,7 +63,7 @@ class Call:
 
 
 async def refusal(gateway: Gateway, request: Message | bytes, method: str = "") -> tuple[str, str]:
-    """The code and the line that a call ends with."""
+    """Return the error code and message with which the call is aborted."""
     method = method or type(request).__name__.removesuffix("Request")
     encoded = request if isinstance(request, bytes) else request.SerializeToString()
     call = Call()
@@ -92,7 +92,7 @@ def test_the_manual_has_every_status_and_code() -> None:
     }
 
 
-def test_an_error_is_told_as_its_nearest_kind() -> None:
+def test_error_maps_to_closest_code() -> None:
     assert refused(errors.LockLost("gone")).code == "UNSPECIFIED"
     assert refused(errors.from_wire(wire.Error(code=wire.WINDOW_EXCEEDED))).code == "BUSY"
     assert refused(errors.from_wire(wire.Error(code=wire.REQUEST_IDS_FULL))).status is (
@@ -113,7 +113,7 @@ def nested(depth: int) -> wire.Operation:
 
 
 UNKNOWN_FIELD = b"\xf8\x07\x01"
-"""Field 127, a number."""
+"""Field 127, a varint."""
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
         (api.LeaseGrantRequest(ttl_ms=-1), "", "positive number of seconds"),
     ],
 )
-async def test_what_can_never_be_is_refused_without_the_cluster(
+async def test_invalid_request_is_rejected_without_cluster(
     request_: Message | bytes, method: str, reason: str
 ) -> None:
     gateway = Gateway(Config(listen=NOBODY), lambda: 1)
@@ -147,7 +147,7 @@ async def test_what_can_never_be_is_refused_without_the_cluster(
     await gateway.close()
 
 
-async def test_a_node_that_reaches_nobody_says_so_and_one_that_stops_too() -> None:
+async def test_unreachable_cluster_and_shutdown_are_reported() -> None:
     gateway = Gateway(Config(listen=NOBODY), lambda: 1)
     assert (await refusal(gateway, api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
     assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
@@ -159,10 +159,10 @@ async def test_a_node_that_reaches_nobody_says_so_and_one_that_stops_too() -> No
     assert (await refusal(late, api.PutRequest(key=b"k")))[0] == "STOPPING"
 
 
-async def test_who_has_had_its_share_is_refused_at_once_and_leases_are_not() -> None:
+async def test_client_over_pending_limit_is_rejected_except_for_leases() -> None:
     gateway = Gateway(Config(listen=NOBODY, pending_commands_max=2), lambda: 1)
     async with gateway.client(SOMEBODY) as client:
-        pass  # it stays
+        pass  # the client stays cached
     put, keep = api.PutRequest(key=b"k"), api.LeaseKeepAliveRequest(lease=1)
     waiting = asyncio.ensure_future(
         gateway.answers["Store/Put"](put.SerializeToString(), Call(seconds=None))
@@ -173,7 +173,7 @@ async def test_who_has_had_its_share_is_refused_at_once_and_leases_are_not() -> 
     assert (await refusal(gateway, keep))[0] == "UNAVAILABLE"
     waiting.cancel()
     await asyncio.wait((waiting,))
-    assert not client._caller.dispatcher.pending.calls, "who has gone waits for nothing"
+    assert not client._caller.dispatcher.pending.calls, "a cancelled call must not stay pending"
     assert (await refusal(gateway, put))[0] == "UNAVAILABLE"
     await gateway.close()
 
@@ -181,7 +181,7 @@ async def test_who_has_had_its_share_is_refused_at_once_and_leases_are_not() -> 
 async def test_streams_have_a_limit() -> None:
     gateway = Gateway(Config(listen=NOBODY, client_connections_max=1), lambda: 1)
     async with gateway.client(SOMEBODY):
-        pass  # it takes a while to be made
+        pass  # create the client in advance, because that is slow
     watch = api.WatchRequest().SerializeToString()
     waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
     await asyncio.sleep(0)
@@ -192,7 +192,7 @@ async def test_streams_have_a_limit() -> None:
     await gateway.close()
 
 
-async def test_the_variables_of_a_node_are_not_for_its_clients(
+async def test_gateway_client_ignores_environment_variables(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KVORUM_TLS_CA", "/of/the/node")

@@ -1,4 +1,4 @@
-"""Exactly once, told as what a client may send again and what becomes of it."""
+"""Exactly-once semantics of sessions: retries, acknowledgements and expiry."""
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -31,7 +31,7 @@ def session_rows(harness: Harness) -> int:
     return sum(key[4] == Table.SESSION for key, _ in harness.rows())
 
 
-def test_a_command_sent_twice_runs_once_and_is_answered_alike() -> None:
+def test_duplicate_command_runs_once_with_same_result() -> None:
     harness = Harness()
     session = harness.open_session()
     first = harness.do(increment(session, 1))
@@ -40,14 +40,14 @@ def test_a_command_sent_twice_runs_once_and_is_answered_alike() -> None:
     assert harness.get(b"n") == b"1"
 
 
-def test_twice_in_one_entry_is_also_once() -> None:
+def test_duplicate_in_same_entry_runs_once() -> None:
     harness = Harness()
     session = harness.open_session()
     results = harness.apply(increment(session, 1), increment(session, 1), increment(session, 2))
     assert [result.increment.value for result in results] == [1, 1, 2]
 
 
-def test_the_answer_survives_a_restart() -> None:
+def test_stored_result_survives_restart() -> None:
     harness = Harness()
     session = harness.open_session()
     first = harness.do(increment(session, 1))
@@ -55,7 +55,7 @@ def test_the_answer_survives_a_restart() -> None:
     assert harness.do(increment(session, 1)) == first
 
 
-def test_a_refusal_is_an_outcome_and_is_repeated_even_if_it_would_succeed_now() -> None:
+def test_stored_rejection_is_repeated_even_if_command_would_now_succeed() -> None:
     harness = Harness()
     session = harness.open_session()
     harness.put(b"n", b"no number")
@@ -73,7 +73,7 @@ def test_sequences_may_arrive_in_any_order() -> None:
     assert harness.get(b"n") == b"3"
 
 
-def test_what_is_acknowledged_is_stale_even_if_it_never_came() -> None:
+def test_acknowledged_sequence_is_stale_even_if_never_received() -> None:
     harness = Harness()
     session = harness.open_session()
     harness.do(increment(session, 5, acknowledged_below=4))
@@ -107,20 +107,20 @@ def test_stored_bytes_are_bounded_until_the_client_acknowledges() -> None:
         sequence += 1
         results.append(harness.do(increment(session, sequence)))
     assert results[-1].error.code == ErrorCode.LIMIT_EXCEEDED
-    assert len(results) > 1, "the first results found room"
+    assert len(results) > 1, "the first results fit"
     done = harness.do(increment(session, sequence, acknowledged_below=sequence))
-    assert done.increment.value == sequence, "the refusal was not stored"
+    assert done.increment.value == sequence, "the rejection was not stored"
 
 
-def test_the_byte_limit_never_locks_a_session_up() -> None:
+def test_byte_limit_never_deadlocks_session() -> None:
     harness = Harness(Config(session_bytes_max=12))
     session = harness.open_session()
     sequence = 1
     while not harness.do(increment(session, sequence + 1, acknowledged_below=1)).HasField("error"):
         sequence += 1
-    assert sequence > 1, "later sequences have filled the room"
+    assert sequence > 1, "later sequences have reached the limit"
     lowest = harness.do(increment(session, 1, acknowledged_below=1))
-    assert lowest.increment.value == sequence, "the one that the client waits for is applied"
+    assert lowest.increment.value == sequence, "the lowest unacknowledged sequence is applied"
     freed = increment(session, sequence + 1, acknowledged_below=sequence + 1)
     assert harness.do(freed).increment.value == sequence + 1
 
@@ -138,7 +138,7 @@ def test_two_sessions_of_one_entry_have_their_own_ids() -> None:
     assert opened[1].session_open.idle_ms == harness.config.session_idle_ms
 
 
-def test_a_session_opened_where_an_id_has_no_room_is_refused() -> None:
+def test_session_open_beyond_id_capacity_of_entry_is_rejected() -> None:
     harness = Harness()
     openings = [Submission(session_open=SessionOpen())] * ((1 << POSITION_BITS) + 1)
     *opened, refused = harness.apply(*openings)
@@ -146,7 +146,7 @@ def test_a_session_opened_where_an_id_has_no_room_is_refused() -> None:
     assert refused.error.code == ErrorCode.LIMIT_EXCEEDED
 
 
-def test_a_session_lives_as_long_as_it_is_used_and_then_its_idle_time() -> None:
+def test_session_expires_after_idle_time() -> None:
     harness = Harness(Config(session_idle_ms=1000))
     session = harness.open_session()
     used = harness.stamp + 1000
@@ -154,7 +154,7 @@ def test_a_session_lives_as_long_as_it_is_used_and_then_its_idle_time() -> None:
     assert harness.do(increment(session, 2), stamp=used + 1000).increment.value == 2
     late = harness.do(increment(session, 2), stamp=used + 2001)
     assert late.error.code == ErrorCode.SESSION_EXPIRED
-    assert session_rows(harness) == 0, "nothing is left of it"
+    assert session_rows(harness) == 0, "the session's rows are deleted"
 
 
 def test_a_repeated_command_counts_as_use_after_a_restart_too() -> None:
@@ -166,7 +166,7 @@ def test_a_repeated_command_counts_as_use_after_a_restart_too() -> None:
     assert harness.do(increment(session, 1), stamp=harness.stamp + 900).increment.value == 1
 
 
-def test_dead_sessions_are_removed_a_few_an_entry_and_refused_at_once() -> None:
+def test_expired_sessions_are_rejected_immediately_and_removed_gradually() -> None:
     harness = Harness(Config(session_idle_ms=1000))
     sessions = [
         result.session_open.session
@@ -181,7 +181,7 @@ def test_dead_sessions_are_removed_a_few_an_entry_and_refused_at_once() -> None:
     assert harness.machine.status().sessions == 0
 
 
-def test_a_closed_session_is_gone_and_closing_it_again_is_no_error() -> None:
+def test_session_close_removes_rows_and_is_idempotent() -> None:
     harness = Harness()
     session = harness.open_session()
     closing = Submission(session_close=SessionClose(session=session))
@@ -203,19 +203,19 @@ def test_there_are_no_more_sessions_than_the_limit() -> None:
     assert harness.machine.status().sessions == 2
 
 
-def test_rows_go_when_their_sequences_are_acknowledged_and_the_newest_stays() -> None:
+def test_acknowledged_rows_are_deleted_except_newest() -> None:
     harness = Harness()
     session = harness.open_session()
     for sequence in range(1, 6):
         harness.do(increment(session, sequence))
-    assert session_rows(harness) == 5, "the opening's own row held no result and went"
+    assert session_rows(harness) == 5, "the row of the open command had no result and was deleted"
     harness.do(increment(session, 6, acknowledged_below=5))
     assert session_rows(harness) == 2
     harness.do(increment(session, 6, acknowledged_below=7))
     assert session_rows(harness) == 1
 
 
-def test_rows_do_not_grow_without_bound_behind_one_that_is_not_acknowledged() -> None:
+def test_rows_stay_bounded_behind_unacknowledged_sequence() -> None:
     harness = Harness(Config(session_window=8))
     session = harness.open_session()
     first: list[Result] = [harness.do(increment(session, 1))]
@@ -226,7 +226,7 @@ def test_rows_do_not_grow_without_bound_behind_one_that_is_not_acknowledged() ->
     assert session_rows(harness) <= 2 * 8 + 1
 
 
-def test_a_far_jump_of_the_acknowledgement_costs_no_walk() -> None:
+def test_large_acknowledgement_jump_does_not_iterate_sequences() -> None:
     harness = Harness()
     session = harness.open_session()
     harness.apply(*(increment(session, sequence) for sequence in range(1, 4)))
@@ -247,10 +247,10 @@ def test_a_far_jump_of_the_acknowledgement_costs_no_walk() -> None:
         max_size=30,
     )
 )
-def test_nothing_runs_twice_and_memory_is_always_what_the_rows_say(
+def test_commands_run_once_and_restart_preserves_state(
     story: list[list[tuple[int, int, int]] | str],
 ) -> None:
-    """Any order of copies, acknowledgements, pauses and restarts, over up to four sessions."""
+    """Try any order of duplicates, acknowledgements, pauses and restarts on four sessions."""
     config = Config(session_window=4, session_idle_ms=100, session_bytes_max=20, sessions_max=4)
     crashing, steady = Harness(config), Harness(config)
     sessions: list[int] = []
@@ -276,5 +276,5 @@ def test_nothing_runs_twice_and_memory_is_always_what_the_rows_say(
             if result.HasField("increment"):
                 command = (submission.session, submission.sequence)
                 told = answers.setdefault(command, result.increment.value)
-                assert told == result.increment.value, "one command, one answer"
+                assert told == result.increment.value, "duplicates get the same result"
     assert sorted(answers.values()) == list(range(1, len(answers) + 1)), "each ran once"

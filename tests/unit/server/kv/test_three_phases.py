@@ -1,4 +1,4 @@
-"""The coordinator of three phases and the state machines of two groups."""
+"""The three-phase commit coordinator with the state machines of two groups."""
 
 import pytest
 
@@ -22,7 +22,7 @@ from tests.unit.server.kv.test_transaction import puts
 
 
 class Groups:
-    """Two groups and a client that writes in both."""
+    """Two groups and a client that writes to both."""
 
     def __init__(self) -> None:
         self.groups = {group: Harness(CONFIG, group=group) for group in (PRIMARY, OTHER)}
@@ -30,14 +30,14 @@ class Groups:
         self.coordinator = ThreePhaseCoordinator(IDENTITY, self.parts)
 
     def round(self) -> None:
-        """Everybody gets what the coordinator sends, and answers."""
+        """Deliver the coordinator's messages and pass the responses back."""
         messages = self.coordinator.messages()
         self.coordinator.answered(
             {group: answer_of(self.groups[group].do(messages[group])) for group in messages}
         )
 
     def end(self) -> list[bytes | None]:
-        """The client has gone, and time passes; what the keys hold when nobody has locks."""
+        """Let the groups resolve the transaction without the client; return the values."""
         last_message = self.coordinator.last_message()
         if last_message is not None:
             self.groups[PRIMARY].do(last_message)
@@ -54,12 +54,12 @@ class Groups:
         return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
 
     def outcome(self, identity: TransactionId = IDENTITY) -> int:
-        """What the primary tells whoever asks."""
+        """Return the outcome that the primary reports."""
         recover = Submission(recover=Recover(transaction=identity))
         return self.groups[PRIMARY].do(recover).recover.outcome
 
 
-def test_two_rounds_commit_whoever_dies_then() -> None:
+def test_transaction_is_committed_after_two_rounds() -> None:
     groups = Groups()
     groups.round()
     groups.round()
@@ -69,15 +69,17 @@ def test_two_rounds_commit_whoever_dies_then() -> None:
     assert groups.outcome() == COMMITTED
 
 
-def test_a_client_that_dies_between_the_phases_has_done_nothing() -> None:
+def test_client_crash_between_phases_aborts() -> None:
     groups = Groups()
     groups.round()
-    assert groups.coordinator.last_message() is None, "the groups find out by themselves"
+    assert groups.coordinator.last_message() is None, (
+        "the groups resolve the transaction themselves"
+    )
     assert groups.end() == [None, None]
 
 
 @pytest.mark.parametrize("heard", [(), (OTHER,), (PRIMARY, OTHER)])
-def test_a_client_that_dies_in_the_second_phase_leaves_it_to_the_groups(
+def test_client_crash_in_second_phase_is_resolved_by_groups(
     heard: tuple[int, ...],
 ) -> None:
     groups = Groups()
@@ -92,7 +94,7 @@ def test_a_client_that_dies_in_the_second_phase_leaves_it_to_the_groups(
     assert groups.outcome() == (COMMITTED if everybody else ABORTED)
 
 
-def test_a_conflict_frees_everybody_at_once() -> None:
+def test_conflict_aborts_and_releases_all_locks() -> None:
     groups = Groups()
     groups.parts[OTHER].reads.append(KeyRead(key=b"b", mod_revision=9))
     with pytest.raises(Conflict):
@@ -101,7 +103,7 @@ def test_a_conflict_frees_everybody_at_once() -> None:
     assert groups.outcome() == ABORTED
 
 
-def test_whoever_is_too_slow_begins_again() -> None:
+def test_pre_commit_after_drop_aborts() -> None:
     groups = Groups()
     groups.round()
     groups.groups[OTHER].do(Submission(drop=Drop(transaction=IDENTITY)))

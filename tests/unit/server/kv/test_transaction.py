@@ -1,4 +1,4 @@
-"""Transactions over two groups, as their state machines see them; all else is done by the test."""
+"""Transactions across two state machines; the test acts as client and network."""
 
 from collections.abc import Callable
 
@@ -88,8 +88,8 @@ def other() -> Harness:
     return Harness(CONFIG, group=OTHER)
 
 
-def run_errands(asking: Harness, asked: Harness, log_time: int) -> int:
-    """What the leader of one group does with the other; how many errands there were."""
+def run_deferred_requests(asking: Harness, asked: Harness, log_time: int) -> int:
+    """Run the deferred requests of `asking` against `asked` and return their number."""
     deferred_requests = list(asking.machine.deferred_requests(log_time, ()))
     for deferred in deferred_requests:
         assert deferred.group == asked.group
@@ -99,12 +99,12 @@ def run_errands(asking: Harness, asked: Harness, log_time: int) -> int:
     return len(deferred_requests)
 
 
-def test_what_is_committed_shows_in_every_group(primary: Harness, other: Harness) -> None:
+def test_committed_writes_are_visible_in_every_group(primary: Harness, other: Harness) -> None:
     assert other.do(prepare(puts(b="2", c="3"))).HasField("done")
     assert primary.do(decide(puts(a="1"))).decide.outcome == COMMITTED
     assert primary.get(b"a") == b"1"
     assert other.read(wire.Query(get=wire.Get(key=b"b"))).error.code == LOCKED
-    assert run_errands(primary, other, 0) == 1
+    assert run_deferred_requests(primary, other, 0) == 1
     revision = other.machine.status().revision
     assert (other.get(b"b"), other.get(b"c")) == (b"2", b"3")
     items = other.read(wire.Query(range=wire.Range(key=b"b", range_end=b"d"))).range.items
@@ -112,24 +112,24 @@ def test_what_is_committed_shows_in_every_group(primary: Harness, other: Harness
     assert list(primary.machine.deferred_requests(99_999, ())) == []
 
 
-def test_what_is_aborted_shows_nowhere(primary: Harness, other: Harness) -> None:
+def test_aborted_writes_are_not_visible(primary: Harness, other: Harness) -> None:
     other.put(b"b", b"old")
     other.do(prepare(puts(b="new")))
     assert primary.do(decide(commit=False)).decide.outcome == ABORTED
-    assert run_errands(primary, other, 0) == 1
+    assert run_deferred_requests(primary, other, 0) == 1
     assert other.get(b"b") == b"old"
     assert other.put(b"b", b"free")
 
 
-def test_a_dead_client_is_waited_for_until_not_after(primary: Harness, other: Harness) -> None:
+def test_locks_of_dead_client_are_held_until_deadline(primary: Harness, other: Harness) -> None:
     other.do(prepare(puts(b="2")))
     wait_timeout = CONFIG.transaction_patience_ms
-    assert run_errands(other, primary, other.stamp) == 0
-    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert run_deferred_requests(other, primary, other.stamp) == 0
+    assert run_deferred_requests(other, primary, other.stamp + wait_timeout) == 1
     assert other.do(Submission(put=Put(key=b"b"))).error.code == LOCKED
     primary.do(recover(), stamp=DEADLINE)
     assert primary.do(recover()).recover.outcome == ABORTED
-    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert run_deferred_requests(other, primary, other.stamp + wait_timeout) == 1
     assert other.get(b"b") is None
     assert other.put(b"b", b"free")
     late = primary.do(decide(puts(a="1")))
@@ -137,11 +137,11 @@ def test_a_dead_client_is_waited_for_until_not_after(primary: Harness, other: Ha
     assert primary.get(b"a") is None
 
 
-def test_who_asks_for_more_time_than_there_is_gets_none(primary: Harness, other: Harness) -> None:
-    """Neither its locks nor a late copy of its decision outlive the first question."""
+def test_transaction_with_excessive_deadline_is_aborted(primary: Harness, other: Harness) -> None:
+    """The first recovery request releases its locks and invalidates any late decision."""
     far = identity("far", not_after=DEADLINE + 10 * CONFIG.transaction_ms_max)
     other.do(Submission(prepare=wire.Prepare(transaction=far, part=puts(b="2"))))
-    assert run_errands(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
+    assert run_deferred_requests(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
     assert other.put(b"b", b"free")
     decision = Submission(decide=wire.Decide(transaction=far, commit=True, part=puts(a="1")))
     late = primary.do(decision, stamp=far.not_after - 1)
@@ -149,7 +149,7 @@ def test_who_asks_for_more_time_than_there_is_gets_none(primary: Harness, other:
     assert primary.get(b"a") is None
 
 
-def test_a_decision_that_was_refused_for_its_time_stays_refused(primary: Harness) -> None:
+def test_decision_rejected_for_its_deadline_stays_rejected(primary: Harness) -> None:
     far = identity("far", not_after=DEADLINE + CONFIG.transaction_ms_max)
     decision = Submission(decide=wire.Decide(transaction=far, commit=True, part=puts(a="1")))
     assert primary.do(decision).error.code == LIMIT_EXCEEDED
@@ -176,17 +176,17 @@ def test_a_decision_is_made_once(primary: Harness) -> None:
     assert primary.machine.status().revision == revision, "applied once"
 
 
-def test_a_primary_that_refuses_has_decided(primary: Harness, other: Harness) -> None:
+def test_rejection_by_primary_aborts_transaction(primary: Harness, other: Harness) -> None:
     other.do(prepare(puts(b="2")))
     part = puts(a="1")
     part.reads.append(KeyRead(key=b"a", mod_revision=7))
     assert primary.do(decide(part)).error.code == CONFLICT
     assert primary.do(recover()).recover.outcome == ABORTED
-    assert run_errands(primary, other, 0) == 1
+    assert run_deferred_requests(primary, other, 0) == 1
     assert other.put(b"b", b"free")
 
 
-def test_finishing_twice_is_finishing_once(other: Harness) -> None:
+def test_finish_is_idempotent(other: Harness) -> None:
     increment = Operation(increment=wire.Increment(key=b"n", by=1))
     other.do(prepare(TransactionPart(writes=[increment])))
     other.do(finish())
@@ -220,7 +220,7 @@ WAYS_THROUGH_A_WRITER = {
 
 
 @pytest.mark.parametrize("way", WAYS_THROUGH_A_WRITER)
-def test_nobody_passes_an_exclusive_lock(other: Harness, way: str) -> None:
+def test_exclusive_lock_blocks_all_access(other: Harness, way: str) -> None:
     request = WAYS_THROUGH_A_WRITER[way]
     other.do(prepare(puts(b="2")))
     other.restart()
@@ -245,24 +245,24 @@ READS: dict[str, Callable[[], TransactionPart]] = {
 
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.parametrize("way", ["put", "increment", "delete range", "put in a txn"])
-def test_what_was_read_stays_until_the_end(other: Harness, read: str, way: str) -> None:
-    """Absent keys too: no phantom comes between the reading and the decision."""
+def test_read_locks_block_writes_until_finish(other: Harness, read: str, way: str) -> None:
+    """Absent keys are locked too, so no phantom appears before the decision."""
     other.do(prepare(READS[read]()))
     other.restart()
     request = WAYS_THROUGH_A_WRITER[way]
     assert isinstance(request, Submission)
     assert other.do(request).error.code == LOCKED
     assert other.do(prepare(puts(b="3"), "u")).error.code == LOCKED
-    assert other.do(prepare(READS[read](), "v")).HasField("done"), "readers share"
-    assert other.get(b"b") is None, "plain reads pass"
+    assert other.do(prepare(READS[read](), "v")).HasField("done"), "read locks are shared"
+    assert other.get(b"b") is None, "plain reads are not blocked"
     other.do(finish())
-    assert other.do(request).error.code == LOCKED, "the other reader is still there"
+    assert other.do(request).error.code == LOCKED, "the other reader still holds its lock"
     other.do(finish("v", committed=False))
     assert not other.do(request).HasField("error")
 
 
 def change_nothing(_: Harness) -> None:
-    """The control: what was read is as it was."""
+    """Change nothing; the control case."""
 
 
 CHANGES: dict[str, Callable[[Harness], object]] = {
@@ -289,7 +289,7 @@ def test_a_scan_sees_every_change_of_its_range(other: Harness, change: str) -> N
     assert is_same or result.error.code == CONFLICT
 
 
-def test_a_key_that_was_read_must_be_as_it_was(other: Harness) -> None:
+def test_changed_read_key_is_a_conflict(other: Harness) -> None:
     revision = other.put(b"b", b"1")
     read = TransactionPart(reads=[KeyRead(key=b"b", mod_revision=revision)])
     assert other.read(wire.Query(validate=wire.Validate(part=read))).HasField("done")
@@ -307,13 +307,13 @@ def test_a_lease_waits_for_the_transaction_that_has_locked_its_key(other: Harnes
     other.do(expire, stamp=other.stamp + 50)
     assert other.get(b"c") is None
     other.do(finish())
-    assert other.get(b"b") == b"1", "it goes with the next step"
+    assert other.get(b"b") == b"1", "the next expiry deletes the key"
     other.do(expire)
     assert other.get(b"b") is None
     assert other.machine.status().leases == 0
 
 
-def test_limits_are_refusals(primary: Harness, other: Harness) -> None:
+def test_transactions_over_limits_are_rejected(primary: Harness, other: Harness) -> None:
     for name in ("t", "u", "v"):
         assert other.do(prepare(puts(**{name: "1"}), name)).HasField("done")
     assert other.do(prepare(puts(w="1"), "w")).error.code == LIMIT_EXCEEDED
@@ -327,7 +327,7 @@ def test_limits_are_refusals(primary: Harness, other: Harness) -> None:
     assert primary.do(Submission(decide=foreign)).error.code == WRONG_GROUP
 
 
-def test_an_outcome_is_remembered_for_a_while(primary: Harness, other: Harness) -> None:
+def test_outcome_is_kept_for_retention_period(primary: Harness, other: Harness) -> None:
     other.do(prepare(puts(b="1")))
     primary.do(decide(puts(a="1")))
     primary.do(decide(puts(a="2"), "lone", participants=()))
@@ -336,19 +336,21 @@ def test_an_outcome_is_remembered_for_a_while(primary: Harness, other: Harness) 
     assert primary.machine.maintenance(after) == []
     (forget,) = primary.machine.maintenance(later)
     primary.do(forget, stamp=after)
-    assert primary.do(recover("lone")).recover.outcome == COMMITTED, "it is not time yet"
+    assert primary.do(recover("lone")).recover.outcome == COMMITTED, (
+        "the retention period has not passed"
+    )
     primary.do(forget, stamp=later)
     assert primary.do(recover("lone")).recover.outcome == FORGOTTEN
-    assert primary.do(recover()).recover.outcome == COMMITTED, "somebody has not finished"
+    assert primary.do(recover()).recover.outcome == COMMITTED, "a participant has not finished"
     primary.restart()
-    assert run_errands(primary, other, 0) == 1
+    assert run_deferred_requests(primary, other, 0) == 1
     primary.do(forget)
     assert primary.do(recover()).recover.outcome == FORGOTTEN
     assert primary.machine.maintenance(later + 1) == []
 
 
 @pytest.mark.parametrize("commit", [True, False])
-def test_who_decides_when_outcomes_are_forgotten_is_not_told_that_it_was_aborted(
+def test_decision_after_retention_is_not_reported_as_aborted(
     primary: Harness, commit: bool
 ) -> None:
     primary.do(decide(puts(a="1"), participants=()))
@@ -364,15 +366,15 @@ def test_who_decides_when_outcomes_are_forgotten_is_not_told_that_it_was_aborted
     assert primary.get(b"a") == b"2"
 
 
-def test_who_was_said_to_be_aborted_cannot_prepare_at_the_primary(primary: Harness) -> None:
-    """In three phases it could still be committed, long after somebody has asked."""
+def test_transaction_reported_as_aborted_cannot_prepare_at_primary(primary: Harness) -> None:
+    """Otherwise three-phase commit could still commit it after the abort was reported."""
     late = wire.Prepare(transaction=identity(), part=puts(a="1"), participants=[PRIMARY, OTHER])
     assert primary.do(recover(), stamp=DEADLINE + 1).recover.outcome == ABORTED
     primary.level = 2
     assert primary.do(Submission(prepare=late)).error.code == TRANSACTION_ABORTED
 
 
-def test_what_is_not_over_can_be_listed(primary: Harness, other: Harness) -> None:
+def test_unfinished_transactions_are_listed(primary: Harness, other: Harness) -> None:
     other.do(prepare(puts(b="1", c="2")), stamp=100)
     primary.do(decide(puts(a="1")), stamp=200)
     query = wire.Query(transactions=wire.TransactionsQuery())
@@ -383,31 +385,31 @@ def test_what_is_not_over_can_be_listed(primary: Harness, other: Harness) -> Non
     assert here.transaction == there.transaction == identity()
 
 
-def test_who_asks_for_a_key_again_meets_no_newer_lock(other: Harness) -> None:
-    """Or whoever reads what others always write would never get through."""
+def test_retried_get_ignores_newer_locks(other: Harness) -> None:
+    """Otherwise reads of a constantly written key would starve."""
     other.put(b"a", b"before")
     other.do(prepare(puts(a="one"), "one"))
     query = Query(get=wire.Get(key=b"a"))
     refused = other.read(query).error
     assert (refused.code, refused.log_time) == (LOCKED, other.stamp)
     query.asked_at = refused.log_time
-    assert other.read(query).error.code == LOCKED, "the first one is still there"
+    assert other.read(query).error.code == LOCKED, "the first lock is still held"
     other.do(finish("one"))
     other.do(prepare(puts(a="two"), "two"))
     assert other.read(query).get.item.value == b"one"
-    assert other.read(Query(get=query.get)).error.code == LOCKED, "a new question"
+    assert other.read(Query(get=query.get)).error.code == LOCKED, "a new query sees the new lock"
 
 
 @pytest.mark.parametrize(
     "question", [{"get": wire.Get(key=b"a")}, {"range": Range(key=b"a", range_end=b"z")}]
 )
-def test_who_bears_old_answers_waits_for_locks_that_are_older(
+def test_bounded_stale_read_waits_only_for_locks_older_than_bound(
     other: Harness, question: dict[str, wire.Get | Range]
 ) -> None:
     """The transaction may have been committed as soon as it had prepared."""
     other.do(prepare(puts(a="one")), stamp=100)
     query = Query(consistency=Query.STALE, **question)  # type: ignore[arg-type]
-    assert not other.read(query).HasField("error"), "however old"
+    assert not other.read(query).HasField("error"), "an unbounded stale read ignores locks"
     query.staleness_ms_max = 50
     query.asked_at = 99
     assert not other.read(query).HasField("error")
@@ -430,13 +432,15 @@ def test_a_range_never_shows_a_write_without_one_that_was_acknowledged_before_it
     assert [item.key for item in other.read(query).range.items] == [b"a", b"b", b"c"]
 
 
-def test_writers_wait_for_who_reads_a_range_until_it_has_got_through(other: Harness) -> None:
+def test_writers_yield_to_repeatedly_blocked_range_read(other: Harness) -> None:
     later = prepare(puts(b="two"), "two")
     later.session = later.sequence = 1
     other.do(prepare(puts(a="one"), "one"))
     query = Query(range=Range(key=b"a", range_end=b"z"))
     query.asked_at = other.read(query).error.log_time
-    assert not other.machine.must_yield([later], other.stamp), "it may be lucky the next time"
+    assert not other.machine.must_yield([later], other.stamp), (
+        "the first retry may succeed without help"
+    )
     assert other.read(query).error.code == LOCKED
     assert other.machine.must_yield([later], other.stamp) == [0]
     other.do(finish("one"))
@@ -444,7 +448,7 @@ def test_writers_wait_for_who_reads_a_range_until_it_has_got_through(other: Harn
     assert not other.machine.must_yield([later], other.stamp)
 
 
-def test_nobody_waits_for_the_sake_of_who_waits_for_a_dead_client(other: Harness) -> None:
+def test_writers_do_not_yield_to_reader_blocked_by_dead_client(other: Harness) -> None:
     other.do(prepare(puts(a="one"), "one"))
     query = Query(range=Range(key=b"a", range_end=b"z"), asked_at=other.stamp)
     other.stamp += CONFIG.transaction_patience_ms
@@ -454,7 +458,7 @@ def test_nobody_waits_for_the_sake_of_who_waits_for_a_dead_client(other: Harness
     assert not other.machine.must_yield([later], other.stamp)
 
 
-def test_nobody_begins_to_write_where_somebody_waits_to_read(other: Harness) -> None:
+def test_writers_yield_to_waiting_read_lock(other: Harness) -> None:
     other.do(prepare(puts(a="one"), "one"))
     everything = TransactionPart(everything=True)
     assert other.do(prepare(everything, "backup")).error.code == LOCKED
@@ -462,7 +466,7 @@ def test_nobody_begins_to_write_where_somebody_waits_to_read(other: Harness) -> 
     later.session = later.sequence = 1
     assert other.machine.must_yield([later], other.stamp + WAIT_MS_MIN) == [0]
     assert not other.machine.must_yield([later], other.stamp + WAIT_MS_MIN + 1), (
-        "nobody asks any more"
+        "the reader has stopped retrying"
     )
 
 

@@ -1,4 +1,4 @@
-"""The data directory that a restore makes: whole, or not there at all."""
+"""Restoring a backup creates a complete data directory or none at all."""
 
 import contextlib
 import dataclasses
@@ -60,8 +60,9 @@ def file_of(
     prefix: bytes = b"",
     users: BackupUsers | None = None,
 ) -> Path:
-    """A backup with the leases and items in every group, three items in a block. ``prefix`` is that
-    of the keys in all groups but the first.
+    """Write a backup with `leases` and `items` in every group, three items per block.
+
+    `prefix` is prepended to the keys of all groups but the first.
     """
     opened = io.BytesIO()
     writer = BackupWriter(opened.write)
@@ -105,11 +106,11 @@ def wanted(directory: Path, name: str = "n1", **changes: object) -> Restore:
 
 
 def quiet(items: int, read_bytes: int) -> None:
-    """Nobody watches."""
+    """Ignore progress reports."""
 
 
 def opened(data: Path, group: int = 1) -> tuple[Recovered, ReplicaManager, list[BackupItem]]:
-    """What a node finds in a directory: its log, itself, and the items of a partition."""
+    """Return the recovered log, the ReplicaManager and the items of `group`."""
     with ExitStack() as resources:
         disk = FileDisk(data / "log")
         resources.callback(disk.close)
@@ -136,7 +137,7 @@ def bootstrap_record(data: Path) -> Bootstrap:
     return Bootstrap.FromString(recovered.bootstrap)
 
 
-def test_every_node_finds_itself_in_one_cluster_with_all_items(tmp_path: Path) -> None:
+def test_restored_nodes_form_one_cluster_with_all_items(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     told = [restore(wanted(tmp_path, name), quiet) for name in ("n1", "n2", "n3")]
     assert len({answer["cluster_id"] for answer in told}) == 1
@@ -178,7 +179,7 @@ def test_the_new_cluster_has_another_id_and_the_old_settings(tmp_path: Path) -> 
     ],
     ids=lambda changes: next(iter(changes)),
 )
-def test_nodes_that_were_told_different_things_are_strangers(
+def test_different_restore_options_give_different_clusters(
     tmp_path: Path, changes: dict[str, object]
 ) -> None:
     file_of(tmp_path / "a.kvb")
@@ -189,7 +190,7 @@ def test_nodes_that_were_told_different_things_are_strangers(
     assert one["identity"] != other["identity"]
 
 
-def test_nodes_that_were_given_different_files_are_strangers(tmp_path: Path) -> None:
+def test_different_backup_files_give_different_clusters(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     one = restore(wanted(tmp_path), quiet)
     file_of(tmp_path / "a.kvb", ITEMS[:9])
@@ -224,7 +225,7 @@ def test_revisions_may_begin_above_those_of_an_earlier_restore(tmp_path: Path) -
 
 
 def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
-    """Keys go where their tokens say, and their leases come along under ids of their own."""
+    """Keys are redistributed by token, and their leases get new IDs."""
     leases = [BackupLease(5, 2000, False, False), BackupLease(6, 2000, False, False)]
     items = [item._replace(lease=5) if item.key < b"k05" else item for item in ITEMS]
     second = BackupGroup(group=2, revision=500, index=600, term=2)
@@ -238,13 +239,13 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
     for group in (1, 2, 3):
         _, _, here = opened(tmp_path / "n1", group)
         tokens = TokenRange.of_partition(group - 1, 3)
-        assert here, "twenty keys are in all three"
+        assert here, "every partition gets some of the twenty keys"
         assert all(tokens.holds(item.key) for item in here)
         found += here
     expected = {item.key: item.value for item in (*items, *_with_prefix(items, b"other "))}
     assert {item.key: item.value for item in found} == expected
     leased = {item.lease for item in found if item.lease}
-    assert len(leased) == 2, "one of each old group"
+    assert len(leased) == 2, "one lease from each old group"
     assert not leased & {5, 6}
 
 
@@ -256,14 +257,14 @@ def test_an_empty_cluster_can_be_restored(tmp_path: Path) -> None:
     assert manager.replicas[1].machine.status().revision == 1_000_000_001
 
 
-# --- Nothing or all of it ---
+# --- Atomicity ---
 
 
 def left_in(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir() if path.name != "a.kvb")
 
 
-def test_a_damaged_file_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_corrupt_file_leaves_nothing_behind(tmp_path: Path) -> None:
     data = file_of(tmp_path / "a.kvb").read_bytes()
     for offset in (20, len(data) // 2, len(data) - 1):
         damaged = bytearray(data)
@@ -274,7 +275,7 @@ def test_a_damaged_file_leaves_nothing_behind(tmp_path: Path) -> None:
         assert left_in(tmp_path) == []
 
 
-def test_until_it_is_whole_it_stands_under_a_name_that_no_node_is_started_with(
+def test_incomplete_restore_uses_staging_directory(
     tmp_path: Path,
 ) -> None:
     large = [item._replace(value=b"v" * 1_000_000) for item in ITEMS]
@@ -306,7 +307,7 @@ def test_until_it_is_whole_it_stands_under_a_name_that_no_node_is_started_with(
         ({"items": [*ITEMS[:3], *ITEMS[:3]]}, "does not follow"),
     ],
 )
-def test_a_file_that_is_no_cluster_leaves_nothing_behind(
+def test_inconsistent_backup_leaves_nothing_behind(
     tmp_path: Path, options: dict[str, object], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
@@ -324,7 +325,7 @@ def test_a_file_that_is_no_cluster_leaves_nothing_behind(
         ({"partitions": 1 << 30}, "a cluster of 1073741824 partitions"),
     ],
 )
-def test_what_only_a_newer_program_could_restore_is_refused(
+def test_unsupported_backup_is_rejected(
     tmp_path: Path, options: dict[str, object], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
@@ -333,7 +334,7 @@ def test_what_only_a_newer_program_could_restore_is_refused(
     assert left_in(tmp_path) == []
 
 
-def test_a_place_that_is_not_empty_is_refused(tmp_path: Path) -> None:
+def test_non_empty_target_is_rejected(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     (tmp_path / "n1").mkdir()
     restore(wanted(tmp_path), quiet)
@@ -370,7 +371,7 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
         ([BackupLease(5, 9, False, False), BackupLease(4, 9, False, False)], "cannot follow"),
     ],
 )
-def test_leases_that_no_group_can_have_are_refused(
+def test_invalid_leases_are_rejected(
     tmp_path: Path, leases: list[BackupLease], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", [ITEMS[0]._replace(lease=5)], leases=leases)
@@ -389,7 +390,7 @@ def command(directory: Path, *more: str) -> list[str]:
     ]
 
 
-def test_the_subcommand_tells_programs_what_it_has_done(
+def test_subcommand_prints_progress_and_result_as_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     large = [item._replace(value=b"v" * 1_000_000) for item in ITEMS]
@@ -414,7 +415,7 @@ def test_the_subcommand_tells_programs_what_it_has_done(
         (("--data", f"{__file__}/x"), 1, f"{__file__}/x"),
     ],
 )
-def test_what_is_wrong_is_one_line(
+def test_invalid_input_gives_one_line_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], code: int, told: str
 ) -> None:
     if code == 1 and not more:

@@ -59,7 +59,7 @@ def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
 
 
 def test_idle_group_reports_current_log_time() -> None:
-    """Transaction deadlines are computed from this time, so it must not be that of the last entry."""
+    """Transaction deadlines start from this time, so the last entry's time would be too old."""
     machine = alone()
     for _ in range(100):
         machine.now += CONFIG.tick_ms
