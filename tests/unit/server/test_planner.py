@@ -111,7 +111,7 @@ def test_group_without_quorum_does_not_block_other_moves() -> None:
         assert group == CATALOG_GROUP or bool(voters & {11, 22}) == (group in held)
 
 
-def test_a_learner_gets_a_seat_in_every_group_and_votes_nowhere() -> None:
+def test_learner_gets_non_voting_seat_in_every_group() -> None:
     cluster = PlannedCluster()
     cluster.join(55, learner=True)
     cluster.settle()

@@ -114,7 +114,7 @@ async def test_half_closed_client_receives_pending_replies() -> None:
     assert isinstance(node.events[-1], Disconnected)
 
 
-async def test_a_connection_that_floods_the_node_is_busy_and_another_is_served() -> None:
+async def test_flooding_connection_gets_busy_while_another_is_served() -> None:
     node = Node(Config(pending_commands_max=8))
     node.answer = lambda event: None
     flood, quiet = Context(*[frame(put(b"a"))] * 20, leaves=False), Context(frame(), leaves=False)

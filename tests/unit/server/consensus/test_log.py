@@ -202,7 +202,7 @@ def test_write_before_snapshot_confirms_no_later_entry() -> None:
     assert log.durable == 4
 
 
-def test_a_configuration_is_in_force_from_its_append_until_it_is_truncated() -> None:
+def test_configuration_applies_from_append_until_truncation() -> None:
     log = log_of(1, 1)
     log.append(Entry(3, 1, EntryKind.CONFIGURATION, 30, 1, SECOND.encode()))
     assert (log.configuration, log.configuration_index) == (SECOND, 3)

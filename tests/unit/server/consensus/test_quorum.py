@@ -125,7 +125,7 @@ def test_quorum_index_is_the_highest_that_a_quorum_holds(size: int) -> None:
     assert quorum_index(configuration, matched) == max(held)
 
 
-def test_the_index_of_a_joint_quorum_is_that_of_the_slower_half() -> None:
+def test_joint_quorum_index_is_minimum_of_both_halves() -> None:
     joint = voters(3, 4, 5, outgoing=(1, 2, 3))
     assert quorum_index(joint, {1: 9, 2: 9, 3: 9, 4: 2, 5: 4}) == 4
 

@@ -150,7 +150,7 @@ def test_restored_group_records_new_history() -> None:
 
 
 @pytest.mark.parametrize("field", ["mod_revision", "version"])
-def test_a_compare_and_set_that_was_prepared_before_still_holds(field: str) -> None:
+def test_cas_prepared_before_restore_still_succeeds(field: str) -> None:
     old = with_history()
     (item,) = old.read(Query(range=Range(key=b"a"))).range.items
     new = restored(view_of(old))

@@ -61,7 +61,7 @@ def test_a_deleted_key_leaves_nothing() -> None:
     assert [harness.get(b"a", revision) for revision in (0, 4)] == [None, None]
 
 
-def test_a_version_still_readable_moves_out_of_its_event_row() -> None:
+def test_readable_version_survives_removal_of_its_event_row() -> None:
     harness = Harness()
     for value in (b"1", b"2", b"3"):
         harness.put(b"a", value)
@@ -74,7 +74,7 @@ def test_a_version_still_readable_moves_out_of_its_event_row() -> None:
     assert count(harness, Table.HISTORY) == 0
 
 
-def test_an_entry_that_reaches_past_the_compacted_revision_is_left_whole() -> None:
+def test_entry_spanning_compacted_revision_is_kept() -> None:
     harness = Harness()
     harness.apply(*(Submission(put=Put(key=b"a", value=b"%d" % n)) for n in range(4)))
     compact(harness, 3)

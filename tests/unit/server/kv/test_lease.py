@@ -56,7 +56,7 @@ def test_due_returns_expired_leases_in_deadline_order() -> None:
     assert table.leases.due(250) == [2, 3], "due() is repeatable, because the command may be lost"
 
 
-def test_a_renewed_lease_is_due_at_its_new_deadline_and_once() -> None:
+def test_renewed_lease_expires_once_at_new_deadline() -> None:
     table = Table()
     table.grant(1, 100)
     assert table.renew(1, stamp=60) == 100

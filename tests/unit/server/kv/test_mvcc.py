@@ -128,7 +128,7 @@ def test_rejected_transaction_leaves_no_rows() -> None:
     assert harness.rows() == untouched.rows()
 
 
-def test_a_version_that_compaction_has_passed_is_kept_inline_when_it_is_superseded() -> None:
+def test_superseded_version_below_compaction_is_stored_inline() -> None:
     harness = Harness()
     harness.put(b"a", b"1")
     harness.put(b"b", b"1")

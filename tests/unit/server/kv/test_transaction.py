@@ -158,7 +158,9 @@ def test_decision_rejected_for_its_deadline_stays_rejected(primary: Harness) -> 
 
 
 @pytest.mark.parametrize("stamp", [DEADLINE, DEADLINE + 1])
-def test_the_time_of_a_decision_is_that_of_its_entry(primary: Harness, stamp: int) -> None:
+def test_deadline_is_checked_against_timestamp_of_decision_entry(
+    primary: Harness, stamp: int
+) -> None:
     result = primary.do(decide(puts(a="1")), stamp=stamp)
     expected = COMMITTED if stamp <= DEADLINE else ABORTED
     assert result.HasField("decide") == (expected == COMMITTED)

@@ -165,7 +165,7 @@ def test_node_transfers_leadership_one_group_at_a_time() -> None:
         assert all(later - one >= HAND_OVER_TICKS for one, later in pairwise(times))
 
 
-def test_a_node_that_joins_gets_its_share() -> None:
+def test_joining_node_receives_its_share_of_partitions() -> None:
     cluster = settled()
     cluster.submit(wire.Submission(add_member=wire.AddMember(name="n5", address="n5:7400")))
     machine = cluster.add(55)

@@ -112,7 +112,7 @@ def test_a_learner_and_a_joint_configuration_are_recovered_as_well(tmp_path: Pat
     node.stop()
 
 
-def test_a_catalog_comes_out_the_same_with_and_without_its_rows(tmp_path: Path) -> None:
+def test_recovered_catalog_is_same_with_and_without_rows(tmp_path: Path) -> None:
     rosters = []
     for has_rows in (True, False):
         data = tmp_path / str(has_rows)

@@ -158,7 +158,7 @@ def test_orphaned_rows_are_a_note(data: Path) -> None:
 # --- Rejected directories ---
 
 
-def test_a_running_node_is_left_alone(data: Path) -> None:
+def test_directory_of_running_node_is_rejected(data: Path) -> None:
     disk = FileDisk(data / "log")
     with pytest.raises(DirectoryInUse, match="in use by another kvorum-server"):
         verify(data, lambda what, done, count: None)

@@ -127,7 +127,7 @@ def test_every_wire_message_has_a_class() -> None:
 
 
 @given(st.lists(envelopes, max_size=8))
-def test_a_frame_keeps_its_envelopes_in_order_behind_the_heartbeats(sent: list[Envelope]) -> None:
+def test_frame_keeps_envelope_order_with_heartbeats_first(sent: list[Envelope]) -> None:
     def place(envelope: Envelope) -> int:
         kind = type(envelope.message)
         return HEARTBEATS.index(kind) if kind in HEARTBEATS else len(HEARTBEATS)
@@ -153,7 +153,7 @@ def test_arbitrary_bytes_are_a_frame_or_malformed(data: bytes) -> None:
 
 
 @given(st.lists(envelopes, min_size=1, max_size=3), st.data())
-def test_a_mutated_frame_is_a_frame_or_malformed(sent: list[Envelope], data: st.DataObject) -> None:
+def test_mutated_frame_decodes_or_is_malformed(sent: list[Envelope], data: st.DataObject) -> None:
     mutated = bytearray(encode_frame(sent))
     for _ in range(data.draw(st.integers(1, 4))):
         mutated[data.draw(st.integers(0, len(mutated) - 1))] = data.draw(st.integers(0, 255))

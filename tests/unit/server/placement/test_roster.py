@@ -153,7 +153,7 @@ def test_a_lost_disk_is_replaced_under_the_same_name() -> None:
     assert sorted(scenario.roster.members) == [11, 33, 44]
 
 
-def test_a_learner_votes_nowhere_until_it_is_promoted() -> None:
+def test_learner_has_no_vote_until_promoted() -> None:
     scenario = Scenario()
     scenario.add("n4", learner=True)
     scenario.join("n4", 44)
@@ -182,7 +182,7 @@ def test_invalid_changes_are_rejected_with_reason() -> None:
     scenario.roster.check_invariants()
 
 
-def test_the_last_voter_stays() -> None:
+def test_last_voter_cannot_be_removed() -> None:
     scenario = Scenario(1)
     with pytest.raises(CatalogRejection, match="n1 is the only voter of group"):
         scenario.remove("n1")

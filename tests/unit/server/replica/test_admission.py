@@ -78,7 +78,7 @@ def test_rejected_command_does_not_affect_others_in_batch() -> None:
     [(), (10,), (13,), (13, 1), (13, 2), (13, 2, 6), (13, 2, 6, 2, 6), (14,)],
     ids=["submission", "put", "txn", "compare", "operation", "nested", "deeper", "increment"],
 )
-def test_an_unknown_field_however_deep_is_malformed(path: tuple[int, ...]) -> None:
+def test_unknown_field_at_any_depth_is_malformed(path: tuple[int, ...]) -> None:
     submission = with_unknown_field(b"", *path)
     assert len(submission) < 128
     commands = b"\x0a" + bytes([len(submission)]) + submission
@@ -95,7 +95,7 @@ def test_non_canonical_encoding_is_admitted_unchanged() -> None:
     assert (admitted.encoded, admitted.refusals) == (commands, [])
 
 
-def test_an_unknown_field_of_one_command_spares_the_others() -> None:
+def test_unknown_field_rejects_only_its_command() -> None:
     strange = with_unknown_field(put(b"b").SerializeToString())
     commands = encoded(put(b"a")) + b"\x0a" + bytes([len(strange)]) + strange
     admitted = admit_batch(commands, 2)

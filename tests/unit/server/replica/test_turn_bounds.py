@@ -190,7 +190,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
     assert sum(leader.costs) > 100 * WORK_MAX, "the total work far exceeds one turn's limit"
 
 
-def test_a_leader_sends_its_heartbeats_while_it_works_off_a_backlog() -> None:
+def test_leader_sends_heartbeats_during_backlog() -> None:
     cluster = filled()
     leader, *_ = cluster.machines
     leader.turn(Asked(CLIENT, GROUP, leader.request(200), (count(),) * 200))

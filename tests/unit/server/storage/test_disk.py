@@ -28,7 +28,7 @@ def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     FileDisk(tmp_path).close()
 
 
-def test_the_lock_holds_between_processes_and_dies_with_its_process(tmp_path: Path) -> None:
+def test_lock_excludes_other_processes_until_holder_exits(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib; from kvorum_server.storage.filedisk import FileDisk; "
         "FileDisk(pathlib.Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"

@@ -134,7 +134,7 @@ def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
     assert damaged.is_leader()
 
 
-def test_a_leader_in_the_minority_gives_up_its_leadership() -> None:
+def test_leader_with_minority_hash_steps_down() -> None:
     cluster = trio(COMPARING)
     damaged, *others = cluster.machines
     fill(cluster, damaged)
@@ -163,7 +163,7 @@ def test_no_state_is_dropped_without_majority_hash() -> None:
     assert not any(found(machine, "state lost") for machine in cluster.machines)
 
 
-def test_a_silent_replica_is_waited_for_and_then_left_out() -> None:
+def test_unresponsive_replica_is_reported_missing_after_timeout() -> None:
     cluster = trio(COMPARING)
     leader, _, silent = cluster.machines
     fill(cluster, leader)
@@ -214,7 +214,7 @@ def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 4, 6, 9, 12])
-def test_a_crash_at_any_step_of_a_rebuild_comes_back_rebuilding_or_rebuilt(steps: int) -> None:
+def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
     """Simulate a power failure between any two turns, syncs or flushes of the rebuilding node."""
     cluster = trio(CUTTING)
     leader, _, damaged = cluster.machines
@@ -256,7 +256,7 @@ def test_a_crash_at_any_step_of_a_rebuild_comes_back_rebuilding_or_rebuilt(steps
     assert damaged.manager.identity == damaged.identity
 
 
-def test_a_node_that_starts_without_its_state_gets_it_back_under_its_old_identity() -> None:
+def test_node_without_state_is_rebuilt_with_same_identity() -> None:
     cluster = trio(CUTTING)
     leader, _, damaged = cluster.machines
     fill(cluster, leader, count=30)

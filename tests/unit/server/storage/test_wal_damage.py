@@ -216,7 +216,7 @@ def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "broken"), NoSpaceLeft(errno.ENOSPC, "full")])
 @pytest.mark.parametrize("made", [simulated, torn_log])
-def test_a_disk_that_fails_at_any_moment_of_a_start_leaves_no_file_open(
+def test_disk_failure_during_open_leaves_no_file_open(
     made: Callable[[], SimulatedDisk], error: OSError
 ) -> None:
     operations = started(made(), error, fails_at=0)
