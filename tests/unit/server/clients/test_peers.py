@@ -292,7 +292,7 @@ async def test_bootstrap_record_is_not_shared_before_it_is_durable() -> None:
         await until(lambda: other.saw(Received(1, (PING,))), "the stream works")
         assert not other.saw(Bootstrapped(made))
         founder.certify(made)
-        await until(lambda: other.saw(Bootstrapped(made)), "it is durable, so it is told")
+        await until(lambda: other.saw(Bootstrapped(made)), "the durable record arrives")
 
 
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
@@ -343,7 +343,7 @@ async def test_unreachable_peer_is_logged_once() -> None:
         await second.stop()
         await until(
             lambda: any(line.startswith("peer unreachable n2") for line in first.log.lines),
-            "it is told",
+            "the unreachable peer is logged",
         )
         attempts = 0
         dial_once = first.driver._dial_once
@@ -366,7 +366,7 @@ async def test_rejected_fresh_node_stops_with_reason() -> None:
         await lost.stop()
         lost.myself = Self("n2", 99, 1, 1, HASH, None)
         await lost.start()
-        await until(lambda: bool(lost.expelled), "the emptied node is told")
+        await until(lambda: bool(lost.expelled), "the wiped node is rejected")
         assert "`kvorum member replace n2`" in lost.expelled[0]
         assert not member.expelled
 
@@ -405,7 +405,7 @@ async def test_old_directory_copy_is_rejected() -> None:
         await connected(copied, witness)
         copied.myself = dataclasses.replace(copied.myself, log_end=(4, 400))
         copied.peers.tell_log_end()
-        await until(lambda: witness.peers.reached[2] == (4, 400), "it was told")
+        await until(lambda: witness.peers.reached[2] == (4, 400), "the log end arrives")
         await copied.stop()
         copied.myself = dataclasses.replace(copied.myself, boot=2, recovered_end=(3, 900))
         await copied.start()
@@ -414,7 +414,7 @@ async def test_old_directory_copy_is_rejected() -> None:
             "it is refused",
         )
         assert witness.events.count(PeerConnected(2)) == 1, "the copy is not accepted"
-        await until(lambda: bool(copied.expelled), "it is told, though it does not dial")
+        await until(lambda: bool(copied.expelled), "the copy is notified without dialling")
         assert "n1 is an old copy" in copied.expelled[0]
 
 
@@ -440,7 +440,7 @@ async def test_node_that_is_never_dialled_dials_and_logs_rejection(
         for node in nodes:
             await node.start()
         for node in nodes:
-            await until(partial(refusal_in, node.log), f"{node.name} says why it has no stream")
+            await until(partial(refusal_in, node.log), f"{node.name} logs the rejection")
             assert not node.peers._streams.keys()
 
 
@@ -476,7 +476,7 @@ async def test_the_older_of_two_processes_with_one_identity_stops() -> None:
         await original.stop()
         original.myself = Self("n1", 1, 8, 1, HASH, original.myself.bootstrap)
         await original.start()
-        await until(lambda: bool(original.expelled), "the older one is told")
+        await until(lambda: bool(original.expelled), "the older process is rejected")
         assert "another process runs with the identity of n1" in original.expelled[0]
         assert not witness.expelled
 
@@ -594,7 +594,7 @@ async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_p
             )
         await until(
             lambda: any("certificate is of an unknown CA" in line for line in foreign.log.lines),
-            "n4 trusts nobody",
+            "n4 rejects the unknown CA",
         )
         strangers = {wrong.myself.identity, foreign.myself.identity}
         assert not strangers & (first.peers._streams.keys() | second.peers._streams.keys())

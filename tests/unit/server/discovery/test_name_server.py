@@ -145,7 +145,7 @@ async def test_tcp_connections_are_limited() -> None:
         async def is_alone() -> bool:
             return not server.connections
 
-        await eventually(is_alone, "who has left is forgotten")
+        await eventually(is_alone, "closed connections are removed")
 
 
 async def test_port_in_use_is_reported() -> None:
@@ -177,7 +177,7 @@ def test_connection_reset_before_accept_is_not_an_error() -> None:
             async def is_alone() -> bool:
                 return not server.connections
 
-            await eventually(is_alone, "who has left is forgotten")
+            await eventually(is_alone, "closed connections are removed")
         assert errors == []
 
     uvloop.run(asyncio.wait_for(scenario(), 30))

@@ -29,7 +29,7 @@ PAGE = Path(__file__).resolve().parents[4] / "docs/guide/other-languages.md"
 
 
 class Ended(Exception):
-    """Stands in for the exception that gRPC raises when a handler aborts its call."""
+    """A substitute for the exception that gRPC raises when a handler aborts its call."""
 
 
 class Call:
