@@ -1,4 +1,4 @@
-"""Backup files: the state of a cluster, byte by byte, for whoever writes, reads or judges one.
+"""The backup file format, with its writer and reader.
 
 ::
 
@@ -9,19 +9,17 @@
                create revision (8)  mod revision (8)  version (8)  lease (8)  key  value
     lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)  [owner (8)]
 
-Integers are big-endian. Blocks come in this order: one HEADER (a ``BackupHeader``), then for each
-group one GROUP (a ``BackupGroup``), any number of LEASES and any number of ITEMS (``count`` leases
-or items each, over all blocks of the group in the order of their ids or keys), and one TRAILER (a
-``BackupTrailer``) that counts what came before it. Format 1 had no leases.
+Integers are big-endian. The file starts with one HEADER block (a ``BackupHeader``). Each group then
+has one GROUP block (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks.
+Each holds ``count`` leases or items, sorted by ID or key across the group's blocks. One TRAILER
+block (a ``BackupTrailer``) ends the file with the totals. Format 1 had no leases.
 
-A digest is the BLAKE2b-128 of the digest before it and of the block without its own digest; the
-preamble stands in for the first. So every byte of the file is judged before it is believed, and a
-block that was lost, doubled, moved, or taken from another file is found like a flipped bit. The
-trailer tells a whole file from one that was cut between two blocks, and its digest, which depends
-on every byte, is *the* checksum of the backup.
+A block's digest is the BLAKE2b-128 of the previous digest and the block's other bytes; the chain
+starts with the digest of the preamble. It detects lost, duplicated, reordered and foreign blocks as
+well as flipped bits. The trailer detects truncation between blocks. Its digest depends on every
+byte and serves as the checksum of the backup.
 
-Reading raises :class:`BackupError`, never anything else, whatever the bytes are; the other errors
-are those of the operating system.
+For any file contents, reading raises only :class:`BackupError`, apart from I/O errors.
 """
 
 import hashlib
@@ -38,10 +36,10 @@ from kvorum_proto.backup_pb2 import BackupCount, BackupGroup, BackupHeader, Back
 Parsed = TypeVar("Parsed", bound=Message)
 
 FORMAT = 2
-"""Raised whenever the meaning of a byte changes; a golden file in the tests guards it."""
+"""Increment it whenever the format changes. A golden file in the tests guards it."""
 
 MAGIC = b"\x93KVORUM\n"
-"""No text begins like this, and a transfer as text would change it."""
+"""Not valid text, and altered by a text-mode transfer."""
 
 DIGEST_BYTES = 16
 
@@ -55,7 +53,7 @@ bytes without reading them, and older servers reject the file for its level."""
 
 
 class BlockKind(IntEnum):
-    """What a block holds. Values are in files: never renumber."""
+    """The type of a block. The values are stored in files, so never renumber them."""
 
     HEADER = 1
     GROUP = 2
@@ -65,7 +63,7 @@ class BlockKind(IntEnum):
 
 
 class BackupError(ValueError):
-    """A file that must not be restored; ``offset`` is the byte at which that shows."""
+    """The file cannot be restored. `offset` is the position at which the error was detected."""
 
     def __init__(self, message: str, offset: int) -> None:
         super().__init__(message)
@@ -73,14 +71,14 @@ class BackupError(ValueError):
 
 
 class NotABackup(BackupError):
-    """The file does not even begin like a backup."""
+    """The file does not start with the magic bytes."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"{name} is no backup of kvorum; check the name", 0)
+        super().__init__(f"{name} is not a kvorum backup; check the name", 0)
 
 
 class NewerBackup(BackupError):
-    """The file has a format that only a later program knows."""
+    """The file has a newer format than this release supports."""
 
     def __init__(self, name: str, found: int) -> None:
         super().__init__(
@@ -91,7 +89,7 @@ class NewerBackup(BackupError):
 
 
 class DamagedBackup(BackupError):
-    """The file was a backup once, or part of one."""
+    """The file is a corrupt or truncated backup."""
 
     def __init__(self, name: str, offset: int, reason: str) -> None:
         super().__init__(
@@ -100,7 +98,7 @@ class DamagedBackup(BackupError):
 
 
 class BackupItem(NamedTuple):
-    """One key with its value and what the cluster knew of it."""
+    """A key with its value and metadata."""
 
     key: bytes
     value: bytes
@@ -111,7 +109,7 @@ class BackupItem(NamedTuple):
 
 
 class BackupLease(NamedTuple):
-    """A lease; how much of its time was left is not saved, because a new cluster gives it all."""
+    """A lease. Its remaining time is not saved, because a restore resets it to the full TTL."""
 
     lease: int
     ttl_ms: int
@@ -123,7 +121,7 @@ class BackupLease(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeasesBlock:
-    """Leases of the group that was named last; ``offset`` is that of the first in the file."""
+    """Leases of the most recent group. `offset` is the payload's position in the file."""
 
     name: str
     offset: int
@@ -131,7 +129,7 @@ class LeasesBlock:
     payload: bytes
 
     def leases(self) -> list[BackupLease]:
-        """The leases, by id. Raises DamagedBackup when the payload is no list of them."""
+        """Return the leases in ID order. Raise DamagedBackup if the payload is malformed."""
         layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
         if len(self.payload) != self.count * layout.size:
             raise DamagedBackup(self.name, self.offset, "bytes that are no lease")
@@ -140,7 +138,7 @@ class LeasesBlock:
 
 @dataclass(frozen=True, slots=True)
 class ItemsBlock:
-    """Items of the group that was named last; ``offset`` is that of the first in the file."""
+    """Items of the most recent group. `offset` is the payload's position in the file."""
 
     name: str
     offset: int
@@ -148,7 +146,7 @@ class ItemsBlock:
     payload: bytes
 
     def items(self) -> Iterator[BackupItem]:
-        """The items, in key order. Raises DamagedBackup when the payload is no list of them."""
+        """Yield the items in key order. Raise DamagedBackup if the payload is malformed."""
         payload, offset = self.payload, 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
@@ -168,7 +166,7 @@ class ItemsBlock:
 def encode_item(
     key: bytes, value: bytes, create_revision: int, mod_revision: int, version: int, lease: int
 ) -> bytes:
-    """An item as a block of items holds it.
+    """Encode an item for an ITEMS block.
 
     >>> block = ItemsBlock("a.kvb", 0, 1, encode_item(b"k", b"v", 2, 3, 2, 0))
     >>> list(block.items())
@@ -181,7 +179,7 @@ def encode_item(
 def encode_lease(
     lease: int, ttl_ms: int, is_ending: bool, is_private: bool, owner: int | None = None
 ) -> bytes:
-    """A lease as a block of leases holds it.
+    """Encode a lease for a LEASES block.
 
     >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()
     [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True, owner=None)]
@@ -192,14 +190,15 @@ def encode_lease(
 
 
 def checksum_of(payload: bytes) -> bytes:
-    """The digest that goes with a payload on its way from a node to the writer of a file."""
+    """Return the digest that protects a payload in transit from a node to the client."""
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
 def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
-    """BLAKE2b is in the standard library, so the client, which writes the files, needs no
-    dependency for it; it costs far less than the items themselves; and it leaves no chance to
-    accidents where a CRC leaves one in four billion.
+    """Return a block's chained digest.
+
+    BLAKE2b needs no dependency in the client, is cheap compared with processing the items, and
+    makes accidental collisions negligible, unlike a 32-bit CRC.
     """
     digest = hashlib.blake2b(before, digest_size=DIGEST_BYTES)
     digest.update(head)
@@ -208,12 +207,11 @@ def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
 
 
 class BackupWriter:
-    """Makes a file, front to back, through ``write``; ``size_bytes`` counts what has gone out.
+    """Writes a backup sequentially through `write`. `size_bytes` counts the bytes written.
 
-    What is in a file is what a new cluster needs: items with their revisions, and leases. Left out
-    on purpose are sessions (a restored cluster must not answer for one that may still be running),
-    old versions of keys, and everything that belongs to nodes: the log, votes, identities.
-    Encryption and compression are left to the programs that do them well.
+    A backup contains items with their revisions, and leases. It deliberately omits sessions (the
+    original cluster may still be serving them), old versions of keys, and node state such as logs,
+    votes and identities. Use external tools for encryption and compression.
 
     >>> import io
     >>> file = io.BytesIO()
@@ -235,7 +233,7 @@ class BackupWriter:
         self.size_bytes = 0
 
     def begin(self, header: BackupHeader) -> None:
-        """The preamble and the header, first and once."""
+        """Write the preamble and the header. Call this first, and only once."""
         assert not self.size_bytes, "a file begins once"
         preamble = PREAMBLE.pack(MAGIC, FORMAT)
         self._digest = checksum_of(preamble)
@@ -244,20 +242,20 @@ class BackupWriter:
         self._block(BlockKind.HEADER, 0, _encoded(header))
 
     def group(self, group: BackupGroup) -> None:
-        """From here on the items are this group's."""
+        """Start a group; the following leases and items belong to it."""
         assert self.size_bytes, "the header comes first"
         self._counts.append(BackupCount(group=group.group))
         self._block(BlockKind.GROUP, 0, _encoded(group))
 
     def leases(self, count: int, payload: bytes) -> None:
-        """``count`` leases, encoded, whose ids follow those before them."""
+        """Write `count` encoded leases, continuing in ID order."""
         assert self._counts, "leases belong to a group"
         assert not self._counts[-1].items, "leases come before items"
         self._counts[-1].leases += count
         self._block(BlockKind.LEASES, count, payload)
 
     def items(self, count: int, payload: bytes) -> None:
-        """``count`` items, encoded, whose keys follow those before them."""
+        """Write `count` encoded items, continuing in key order."""
         assert self._counts, "items belong to a group"
         counts = self._counts[-1]
         counts.items += count
@@ -265,7 +263,7 @@ class BackupWriter:
         self._block(BlockKind.ITEMS, count, payload)
 
     def finish(self) -> bytes:
-        """The trailer; the checksum of the whole file."""
+        """Write the trailer and return the checksum of the whole file."""
         self._block(BlockKind.TRAILER, 0, _encoded(BackupTrailer(counts=self._counts)))
         return self._digest
 
@@ -278,9 +276,9 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads a file front to back; nothing is handed out before its digest was found right.
+    """Reads a backup sequentially, verifying each block's digest before returning the block.
 
-    Raises NotABackup, NewerBackup or DamagedBackup; ``name`` is what their messages call the file.
+    Raises NotABackup, NewerBackup or DamagedBackup. `name` identifies the file in their messages.
     """
 
     def __init__(self, file: BinaryIO, name: str) -> None:
@@ -289,7 +287,7 @@ class BackupReader:
         self.size_bytes = file.seek(0, 2)
         file.seek(max(0, self.size_bytes - DIGEST_BYTES))
         self.stated_checksum = file.read(DIGEST_BYTES)
-        """The checksum that the file ends with: its own once ``blocks`` has come to the end."""
+        """The checksum at the end of the file. It is verified once ``blocks`` is exhausted."""
         self._offset = file.seek(0)
         self._digest = self._read_preamble()
         self._counts: list[BackupCount] = []
@@ -297,7 +295,7 @@ class BackupReader:
 
     @property
     def offset(self) -> int:
-        """How far into the file everything was found right."""
+        """The number of bytes verified so far."""
         return self._offset
 
     @property
@@ -306,7 +304,7 @@ class BackupReader:
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:
-        """Everything between header and trailer, in order; ends only if the trailer agrees."""
+        """Yield the blocks between the header and the trailer, then verify the trailer."""
         while True:
             start = self._offset
             kind, count, payload = self._read_block()
@@ -347,11 +345,11 @@ class BackupReader:
         start = self._offset
         kind, _, payload = self._read_block()
         if kind != BlockKind.HEADER:
-            raise self._damaged(start, f"a block of kind {kind} stands where the header should")
+            raise self._damaged(start, f"expected the header, found a block of kind {kind}")
         return self._parsed(BackupHeader, payload, start)
 
     def _read_block(self) -> tuple[int, int, bytes]:
-        """Kind, count and payload of the next block, once its digest was found right."""
+        """Read and verify the next block, and return its kind, count and payload."""
         start = self._offset
         left = self.size_bytes - start
         if left == 0:
@@ -390,7 +388,7 @@ class BackupReader:
 
 @dataclass(frozen=True, slots=True)
 class BackupContents:
-    """What a whole and undamaged file holds, its items aside."""
+    """The summary of a verified backup, without its items."""
 
     header: BackupHeader
     groups: tuple[tuple[BackupGroup, BackupCount], ...]
@@ -399,16 +397,16 @@ class BackupContents:
 
     @property
     def items(self) -> int:
-        """Items of all groups."""
+        """The total number of items in all groups."""
         return sum(count.items for _, count in self.groups)
 
 
 def read_through(
     file: BinaryIO, name: str, progress: Callable[[BackupReader], None] | None = None
 ) -> BackupContents:
-    """Judges every byte of a file; ``progress`` is called after each block.
+    """Verify a whole file and return its summary, calling `progress` after each block.
 
-    Raises NotABackup, NewerBackup or DamagedBackup.
+    Raise NotABackup, NewerBackup or DamagedBackup if it is invalid.
     """
     reader = BackupReader(file, name)
     groups = []

@@ -275,7 +275,7 @@ def test_other_file_type_raises_not_a_backup() -> None:
     for data in (b"", b"hello", b"\x89PNG\r\n\x1a\n" + bytes(100), MAGIC.replace(b"\n", b"\r\n")):
         error = refused(data)
         assert isinstance(error, NotABackup)
-        assert str(error) == "a.kvb is no backup of kvorum; check the name"
+        assert str(error) == "a.kvb is not a kvorum backup; check the name"
 
 
 def test_newer_format_error_suggests_upgrade() -> None:
@@ -296,7 +296,7 @@ IN_GROUP = BEGUN + block(BEGUN, BlockKind.GROUP, 0, GROUP)
 @pytest.mark.parametrize(
     ("before", "kind", "payload", "reason"),
     [
-        (PLAIN, BlockKind.GROUP, GROUP, "stands where the header should"),
+        (PLAIN, BlockKind.GROUP, GROUP, "expected the header"),
         (PLAIN, BlockKind.HEADER, b"\xff", "no BackupHeader in its block"),
         (BEGUN, BlockKind.ITEMS, b"", "a block of kind 3 is out of place"),
         (BEGUN, BlockKind.LEASES, b"", "a block of kind 5 is out of place"),

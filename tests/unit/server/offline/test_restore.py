@@ -406,7 +406,7 @@ def test_subcommand_prints_progress_and_result_as_json(
 @pytest.mark.parametrize(
     ("more", "code", "told"),
     [
-        ((), 1, "a.kvb is no backup of kvorum"),
+        ((), 1, "a.kvb is not a kvorum backup"),
         (("--revision-bump", "0"), 2, "must be a number from 1"),
         (("--name", "n9"), 2, "name is 'n9', which initial_cluster does not name"),
         (("--initial-cluster", "n1"), 2, "must be name=host:port"),
