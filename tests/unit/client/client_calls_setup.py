@@ -1,4 +1,4 @@
-"""The client side of a node, without a node: a test plays the client of a stream."""
+"""Fixtures for testing a node's client-facing handlers, with the test acting as the client."""
 
 import asyncio
 from collections.abc import Callable
@@ -43,7 +43,7 @@ OK = wire.Result(put=wire.PutResult(revision=2)).SerializeToString()
 
 
 class Aborted(Exception):
-    """What gRPC raises in a handler that aborts."""
+    """Stands in for the exception that gRPC raises when a handler aborts."""
 
     def __init__(self, code: grpc.StatusCode, details: str) -> None:
         super().__init__(details)
@@ -51,7 +51,7 @@ class Aborted(Exception):
 
 
 class Context:
-    """A stream whose client says ``frames`` and then stays, leaves, or falls silent for good."""
+    """A stream whose client sends `frames`, then disconnects if `leaves` or else stays idle."""
 
     caller = RemoteCaller("10.0.0.7:52114")
 
@@ -64,7 +64,7 @@ class Context:
         self._leaves = leaves
 
     def say(self, frame: bytes) -> None:
-        """The client sends another frame."""
+        """Queue another frame from the client."""
         self._frames.append(frame)
 
     async def read(self) -> object:
@@ -87,7 +87,7 @@ class Context:
 
 
 class Node:
-    """The client side of a node that notes events and answers every request at once."""
+    """A node's client-facing handlers, which record events and reply to requests immediately."""
 
     def __init__(self, config: Config | None = None) -> None:
         self.events: list[Event] = []
@@ -120,7 +120,7 @@ def answered(event: Event) -> Reply | None:
 
 
 def frame(*submissions: wire.Submission, hello: bool = True, **greeting: object) -> bytes:
-    """A frame with commands for group 1, ids from 1."""
+    """Return a frame with commands for group 1 and request IDs starting at 1."""
     ids = range(1, len(submissions) + 1)
     proposals = [Proposal(group=1, ids=ids, commands=encoded(*submissions))] if submissions else []
     fields = {"wire_version": WIRE_VERSION, **greeting}
@@ -131,7 +131,7 @@ def frame(*submissions: wire.Submission, hello: bool = True, **greeting: object)
 
 
 async def run_session(node: Node, context: Context) -> None:
-    """A session from its first frame to its end."""
+    """Run a session for a fixed number of loop iterations, then cancel it."""
     task = asyncio.create_task(node.calls.session(None, checked(context)))
     for _ in range(50):
         await asyncio.sleep(0)

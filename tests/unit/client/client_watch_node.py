@@ -1,6 +1,6 @@
-"""A node of a few lines for the tests of watches and views: its streams are queues in memory.
+"""A minimal fake node for watch and view tests, whose streams are in-memory queues.
 
-It answers every question, tells every watch what the test says, and remembers who watches.
+It responds to every query, sends the events that the test provides, and tracks active watches.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from kvorum_proto.wire.stream import StreamBroken
 
 GROUPS = (1, 2)
 REVISION = 10
-"""Of each group, until something happens."""
+"""The initial revision of each group."""
 
 
 class QueueStream:
@@ -41,7 +41,7 @@ class QueueStream:
         self.greeted = False
 
     async def write(self, frame: bytes) -> None:
-        """The node takes a frame at once."""
+        """Deliver a frame to the node, which handles it immediately."""
         if not self.greeted:
             if self._node.login_error:
                 raise StreamBroken(self._node.login_error, "UNAUTHENTICATED")
@@ -55,18 +55,18 @@ class QueueStream:
                 self.to_client.put_nowait(self._node.answer(ClientFrame.FromString(frame)))
 
     async def read(self) -> bytes:
-        """The next frame of the node."""
+        """Return the next frame from the node."""
         frame = await self.to_client.get()
         if frame is None:
             raise StreamBroken("connection reset")
         return frame
 
     async def close(self) -> None:
-        """Nothing is left to do."""
+        """Do nothing: there are no resources to release."""
 
 
 class Node:
-    """Answers every question with the same items, and remembers who watches what."""
+    """A node that responds to every query with the same items and tracks active watches."""
 
     def __init__(self, partitions: int = 1) -> None:
         step = (1 << 64) // partitions
@@ -86,21 +86,21 @@ class Node:
         self.items: list[wire.Item] = []
         self.questions = 0
         self.is_mute = False
-        """It answers no questions."""
+        """If true, queries get no response."""
         self.login_error = ""
         """If set, new streams are rejected as unauthenticated."""
         self.is_locked = False
-        """A transaction is about to end in every range."""
+        """If true, every query fails because a transaction holds a lock."""
         self.watches: dict[int, QueueStream] = {}
         self.groups: dict[int, int] = {}
         self.begins: list[int] = []
 
     def connect(self, address: str, method: str) -> QueueStream:
-        """Takes the place of gRPC."""
+        """Return an in-memory stream instead of a network connection."""
         return QueueStream(self, method)
 
     def answer(self, frame: ClientFrame) -> bytes:
-        """Whatever was asked, the items are the answer."""
+        """Return a frame that responds to every query in `frame` with `items`."""
         page = wire.RangeResult(revision=self.revision, items=self.items)
         result = wire.Result(range=page)
         if self.is_locked:
@@ -113,7 +113,7 @@ class Node:
         ).SerializeToString()
 
     def watched(self, stream: QueueStream, frame: WatchFrame) -> None:
-        """The client begins and ends watches, and wants to hear how far they are."""
+        """Handle watch creations, cancellations and progress requests."""
         for create in frame.created:
             self.watches[create.watch] = stream
             self.groups[create.watch] = create.group
@@ -125,7 +125,7 @@ class Node:
             stream.to_client.put_nowait(WatchedFrame(progress=[mark]).SerializeToString())
 
     def tell(self, *events: WatchEvent, group: int = 1) -> None:
-        """Something happened."""
+        """Send `events` to all watches of `group`."""
         self.revision = max(one.item.mod_revision for one in events)
         for number, stream in self.watches.items():
             if self.groups[number] == group:
@@ -133,21 +133,21 @@ class Node:
                 stream.to_client.put_nowait(WatchedFrame(events=[told]).SerializeToString())
 
     def end(self, error: wire.Error) -> None:
-        """No watch can go on."""
+        """End all watches with `error`."""
         for number, stream in self.watches.items():
             frame = WatchedFrame(ended=[WatchEnd(watch=number, error=error)])
             stream.to_client.put_nowait(frame.SerializeToString())
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Lets the loop run until something is so; the time limit of the test ends it otherwise."""
+    """Run the event loop until `condition` is true or the test times out."""
     while not condition():
         await asyncio.sleep(0)
 
 
 @contextlib.asynccontextmanager
 async def node_and_client(*, partitions: int = 1) -> AsyncIterator[tuple[Node, AsyncClient]]:
-    """A node, and a client of it."""
+    """Yield a fake node and a client that connects to it."""
     node = Node(partitions)
 
     class QueueClient(AsyncClient):

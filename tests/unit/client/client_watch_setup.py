@@ -1,9 +1,9 @@
-"""Watches of a client in the hands of a test, which plays the nodes, the network and the clock.
+"""A harness for a client's watch registry in which the test controls nodes, network and clock.
 
-The nodes share one history and keep the contract of ``kv.proto``: each tells every watch all
-events of its range, once, in order, as far as it has applied them, and marks how far it is when it
-is asked and when a watch begins. Frames wait in both directions until the test lets them arrive,
-so they may cross, and a break loses them.
+The nodes share one history and follow the contract of ``kv.proto``. Each node sends every watch the
+applied events in its range, once and in order. It sends a progress notification on request and when
+a watch starts. Frames are queued in both directions until the test delivers them, so they can
+cross, and they are lost when a stream breaks.
 """
 
 from collections import deque
@@ -31,7 +31,7 @@ ALL = b"\x00"
 
 
 def event(revision: int, key: str = "k", value: str = "v") -> WatchEvent:
-    """A put; with an empty value, a delete."""
+    """Return a put event, or a delete event if `value` is empty."""
     item = wire.Item(key=key.encode(), mod_revision=revision)
     if value:
         item.value, item.create_revision, item.version = value.encode(), 2, 1
@@ -41,7 +41,7 @@ def event(revision: int, key: str = "k", value: str = "v") -> WatchEvent:
 def create(
     key: str = "", *, start: int = 2, group: int = GROUP, without_deletes: bool = False
 ) -> WatchCreate:
-    """A watch of a key, or of all."""
+    """Return a request to watch `key`, or all keys if `key` is empty."""
     return WatchCreate(
         group=group,
         key=key.encode() or b"\x01",
@@ -53,7 +53,7 @@ def create(
 
 @dataclass
 class Served:
-    """A watch as a node knows it: the first event of the history that it has not looked at."""
+    """A watch on a node, with the position of the next history event to examine."""
 
     create: WatchCreate
     place: int
@@ -65,15 +65,15 @@ class Node:
 
     link: Link | None = None
     applied: int = 0
-    """Events of the history that it has applied."""
+    """The number of history events that the node has applied."""
     served: dict[int, Served] = field(default_factory=dict)
     newest: int = 0
     is_busy: bool = False
-    """It begins no more watches."""
+    """If true, the node rejects new watches."""
     refused: list[int] = field(default_factory=list)
-    """Watches that it will not serve, or not any more."""
+    """Watches that were rejected or dropped and must be reported as ended."""
     due: set[int] = field(default_factory=set)
-    """Groups that the client is to hear of."""
+    """Groups that are due a progress notification."""
     to_node: deque[WatchFrame] = field(default_factory=deque)
     to_client: deque[WatchedFrame] = field(default_factory=deque)
 
@@ -83,11 +83,11 @@ class Node:
         return self.link is not None and self.link.state is LinkState.READY
 
     def listen(self) -> None:
-        """Takes all frames of the client that have arrived."""
+        """Process all queued frames from the client."""
         while self.to_node:
             frame = self.to_node.popleft()
             for created in frame.created:
-                assert created.watch > self.newest, "ids of watches rise"
+                assert created.watch > self.newest, "watch IDs must increase"
                 self.newest = created.watch
                 self.due.add(created.group)
                 if self.is_busy:
@@ -100,7 +100,7 @@ class Node:
 
 
 class Setup:
-    """One client's watches and three nodes that do what the test says."""
+    """One client's watch registry and three nodes controlled by the test."""
 
     def __init__(self) -> None:
         self.dispatcher = Dispatcher(NODES, jitter=lambda: 0.5, cluster_id=b"c")
@@ -109,37 +109,37 @@ class Setup:
         self.now = 100.0
         self.nodes = {address: Node() for address in NODES}
         self.history: list[tuple[int, WatchEvent]] = []
-        """Events of all groups, with their group."""
+        """The events of all groups, as (group, event) pairs."""
 
     # --- The client ---
 
     def watch(self, *creates: WatchCreate) -> Reader:
-        """Begins a watch; nothing is sent yet."""
+        """Start a watch without sending anything yet."""
         return self.watches.begin(creates or [create()], self.now)
 
     def flush(self) -> None:
-        """What the client wants to send is on its way; whom it wants to dial is being dialled."""
+        """Queue the client's outgoing frames and start its pending connection attempts."""
         for link, data in self.watches.flush(self.now):
             self.nodes[link.address].to_node.append(WatchFrame.FromString(data))
         for link in self.watches.links_to_open():
             self._renew(link)
 
     def read_one(self, reader: Reader, taking: int = 1) -> Event | None:
-        """The next event; when none is taken, so many are taken first."""
+        """Return the next event, first taking up to `taking` events if none is ready."""
         event = reader.read()
         if event is None and self.watches.take(reader, taking):
             event = reader.read()
         return event
 
     def read(self, reader: Reader) -> list[Event]:
-        """All that waits for a reader."""
+        """Return all pending events of `reader`."""
         events = []
         while (event := self.read_one(reader)) is not None:
             events.append(event)
         return events
 
     def ask(self, reader: Reader) -> Outcome:
-        """Has the node say how far the first feed is."""
+        """Request a progress notification for the reader's first feed."""
         outcome = Outcome()
         self.watches.ask(reader.feeds[0], outcome)
         return outcome
@@ -147,19 +147,19 @@ class Setup:
     # --- The nodes ---
 
     def write(self, *events: WatchEvent, group: int = GROUP) -> None:
-        """Something happens, and every node has applied it."""
+        """Append `events` to the history and apply them on every node."""
         self.history += [(group, one) for one in events]
         for node in self.nodes.values():
             node.applied = len(self.history)
 
     def open(self, address: str, cluster: bytes = b"c") -> str:
-        """A dialled node says hello."""
+        """Complete a connection attempt with the node's hello."""
         link = self.nodes[address].link
-        assert link is not None, "nobody dialled the node"
+        assert link is not None, "the node was not dialed"
         return self.watches.opened(link, ServerHello(cluster_id=cluster), self.now)
 
     def dialled(self) -> list[str]:
-        """The nodes that wait to say hello."""
+        """Return the addresses of the nodes with a pending connection attempt."""
         return [
             address
             for address, node in self.nodes.items()
@@ -167,7 +167,7 @@ class Setup:
         ]
 
     def tell(self, address: str, events_max: int = 1000) -> None:
-        """A node looks at so many events for each watch, and puts what it has to say on its way."""
+        """Make a node examine up to `events_max` events per watch and queue its response."""
         node = self.nodes[address]
         node.listen()
         frame = WatchedFrame()
@@ -193,7 +193,7 @@ class Setup:
             node.to_client.append(frame)
 
     def _reached(self, node: Node, group: int) -> int:
-        """Up to which revision all watches of a group have had everything."""
+        """Return the revision up to which all watches of `group` have been served."""
         places = [one.place for one in node.served.values() if one.create.group == group]
         place = min(places, default=node.applied)
         left = [one.item.mod_revision for of, one in self.history[place:] if of == group]
@@ -201,14 +201,14 @@ class Setup:
         return left[0] - 1 if left else max(had, default=1)
 
     def arrive(self, address: str) -> None:
-        """The next frame of a node arrives."""
+        """Deliver a node's next frame to the client."""
         node = self.nodes[address]
         if node.to_client and node.stands:
             assert node.link is not None
             self.watches.received(node.link, node.to_client.popleft(), self.now)
 
     def end(self, address: str, reader: Reader, error: wire.Error) -> None:
-        """A node ends what it serves of a reader."""
+        """Make a node end the feeds of `reader` with `error`."""
         node = self.nodes[address]
         node.listen()
         frame = WatchedFrame()
@@ -219,21 +219,21 @@ class Setup:
         self.arrive(address)
 
     def break_stream(self, address: str) -> None:
-        """A stream ends, with all that was on its way."""
+        """Break a stream and drop its in-flight frames."""
         link = self.nodes[address].link
         assert link is not None
         self.watches.broken(link, "connection reset", self.now)
         self._renew(link)
 
     def _renew(self, link: Link) -> None:
-        """The node knows nothing of this client any more."""
+        """Reset the node's state for this client."""
         node = self.nodes[link.address]
         self.nodes[link.address] = Node(link, node.applied, is_busy=node.is_busy)
 
     # --- Both ---
 
     def converse(self, addresses: Iterable[str] = NODES) -> None:
-        """These nodes and the client talk until they have nothing more to say."""
+        """Exchange frames between the client and `addresses` until they are idle."""
         for _ in range(20):
             self.flush()
             for address in addresses:
@@ -245,7 +245,7 @@ class Setup:
                         self.arrive(address)
 
     def pass_time(self, seconds: float, answering: Iterable[str] = NODES) -> None:
-        """Time passes as the shell would let it; these nodes answer, the others are silent."""
+        """Advance the clock and run timers; only the nodes in `answering` respond."""
         end = self.now + seconds
         while self.now < end:
             wake = self.watches.wake_at()
@@ -257,12 +257,12 @@ class Setup:
                     self.break_stream(node.link.address)
 
     def carriers(self, reader: Reader) -> list[str]:
-        """Who serves the feeds of a reader; empty for nobody."""
+        """Return the address that serves each feed of `reader`, or "" if none does."""
         return [feed.carrier.link.address if feed.carrier else "" for feed in reader.feeds]
 
 
 def wants(created: WatchCreate, told: WatchEvent) -> bool:
-    """Whether a watch is for this event."""
+    """Return whether the event `told` matches the watch `created`."""
     key = told.item.key
     in_range = key == created.key or (created.range_end == ALL and key >= created.key)
     is_delete = told.item.version == 0

@@ -1,7 +1,6 @@
-"""A dispatcher in the hands of a test: it plays the nodes, the network and the clock.
+"""A harness for the dispatcher in which the test controls nodes, network and clock.
 
-Nothing here imitates our code: the dispatcher is the real one, and the frames that it makes are
-parsed as a node would parse them.
+The dispatcher is the real one, and its frames are parsed as a node would parse them.
 """
 
 from dataclasses import dataclass
@@ -30,12 +29,12 @@ SESSION = wire.Result(session_open=wire.SessionOpenResult(session=77, idle_ms=60
 
 
 def done(revision: int = 2) -> wire.Result:
-    """A put that was applied."""
+    """Return the result of a successful put."""
     return wire.Result(put=wire.PutResult(revision=revision))
 
 
 def refusal(code: wire.ErrorCode, *, leader: str = "", retry_after_ms: int = 0) -> wire.Result:
-    """A refusal with this code."""
+    """Return an error result with `code`."""
     return wire.Result(
         error=wire.Error(code=code, message="no", leader=leader, retry_after_ms=retry_after_ms)
     )
@@ -43,7 +42,7 @@ def refusal(code: wire.ErrorCode, *, leader: str = "", retry_after_ms: int = 0) 
 
 @dataclass(frozen=True)
 class Request:
-    """What a node received: the id to answer, and the message."""
+    """A request that a node received, with its ID and message."""
 
     address: str
     number: int
@@ -51,26 +50,26 @@ class Request:
 
     @property
     def command(self) -> str:
-        """The arm of the command or query."""
+        """The name of the command or query type."""
         if isinstance(self.message, wire.Submission):
             return str(self.message.WhichOneof("command"))
         return str(self.message.WhichOneof("query"))
 
 
 def error_of(outcome: Outcome) -> KvorumError:
-    """The error that a call ended with."""
+    """Return the error of a failed call."""
     assert outcome.error is not None, "the call has not failed"
     return outcome.error
 
 
 def submission_of(request: Request) -> wire.Submission:
-    """The command that a node received."""
+    """Return the command in `request`."""
     assert isinstance(request.message, wire.Submission)
     return request.message
 
 
 class Setup:
-    """One dispatcher and three nodes that do what the test says."""
+    """One dispatcher and three nodes controlled by the test."""
 
     def __init__(
         self,
@@ -86,13 +85,13 @@ class Setup:
         self.now = 100.0
         self.leader = leader
         self.holders = holders
-        """Who holds the group, as the nodes say; empty: they say nothing of it."""
+        """The group's replicas as the nodes report them; empty if they are not reported."""
         self.catalog_index = 1
         self.links: dict[str, Link] = {}
         self.dialled: list[str] = []
 
     def hello(self, cluster: bytes = b"c", address: str = "") -> ServerHello:
-        """What a node says first; those of earlier releases do not name their address."""
+        """Return a node's hello. Nodes of earlier releases leave `address` empty."""
         table = PartitionTable(
             version=1,
             partitions=[
@@ -111,13 +110,13 @@ class Setup:
         )
 
     def put(self, key: str = "k", timeout: float = 5.0) -> Outcome:
-        """Starts a put; nothing is sent yet."""
+        """Start a put without sending it yet."""
         batch = wire.CommandBatch()
         batch.submissions.add().put.key = key.encode()
         return self._command(batch, PUT, timeout)
 
     def increment(self, key: str = "k", timeout: float = 5.0) -> Outcome:
-        """Starts an increment by one."""
+        """Start an increment by one."""
         batch = wire.CommandBatch()
         message = batch.submissions.add().increment
         message.key, message.by = key.encode(), 1
@@ -132,7 +131,7 @@ class Setup:
         return outcome
 
     def get(self, key: str = "k", *, stale: bool = False, timeout: float = 5.0) -> Outcome:
-        """Starts a get."""
+        """Start a get."""
         outcome = Outcome()
         query = wire.Query()
         query.get.key = key.encode()
@@ -142,7 +141,7 @@ class Setup:
         return outcome
 
     def flush(self) -> list[Request]:
-        """What the nodes receive now."""
+        """Flush the dispatcher and return the requests that the nodes receive."""
         requests = []
         for link, data in self.dispatcher.flush(self.now):
             frame = ClientFrame.FromString(data)
@@ -159,11 +158,11 @@ class Setup:
         return requests
 
     def open(self, address: str, cluster: bytes = b"c") -> str:
-        """A dialled node says hello."""
+        """Complete a connection attempt with the node's hello."""
         return self.dispatcher.opened(self.links[address], self.hello(cluster), self.now)
 
     def connect(self) -> list[Request]:
-        """Dials and opens until something was sent; with sessions on that is SessionOpen."""
+        """Connect and return the first requests; with sessions, writes start with SessionOpen."""
         for _ in range(4):
             requests = self.flush()
             if requests:
@@ -174,29 +173,29 @@ class Setup:
         raise AssertionError("nothing was sent")
 
     def start(self) -> list[Request]:
-        """Connects and grants the session; what is sent under it."""
+        """Connect, open the session, and return the requests that are sent in it."""
         (opening,) = self.connect()
         assert opening.command == "session_open"
         self.answer(opening, SESSION)
         return self.flush()
 
     def answer(self, request: Request, result: wire.Result) -> None:
-        """A node answers."""
+        """Respond to `request` with `result`."""
         replies = Replies(group=GROUP, ids=[request.number], results=[result])
         frame = ServerFrame(replies=[replies])
         self.dispatcher.received(self.links[request.address], frame, self.now)
 
     def tell(self, address: str) -> None:
-        """A node tells its clients that something has changed."""
+        """Send an updated hello from the node at `address`."""
         frame = ServerFrame(hello=self.hello())
         self.dispatcher.received(self.links[address], frame, self.now)
 
     def break_link(self, address: str, reason: str = "connection reset") -> None:
-        """The stream to a node ends."""
+        """Break the stream to the node at `address`."""
         self.dispatcher.broken(self.links[address], reason, self.now)
 
     def pass_time(self, seconds: float) -> list[Request]:
-        """Time passes as the shell would let it: in steps, ticking and flushing; dials nobody."""
+        """Advance the clock with ticks and flushes; return the requests. Opens no connections."""
         requests = []
         end = self.now + seconds
         while self.now < end:

@@ -1,9 +1,9 @@
-"""Signal handlers, called at every place where Python may call them, one after the other.
+"""Call a signal handler at each point where Python could call it, one point per run.
 
-Python looks for signals when a function begins, when a loop goes round, and when a function written
-in C has returned: between what it answered and whatever is done with it. A real signal hits most of
-these places once in thousands of tries. ``each_interrupt`` runs a story again and again and calls
-the handler at the first such place in the client, at the second, and so on.
+Python checks for signals on function entry, on each loop iteration, and after a C function returns
+but before its result is used. A real signal hits most of these points only once in thousands of
+tries. ``each_interrupt`` runs a scenario repeatedly and calls the handler at the first such point
+in the client, then at the second, and so on.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ CALLS, LOOPS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX"), "JUMP_BACKWARD"
 
 
 def raise_timeout() -> None:
-    """The handler of an alarm. A TimeoutError is an OSError: whoever ignores those loses it."""
+    """Act as an alarm handler. TimeoutError is an OSError, so ``except OSError`` swallows it."""
     raise TimeoutError
 
 
@@ -33,8 +33,9 @@ def _operations(code: CodeType) -> dict[int, str]:
 
 
 class Interrupt:
-    """Calls a handler at the ``number``-th place that this thread comes to; ``place`` says which
-    that was. With ``twice`` there is a TimeoutError at the next one, too.
+    """A context manager that calls a handler at this thread's `number`-th interruption point.
+
+    `place` records that point. With `twice`, a TimeoutError is also raised at the next point.
     """
 
     def __init__(self, handler: Callable[[], object], number: int, *, twice: bool) -> None:
@@ -42,12 +43,12 @@ class Interrupt:
         self._left = number
         self._twice = twice
         self._caller: FrameType | None = None
-        """Whoever called last, while nothing but C has run since."""
+        """The frame that made the last call, if only C code has run since."""
         self.place = ""
 
     def __enter__(self) -> None:
-        # Python may collect garbage between its look for the tracing function and the call of it.
-        # What is traced then could end the tracing, and Python would call what it has freed.
+        # Python may collect garbage between fetching the trace function and calling it. Code traced
+        # during the collection could stop tracing, and Python would call a freed function.
         gc.disable()
         sys.settrace(self._trace)
 
@@ -82,7 +83,7 @@ class Interrupt:
             self._handler()
 
     def _strike_again(self, frame: FrameType, event: str, argument: Any) -> None:
-        """Python stops tracing when a handler raises, and goes on profiling."""
+        """Raise again from the profile hook, which stays active after a trace function raises."""
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(TRACED):
             sys.setprofile(None)
             raise TimeoutError
@@ -94,7 +95,7 @@ def each_interrupt(
     *,
     twice: bool = False,
 ) -> Iterator[str]:
-    """Where the story was interrupted, once for each such place in it."""
+    """Run `story` once per interruption point and yield the location of each point."""
     number = 1
     while True:
         interrupt = Interrupt(handler, number, twice=twice)

@@ -1,6 +1,6 @@
-"""Twins without ``await``: the same surface as their originals, and well defined for threads.
+"""Tests that blocking wrappers mirror their async originals and are safe to use from threads.
 
-``Door`` stands for the objects of the SDK; it has one of everything that they may have.
+``Door`` represents the SDK's objects and has one member of each kind that they can have.
 """
 
 import asyncio
@@ -38,13 +38,13 @@ SPECIAL = {
 
 
 class Key:
-    """An object that a method answers and another one takes."""
+    """An object that one method returns and another accepts."""
 
     def __init__(self, number: int) -> None:
         self._number = number
 
     async def number(self) -> int:
-        """Its number."""
+        """Return the key's number."""
         return self._number
 
 
@@ -55,7 +55,7 @@ class BlockingKey(Blocking[Key]):
 
 
 class Door:
-    """An object with a bit of everything."""
+    """An object with one member of each kind."""
 
     def __init__(self) -> None:
         self._opened = asyncio.Event()
@@ -64,40 +64,40 @@ class Door:
 
     @property
     def opened(self) -> asyncio.Event:
-        """Happens with the first key."""
+        """An event that is set by the first call to `open`."""
         return self._opened
 
     @property
     def width(self) -> int:
-        """In centimetres."""
+        """The width in centimeters."""
         return 90
 
     async def cut_key(self, number: int, *, copies: int = 1) -> Key:
-        """A method that answers an object."""
+        """Return an object that needs wrapping."""
         return Key(number * copies)
 
     async def open(self, key: Key | Blocking[Key]) -> int:
-        """A method that takes one."""
+        """Accept an object that may be wrapped."""
         self._opened.set()
         return await asynchronous(key).number()
 
     async def ask(self, function: Callable[[int], int | Awaitable[int]]) -> int:
-        """A method that takes a function."""
+        """Accept a callback."""
         answer = function(20)
         return (await answer if inspect.isawaitable(answer) else answer) + 1
 
     async def wait(self) -> None:
-        """A method that does not return by itself."""
+        """Wait until canceled."""
         self.entered.set()
         await asyncio.Event().wait()
 
     def owner(self) -> object:
-        """A method that is no coroutine."""
+        """Return the current owner from a method that is not a coroutine."""
         assert asyncio.get_running_loop().is_running()
         return current_owner()
 
     def keys(self, count: int) -> AsyncIterator[int]:
-        """A method that answers an iterator."""
+        """Return an async iterator."""
 
         async def numbers() -> AsyncIterator[int]:
             for number in range(count):
@@ -129,7 +129,7 @@ class BlockingDoor(BlockingContext[Door]):
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """A client that never meets a cluster."""
+    """Yield a client that never reaches a cluster."""
     with Client(NOBODY) as client:
         yield client
 
@@ -141,17 +141,17 @@ def door(client: Client) -> BlockingDoor:
 
 @pytest.fixture
 def interruptible() -> Iterator[None]:
-    """Ctrl-C raises KeyboardInterrupt, also in a process that a shell has put in the background."""
+    """Make SIGINT raise KeyboardInterrupt, even if the tests run as a background job."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
 
 
-# --- The surface ---
+# --- Public interface ---
 
 
 def twins(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
-    """Every twin there is, and its original."""
+    """Return every blocking wrapper class paired with its async original."""
     found: list[tuple[type, type]] = []
     for twin in kind.__subclasses__():
         (original,) = get_args(twin.__orig_bases__[0])
@@ -162,7 +162,7 @@ def twins(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
 
 
 def surface(kind: type) -> dict[str, Any]:
-    """What a user may call, by the name that it has without ``await``."""
+    """Return the public members of `kind`, keyed by their blocking names."""
     found = {name: value for base in reversed(kind.__mro__) for name, value in vars(base).items()}
     special = {SPECIAL.get(name, name): value for name, value in found.items()}
     return {
@@ -173,7 +173,7 @@ def surface(kind: type) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("twin", "original"), twins(), ids=lambda kind: str(kind.__name__))
-def test_a_twin_has_the_surface_of_its_original(twin: type, original: type) -> None:
+def test_wrapper_has_same_interface_as_original(twin: type, original: type) -> None:
     ours, theirs = surface(twin), surface(original)
     assert sorted(ours) == sorted(theirs)
     for name, value in ours.items():
@@ -186,7 +186,7 @@ def test_a_twin_has_the_surface_of_its_original(twin: type, original: type) -> N
             assert value.__doc__
 
 
-def test_who_can_name_an_object_can_name_its_twin() -> None:
+def test_wrappers_of_public_classes_are_exported() -> None:
     twins_of_public = {
         twin.__name__ for twin, original in twins() if original.__name__ in kvorum.__all__
     }
@@ -197,7 +197,7 @@ def test_who_can_name_an_object_can_name_its_twin() -> None:
 # --- Arguments and results ---
 
 
-def test_objects_are_translated_both_ways(door: BlockingDoor) -> None:
+def test_arguments_are_unwrapped_and_results_wrapped(door: BlockingDoor) -> None:
     key = door.cut_key(7, copies=2)
     assert isinstance(key, BlockingKey)
     assert not door.opened.is_set()
@@ -208,12 +208,12 @@ def test_objects_are_translated_both_ways(door: BlockingDoor) -> None:
     assert list(door.keys(3)) == [0, 1, 2]
 
 
-def test_a_function_runs_in_the_thread_that_waits(door: BlockingDoor) -> None:
+def test_callback_runs_in_calling_thread(door: BlockingDoor) -> None:
     seen: list[threading.Thread] = []
 
     def double(number: int) -> int:
         seen.append(threading.current_thread())
-        return door.ask(lambda other: other + number)  # the client can be used in it
+        return door.ask(lambda other: other + number)  # the callback can use the client
 
     async def half(number: int) -> int:
         return number // 2
@@ -228,7 +228,7 @@ def test_a_function_runs_in_the_thread_that_waits(door: BlockingDoor) -> None:
         door.ask(fail)
 
 
-def test_the_loop_does_not_wait_for_itself(door: BlockingDoor) -> None:
+def test_blocking_call_on_loop_thread_raises(door: BlockingDoor) -> None:
     async def wait(number: int) -> int:
         return door.ask(lambda other: other)
 
@@ -239,7 +239,7 @@ def test_the_loop_does_not_wait_for_itself(door: BlockingDoor) -> None:
 # --- Threads ---
 
 
-async def test_the_owner_is_the_thread_or_the_task(door: BlockingDoor) -> None:
+async def test_owner_is_current_thread_or_task(door: BlockingDoor) -> None:
     with ThreadPoolExecutor(4) as pool:
         owners = set(pool.map(lambda _: door.owner() is threading.current_thread(), range(100)))
     assert owners == {True}
@@ -251,14 +251,14 @@ async def test_the_owner_is_the_thread_or_the_task(door: BlockingDoor) -> None:
     assert Door().owner() is asyncio.current_task()
 
 
-def test_a_thread_cannot_be_told_of_a_loss_by_cancelling_it(client: Client) -> None:
+def test_blocking_lock_rejects_cancel_on_loss(client: Client) -> None:
     with pytest.raises(InvalidRequest, match="check 'lost'"):
         client.lock("nightly", cancel_on_loss=True)
     assert not client.lock("nightly").held
 
 
 def interrupt_when_entered(door: BlockingDoor) -> threading.Thread:
-    """Ctrl-C as soon as somebody waits at the door."""
+    """Start a thread that sends SIGINT as soon as `door.wait` is entered."""
     main = threading.main_thread().ident
     assert main is not None
 
@@ -272,22 +272,22 @@ def interrupt_when_entered(door: BlockingDoor) -> threading.Thread:
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_an_interrupt_ends_the_call(door: BlockingDoor) -> None:
+def test_interrupt_cancels_call(door: BlockingDoor) -> None:
     thread = interrupt_when_entered(door)
     with pytest.raises(KeyboardInterrupt):
         door.wait()
     thread.join()
-    assert not door._thread.calls, "nothing goes on behind the back of the program"
+    assert not door._thread.calls, "no call may keep running in the background"
     assert door.width == 90
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_who_was_interrupted_while_entering_has_left(client: Client) -> None:
+def test_interrupt_during_enter_exits_context(client: Client) -> None:
     class HeavyDoor(Door):
         async def __aenter__(self) -> Self:
             try:
                 await self.wait()
-            except asyncio.CancelledError:  # too late: it is open
+            except asyncio.CancelledError:  # canceled too late: entering still succeeds
                 return await super().__aenter__()
             return self
 
@@ -300,7 +300,7 @@ def test_who_was_interrupted_while_entering_has_left(client: Client) -> None:
     assert door._original.holder is None
 
 
-def test_a_context_can_be_entered_without_with(door: BlockingDoor) -> None:
+def test_context_can_be_entered_without_with_statement(door: BlockingDoor) -> None:
     original = door._original
     with ExitStack() as stack:
         assert stack.enter_context(door) is door
@@ -313,7 +313,7 @@ def test_a_context_can_be_entered_without_with(door: BlockingDoor) -> None:
     assert original.holder is None
 
 
-def test_closing_ends_the_calls_of_all_threads(client: Client, door: BlockingDoor) -> None:
+def test_close_fails_pending_calls_of_all_threads(client: Client, door: BlockingDoor) -> None:
     def wait() -> BaseException | None:
         with pytest.raises(ClientClosed) as caught:
             door.wait()

@@ -1,4 +1,4 @@
-"""What a caller is told, and the rules for counting carriers and numbers."""
+"""Tests for call state: sequence numbers, carrying links, and errors at the deadline."""
 
 import pytest
 
@@ -12,18 +12,18 @@ from kvorum_proto import command_pb2 as wire
 
 
 def put() -> CommandCall:
-    """A put that was not sent yet."""
+    """Return an unsent put."""
     batch = wire.CommandBatch()
     batch.submissions.add().put.key = b"k"
     return CommandCall(Route(1, any_replica=False), batch, PUT, Outcome(), 5.0, 5.0)
 
 
 def get() -> QueryCall:
-    """A get that was not sent yet."""
+    """Return an unsent get."""
     return QueryCall(Route(1, any_replica=False), wire.Query(), GET, Outcome(), 5.0, 5.0)
 
 
-def test_a_command_keeps_its_number_for_life() -> None:
+def test_command_sequence_number_cannot_change() -> None:
     call, session = put(), ClientSession(7, idle_ms=1000, window=10, now=0.0)
     call.encode_with(session)
     submission = wire.CommandBatch.FromString(call.encoded).submissions[0]
@@ -32,7 +32,7 @@ def test_a_command_keeps_its_number_for_life() -> None:
         call.encode_with(session)
 
 
-def test_only_what_cannot_be_applied_may_leave_its_session() -> None:
+def test_command_in_flight_cannot_leave_session() -> None:
     call = put()
     call.encode_with(ClientSession(7, idle_ms=1000, window=10, now=0.0))
     call.carriers = (Link("n1:1"),)
@@ -52,7 +52,7 @@ def test_only_what_cannot_be_applied_may_leave_its_session() -> None:
         (False, False, False, Unavailable),
     ],
 )
-def test_a_write_at_its_deadline(
+def test_write_deadline_error_depends_on_delivery_state(
     carried: bool, uncertain: bool, reachable: bool, expected: type[KvorumError]
 ) -> None:
     call = put()
@@ -61,13 +61,13 @@ def test_a_write_at_its_deadline(
     assert type(failure_at_deadline(call, "n1:1 connected", reachable)) is expected
 
 
-def test_a_read_at_its_deadline_is_never_unknown() -> None:
+def test_read_at_deadline_never_has_unknown_outcome() -> None:
     call = get()
     call.carriers = (Link("n1:1"),)
     assert type(failure_at_deadline(call, "n1:1 connected", True)) is DeadlineExceeded
 
 
-def test_a_refusal_names_the_error_at_the_deadline() -> None:
+def test_last_rejection_determines_deadline_error() -> None:
     call = get()
     call.refusal = wire.Error(code=wire.BUSY, message="too much to do")
     error = failure_at_deadline(call, "n1:1 connected", True)
@@ -75,7 +75,7 @@ def test_a_refusal_names_the_error_at_the_deadline() -> None:
     assert "too much to do" in str(error)
 
 
-def test_the_pause_before_dialling_again_doubles_up_to_a_second() -> None:
+def test_reconnect_backoff_doubles_up_to_one_second() -> None:
     assert [backoff(attempts, 1.0) for attempts in range(9)] == [
         *(0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64),
         *(1.0, 1.0),
@@ -83,7 +83,7 @@ def test_the_pause_before_dialling_again_doubles_up_to_a_second() -> None:
     assert backoff(5, 0.0) == 0.0
 
 
-def test_a_link_gives_back_what_it_carried_in_order() -> None:
+def test_broken_link_returns_in_flight_calls_in_order() -> None:
     link, calls = Link("n1:1"), [put(), put()]
     link.become_opening(0.0)
     link.become_ready(0.0)
@@ -95,7 +95,7 @@ def test_a_link_gives_back_what_it_carried_in_order() -> None:
     assert link.dialable(1.02)
 
 
-def test_requeued_calls_go_in_front_in_their_order_and_only_once() -> None:
+def test_requeued_calls_are_prepended_in_order_once() -> None:
     route = Route(1, any_replica=False)
     first, second, third = put(), put(), put()
     route.commands.append(third)

@@ -1,4 +1,4 @@
-"""The client's half of a backup, against nodes that send what a node should not send."""
+"""Tests for the client side of a backup, against misbehaving nodes."""
 
 import asyncio
 import contextlib
@@ -30,7 +30,7 @@ END = BackupChunk(last=True)
 
 
 class RogueNode:
-    """Answers every ``Cluster.Backup`` with the same messages; then ends, or stays silent."""
+    """A node that sends fixed messages for every backup, then ends the stream or hangs."""
 
     def __init__(self, messages: Sequence[bytes], *, silent: bool = False) -> None:
         self.requests: list[BackupRequest] = []
@@ -38,7 +38,7 @@ class RogueNode:
         self._silent = silent
 
     async def backup(self, _: object, context: ServicerContext) -> None:
-        """Handler of Cluster.Backup."""
+        """Handle ``Cluster.Backup``."""
         request = await context.read()
         assert isinstance(request, bytes)
         self.requests.append(BackupRequest.FromString(request))
@@ -53,7 +53,7 @@ async def save(
     progress: Callable[[int, int], None] | None = None,
     patience_seconds: float = 30.0,
 ) -> bytes:
-    """What one group of that node makes of a file; raises what the client is told."""
+    """Back up one group from `node` and return the file's contents."""
 
     file = io.BytesIO()
     async with listening({"Cluster/Backup": node.backup}) as address, AsyncClient(address) as kv:
@@ -71,7 +71,7 @@ def encoded(*chunks: BackupChunk) -> list[bytes]:
     return [chunk.SerializeToString() for chunk in chunks]
 
 
-async def test_what_a_node_sends_becomes_a_file() -> None:
+async def test_received_chunks_are_written_as_backup_file() -> None:
     seen: list[tuple[int, int]] = []
     node = RogueNode(encoded(START, LEASES_PART, PART, END))
     data = await save(node, lambda items, size_bytes: seen.append((items, size_bytes)))
@@ -99,13 +99,13 @@ async def test_what_a_node_sends_becomes_a_file() -> None:
     ],
     ids=["busy", "wrong group", "nothing", "no end", "garbage", "changed"],
 )
-async def test_what_is_no_backup_is_refused(
+async def test_failed_or_invalid_backup_stream_raises(
     messages: list[bytes], error: type[KvorumError], told: str
 ) -> None:
     with pytest.raises(error, match=told):
         await save(RogueNode(messages))
 
 
-async def test_a_node_that_falls_silent_is_not_waited_for_for_ever() -> None:
+async def test_backup_from_silent_node_times_out() -> None:
     with pytest.raises(Unavailable, match=r"sent nothing for 0\.2 seconds; start the backup"):
         await save(RogueNode(encoded(START), silent=True), patience_seconds=0.2)

@@ -1,4 +1,4 @@
-"""Who gets the reads that any replica may answer, with the test as cluster, network and clock."""
+"""Tests for balancing stale reads across replicas, with simulated nodes, network and clock."""
 
 from collections import Counter
 
@@ -20,7 +20,7 @@ FOUND = wire.Result(get=wire.GetResult())
 
 
 def connected(balancing: Balancing) -> Setup:
-    """A client that has a stream to every node."""
+    """Return a setup whose client has a stream to every node."""
     setup = Setup(balancing=balancing, holders=NODES)
     outcome = setup.get(stale=True)
     while not outcome.done() or setup.dialled:
@@ -34,14 +34,14 @@ def connected(balancing: Balancing) -> Setup:
 
 
 def read(setup: Setup, count: int = 1) -> list[Request]:
-    """So many reads together, sent and not answered."""
+    """Send `count` concurrent stale reads and return the pending requests."""
     for _ in range(count):
         setup.get(stale=True)
     return setup.flush()
 
 
 def read_one_by_one(setup: Setup, count: int) -> Counter[str]:
-    """Reads, each after the answer of the last; who has answered them."""
+    """Run `count` sequential reads and return how many each node served."""
     served: Counter[str] = Counter()
     for _ in range(count):
         for request in read(setup):
@@ -51,11 +51,11 @@ def read_one_by_one(setup: Setup, count: int) -> Counter[str]:
 
 
 def places(requests: list[Request]) -> Counter[str]:
-    """How many requests each node has."""
+    """Return the number of requests per node."""
     return Counter(request.address for request in requests)
 
 
-def test_one_node_serves_a_client_that_does_not_balance() -> None:
+def test_sticky_client_uses_one_node() -> None:
     setup = Setup(holders=NODES)
     setup.get(stale=True)
     (first,) = setup.connect()
@@ -65,7 +65,7 @@ def test_one_node_serves_a_client_that_does_not_balance() -> None:
 
 
 @pytest.mark.parametrize("balancing", ["round_robin", "least_loaded"])
-def test_reads_are_spread_evenly_one_by_one_and_together(balancing: Balancing) -> None:
+def test_sequential_and_concurrent_reads_are_spread_evenly(balancing: Balancing) -> None:
     setup = connected(balancing)
     assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
     together = read(setup, 300)
@@ -77,9 +77,7 @@ def test_reads_are_spread_evenly_one_by_one_and_together(balancing: Balancing) -
 
 @pytest.mark.parametrize("balancing", ["round_robin", "least_loaded"])
 @pytest.mark.parametrize("size", [2, 4, 5])
-def test_what_cannot_be_divided_evenly_is_made_up_for_the_next_time(
-    balancing: Balancing, size: int
-) -> None:
+def test_uneven_batches_balance_out_over_time(balancing: Balancing, size: int) -> None:
     setup = connected(balancing)
     served: Counter[str] = Counter()
     for _ in range(3):
@@ -90,7 +88,7 @@ def test_what_cannot_be_divided_evenly_is_made_up_for_the_next_time(
     assert served == dict.fromkeys(NODES, size)
 
 
-def test_what_needs_the_leader_still_goes_to_the_leader() -> None:
+def test_linearizable_reads_go_to_leader() -> None:
     setup = connected("round_robin")
     for _ in range(5):
         setup.get()
@@ -100,9 +98,7 @@ def test_what_needs_the_leader_still_goes_to_the_leader() -> None:
 
 
 @pytest.mark.parametrize(("balancing", "share"), [("least_loaded", 6), ("round_robin", 10)])
-def test_who_owes_more_answers_gets_less_when_load_decides(
-    balancing: Balancing, share: int
-) -> None:
+def test_least_loaded_sends_fewer_reads_to_busy_node(balancing: Balancing, share: int) -> None:
     setup = connected(balancing)
     for request in read(setup, 18):
         if request.address != "n1:1":
@@ -110,33 +106,33 @@ def test_who_owes_more_answers_gets_less_when_load_decides(
     assert places(read(setup, 30))["n1:1"] == share
 
 
-def test_a_share_makes_loads_equal() -> None:
+def test_fair_share_equalizes_loads() -> None:
     assert fair_share(6, [2, 2, 10]) == 3
     assert fair_share(30, [0, 0, 6]) == 12
     assert fair_share(1, [5]) == 1
 
 
-# --- Trouble ---
+# --- Failures ---
 
 
-def test_a_node_that_breaks_is_ejected_probed_and_taken_back() -> None:
+def test_broken_node_is_ejected_probed_and_restored() -> None:
     setup = connected("round_robin")
     waiting = read(setup, 3)
     setup.break_link("n2:1")
     (again,) = setup.flush()
-    assert again.address != "n2:1", "what it owed goes elsewhere at once"
+    assert again.address != "n2:1", "its pending read moves immediately"
     for request in (*waiting, again):
         if request.address != "n2:1":
             setup.answer(request, FOUND)
     assert read_one_by_one(setup, 10) == {"n1:1": 5, "n3:1": 5}
-    assert setup.dialled == [], "it has a moment"
+    assert setup.dialled == [], "no reconnect during the ejection"
     setup.now += EJECTION_SECONDS_MIN
     for request in read(setup):
         setup.answer(request, FOUND)
     assert setup.dialled == ["n2:1"]
     setup.open("n2:1")
     probe, twin = read(setup)
-    assert (probe.address, twin.message) == ("n2:1", probe.message), "no caller waits for it alone"
+    assert (probe.address, twin.message) == ("n2:1", probe.message), "the probe is hedged"
     more = read(setup, 10)
     assert "n2:1" not in places(more), "one probe at a time"
     for request in (probe, twin, *more):
@@ -144,7 +140,7 @@ def test_a_node_that_breaks_is_ejected_probed_and_taken_back() -> None:
     assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
 
 
-def test_a_silent_node_costs_its_callers_half_a_second_once() -> None:
+def test_silent_node_delays_callers_only_once() -> None:
     setup = connected("round_robin")
     outcome = setup.get(stale=True)
     (request,) = setup.flush()
@@ -160,11 +156,11 @@ def test_a_silent_node_costs_its_callers_half_a_second_once() -> None:
     setup.answer(requests[1], FOUND)
     assert request.address not in read_one_by_one(setup, 10)
     setup.answer(requests[0], FOUND)
-    assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3), "it has spoken"
+    assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3), "the response restores the node"
 
 
 @pytest.mark.parametrize("code", [wire.TOO_STALE, wire.UNAVAILABLE, wire.WRONG_GROUP])
-def test_a_replica_that_refuses_is_passed_over_for_its_group(code: wire.ErrorCode) -> None:
+def test_rejecting_replica_is_skipped_for_its_group(code: wire.ErrorCode) -> None:
     setup = connected("round_robin")
     outcome = setup.get(stale=True)
     (request,) = setup.flush()
@@ -178,7 +174,7 @@ def test_a_replica_that_refuses_is_passed_over_for_its_group(code: wire.ErrorCod
     assert not other.refusals, "it may serve other groups"
 
 
-def test_when_nobody_is_in_good_standing_reads_go_on() -> None:
+def test_reads_continue_when_all_nodes_are_ejected() -> None:
     setup = connected("least_loaded")
     for address in NODES:
         setup.break_link(address)
@@ -190,7 +186,7 @@ def test_when_nobody_is_in_good_standing_reads_go_on() -> None:
     assert outcome.done()
 
 
-def test_an_ejection_is_twice_as_long_each_time_and_forgiven_in_the_end() -> None:
+def test_ejection_time_doubles_and_eventually_resets() -> None:
     standing, now, pauses = NodeHealth(), 100.0, []
     for _ in range(8):
         standing.eject(now)
@@ -207,7 +203,7 @@ def test_an_ejection_is_twice_as_long_each_time_and_forgiven_in_the_end() -> Non
     assert standing.may_be_probed(now + FORGIVEN_SECONDS + 1 + EJECTION_SECONDS_MIN)
 
 
-def test_calls_rest_in_turn_and_those_that_are_settled_do_not_come_back() -> None:
+def test_retry_queue_yields_due_calls_and_skips_completed_ones() -> None:
     setup, retries = Setup(), RetryQueue(lambda: 0.5)
     assert retries.next_at() == float("inf")
     outcomes = [setup.get(str(number)) for number in range(3)]

@@ -1,4 +1,4 @@
-"""KV.Session and KV.Execute, fed with whatever a network may bring."""
+"""Tests for the KV.Session and KV.Execute handlers with valid and malformed input."""
 
 import asyncio
 
@@ -39,10 +39,10 @@ from tests.unit.client.client_calls_setup import (
 )
 from tests.unit.server.multigroup.manager_setup import get, put
 
-# --- A session ---
+# --- Sessions ---
 
 
-async def test_a_session_greets_and_answers() -> None:
+async def test_session_sends_hello_and_replies() -> None:
     node, context = Node(), Context(frame(put(b"a"), put(b"b")), leaves=False)
     await run_session(node, context)
     first, answers = context.frames()
@@ -75,9 +75,7 @@ async def test_a_session_greets_and_answers() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_a_frame_that_is_not_ours_ends_its_stream_with_the_reason(
-    request_frame: bytes, reason: str
-) -> None:
+async def test_invalid_frame_aborts_stream_with_reason(request_frame: bytes, reason: str) -> None:
     node = Node()
     with pytest.raises(Aborted, match=reason) as aborted:
         await run_session(node, Context(request_frame))
@@ -88,7 +86,7 @@ async def test_a_frame_that_is_not_ours_ends_its_stream_with_the_reason(
     assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_bad_frame_in_the_middle_ends_one_stream_and_no_other() -> None:
+async def test_invalid_frame_does_not_affect_other_streams() -> None:
     node = Node()
     await run_session(node, healthy := Context(frame(put(b"a")), leaves=False))
     with pytest.raises(Aborted):
@@ -100,7 +98,7 @@ async def test_a_bad_frame_in_the_middle_ends_one_stream_and_no_other() -> None:
 
 @given(st.binary(max_size=80))
 @settings(max_examples=60)
-async def test_arbitrary_bytes_end_their_stream_and_raise_nothing_else(data: bytes) -> None:
+async def test_arbitrary_bytes_only_abort_their_stream(data: bytes) -> None:
     with pytest.raises(Aborted) as aborted:
         await run_session(Node(), Context(frame(put(b"a")), data, b"\xff"))
     assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
@@ -124,7 +122,7 @@ async def test_a_mutated_frame_is_served_or_ends_its_stream(
     assert isinstance(node.events[-1], Disconnected)
 
 
-async def test_a_client_learns_with_its_answers_what_has_changed_in_the_cluster() -> None:
+async def test_cluster_changes_are_sent_with_replies() -> None:
     node, context = Node(), Context(frame(put(b"a")), leaves=False)
 
     task = asyncio.create_task(node.calls.session(None, checked(context)))
@@ -141,12 +139,10 @@ async def test_a_client_learns_with_its_answers_what_has_changed_in_the_cluster(
     task.cancel()
     await asyncio.wait([task])
     told = [list(one.hello.addresses) for one in context.frames() if one.HasField("hello")]
-    assert told == [[], ["n4:7400"]], "news are told once"
+    assert told == [[], ["n4:7400"]], "a change is sent once"
 
 
-async def test_a_client_that_asks_nothing_is_told_as_well_before_all_whom_it_knows_are_gone() -> (
-    None
-):
+async def test_cluster_changes_are_announced_to_idle_client() -> None:
     node = Node()
     idle, silent = Context(frame(), leaves=False), Context(leaves=False)
 
@@ -169,11 +165,11 @@ async def test_a_client_that_asks_nothing_is_told_as_well_before_all_whom_it_kno
         task.cancel()
     await asyncio.wait(tasks)
     told = [list(one.hello.addresses) for one in idle.frames()]
-    assert told == [[], ["n4:7400"]], "news are told once"
-    assert silent.written == [], "who has not said hello is told nothing"
+    assert told == [[], ["n4:7400"]], "a change is sent once"
+    assert silent.written == [], "nothing is sent before the client's hello"
 
 
-async def test_a_client_that_vanishes_makes_no_noise() -> None:
+async def test_write_to_disconnected_client_is_not_a_failure() -> None:
     node, context = Node(), Context(frame(), frame(put(b"a")))
     context.fails_to_write = True
     await run_session(node, context)
@@ -181,7 +177,7 @@ async def test_a_client_that_vanishes_makes_no_noise() -> None:
     assert not node.failures
 
 
-async def test_a_bug_in_serving_a_client_is_not_swallowed_with_its_stream() -> None:
+async def test_handler_exception_is_reported_as_failure() -> None:
     node = Node()
 
     def trips(event: Event) -> Reply | None:
@@ -195,7 +191,7 @@ async def test_a_bug_in_serving_a_client_is_not_swallowed_with_its_stream() -> N
 
 
 @pytest.mark.parametrize("size", [FRAME_BYTES_MAX - 100, CLIENT_MESSAGE_BYTES_MAX - 200])
-async def test_large_answers_leave_in_frames_that_a_client_can_take(size: int) -> None:
+async def test_large_replies_are_split_below_client_frame_limit(size: int) -> None:
     large = wire.Result(get=wire.GetResult(item=wire.Item(value=b"v" * size))).SerializeToString()
     roomy = Config(client_outbox_bytes_max=1 << 30)
     node, context = Node(roomy), Context(frame(*[put(b"a")] * 20), leaves=False)
@@ -210,10 +206,10 @@ async def test_large_answers_leave_in_frames_that_a_client_can_take(size: int) -
     assert ids == list(range(1, 21))
 
 
-# --- The unary calls ---
+# --- Unary calls ---
 
 
-async def test_execute_answers_a_frame_with_one_frame() -> None:
+async def test_execute_returns_all_replies_in_one_frame() -> None:
     node = Node()
     request = ClientFrame.FromString(frame(put(b"a")))
     request.inquiries.add(group=2, ids=[5], queries=[get(b"k")])
@@ -222,7 +218,7 @@ async def test_execute_answers_a_frame_with_one_frame() -> None:
     assert isinstance(node.events[-1], Disconnected)
 
 
-async def test_an_answer_that_is_too_large_for_execute_ends_it() -> None:
+async def test_execute_with_oversized_reply_is_aborted() -> None:
     node = Node(Config(client_outbox_bytes_max=1))
     node.answer = lambda event: None
 
@@ -234,7 +230,7 @@ async def test_an_answer_that_is_too_large_for_execute_ends_it() -> None:
     assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
-async def test_a_node_of_no_cluster_yet_lets_clients_in_and_refuses_their_requests_itself() -> None:
+async def test_node_without_cluster_accepts_session_and_replies() -> None:
     node, context = Node(), Context(frame(put(b"a"), cluster_id=b"x"), leaves=False)
     node.hello = ServerHello()
     await run_session(node, context)

@@ -1,4 +1,4 @@
-"""Which endpoint a route asks next, and what a user may write as an endpoint."""
+"""Tests for choosing a route's next endpoint and for parsing endpoints."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from kvorum_proto.kv_pb2 import ServerHello
 
 
 def directory(*ready: str) -> Directory:
-    """Three endpoints, of which some are connected."""
+    """Return a directory of three endpoints, with those in `ready` connected."""
     made = Directory(("a:1", "b:1", "c:1"), jitter=lambda: 0.5)
     for address in ready:
         made.link(address).become_opening(0.0)
@@ -21,7 +21,7 @@ def directory(*ready: str) -> Directory:
 
 
 def searched(made: Directory, route: Route, count: int) -> list[str]:
-    """The endpoints that a route tries, one after the other."""
+    """Return the next `count` endpoints that `route` tries."""
     tried = []
     for _ in range(count):
         route.search(1.0)
@@ -31,12 +31,12 @@ def searched(made: Directory, route: Route, count: int) -> list[str]:
     return tried
 
 
-def test_a_search_goes_round() -> None:
+def test_search_cycles_through_endpoints() -> None:
     route = Route(1, any_replica=False)
     assert searched(directory(), route, 4) == ["a:1", "b:1", "c:1", "a:1"]
 
 
-def test_a_search_passes_over_endpoints_that_rest_or_take_long_to_open() -> None:
+def test_search_skips_slow_or_backed_off_endpoints() -> None:
     made, route = directory(), Route(1, any_replica=False)
     made.link("a:1").become_opening(0.5)
     assert PROBE_SECONDS < 1.0 - 0.5
@@ -54,30 +54,30 @@ def test_a_search_passes_over_endpoints_that_rest_or_take_long_to_open() -> None
         ("proxy:1", "b:1", False),
     ],
 )
-def test_a_member_is_not_taken_for_another_one(
+def test_different_member_at_dialed_address_is_detected(
     dialled: str, answering: str, is_another: bool
 ) -> None:
-    """Earlier releases do not say where they are, and any node may be behind a proxy."""
+    """Earlier releases do not report their address, and any node may be behind a proxy."""
     hello = ServerHello(name="n2", address=answering, addresses=("a:1", "b:1"))
     assert bool(Directory.another_at(Link(dialled), hello)) is is_another
 
 
-def test_a_search_asks_endpoints_that_were_silent_last() -> None:
+def test_search_tries_silent_endpoints_last() -> None:
     made, route = directory("a:1", "b:1", "c:1"), Route(1, any_replica=False)
     made.link("a:1").doubt(0.9)
     assert searched(made, route, 3) == ["b:1", "c:1", "b:1"]
     for address in ("b:1", "c:1"):
         made.link(address).doubt(0.9)
-    assert searched(made, route, 3) == ["c:1", "a:1", "b:1"], "there is nobody else to ask"
+    assert searched(made, route, 3) == ["c:1", "a:1", "b:1"], "all endpoints are silent"
 
 
-def test_a_silent_endpoint_is_asked_again_in_the_end() -> None:
+def test_silent_endpoint_is_eventually_retried() -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
     made.link("a:1").doubt(1.0 - DOUBT_SECONDS)
-    assert searched(made, route, 2) == ["a:1", "b:1"], "its answer may have been lost"
+    assert searched(made, route, 2) == ["a:1", "b:1"], "its response may have been lost"
 
 
-def test_when_all_rest_the_search_waits_for_the_first() -> None:
+def test_search_waits_when_all_endpoints_are_backed_off() -> None:
     made, route = Directory(["a:1"], jitter=lambda: 0.5), Route(1, any_replica=False)
     made.link("a:1").become_opening(1.0)
     made.link("a:1").become_idle("connection refused", 1.0, 1.0)
@@ -85,13 +85,13 @@ def test_when_all_rest_the_search_waits_for_the_first() -> None:
     assert route.search_at == 1.0 + SEARCH_SECONDS
 
 
-def test_reads_of_any_replica_prefer_a_stream_that_stands() -> None:
+def test_stale_reads_prefer_open_stream() -> None:
     route = Route(1, any_replica=True)
     assert searched(directory("b:1", "c:1"), route, 2) == ["b:1", "b:1"]
 
 
 @pytest.mark.parametrize("state", ["suspect", "resting"])
-def test_a_hint_to_an_endpoint_in_trouble_is_passed_over(state: str) -> None:
+def test_leader_hint_to_unhealthy_endpoint_is_ignored(state: str) -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
     route.aim(made.link("a:1"), 1.0, trusted=True)
     if state == "suspect":
@@ -104,7 +104,7 @@ def test_a_hint_to_an_endpoint_in_trouble_is_passed_over(state: str) -> None:
     assert route.search_at == 1.0 + 1.5 * SEARCH_SECONDS
 
 
-def test_a_refusal_from_elsewhere_does_not_move_the_aim() -> None:
+def test_redirect_from_other_node_does_not_change_target() -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
     route.aim(made.link("a:1"), 1.0, trusted=True)
     made.redirect(route, made.link("b:1"), Error(code=NOT_LEADER, leader="c:1"), 1.0)
@@ -112,7 +112,7 @@ def test_a_refusal_from_elsewhere_does_not_move_the_aim() -> None:
     assert REDIRECTS_MAX > 0
 
 
-def test_a_named_address_is_learned() -> None:
+def test_new_address_is_added_to_directory() -> None:
     made = directory()
     assert isinstance(made.link("d:1"), Link)
     assert made.addresses() == ("a:1", "b:1", "c:1", "d:1")
@@ -120,11 +120,11 @@ def test_a_named_address_is_learned() -> None:
 
 
 @pytest.mark.parametrize("text", ["", " , ", "host", "host:", "host:port", "host:0", "host:70000"])
-def test_what_cannot_be_an_endpoint_is_refused(text: str) -> None:
+def test_invalid_endpoint_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequest, match="host:port"):
         parse_endpoints(text)
 
 
-def test_endpoints_are_kept_once_in_their_order() -> None:
+def test_endpoints_are_deduplicated_in_order() -> None:
     assert parse_endpoints("b:1,a:1, b:1") == ("b:1", "a:1")
     assert len(parse_endpoints(DEFAULT_ENDPOINTS)) == 3

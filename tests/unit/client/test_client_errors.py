@@ -1,4 +1,4 @@
-"""Every refusal of a node has its exception, with a public name."""
+"""Tests that every wire error code maps to a public exception class."""
 
 import inspect
 
@@ -23,34 +23,34 @@ def test_every_error_code_has_an_exception(code: wire.ErrorCode) -> None:
     assert isinstance(error, KvorumError)
     assert str(error) == "what to do"
     if code != wire.UNSPECIFIED:
-        assert type(error) is not KvorumError, "a code of its own deserves a class"
+        assert type(error) is not KvorumError, "each error code needs its own class"
 
 
-def test_a_code_from_the_future_is_still_our_error() -> None:
+def test_unknown_error_code_maps_to_base_error() -> None:
     error = from_wire(wire.Error(code=999))  # type: ignore[arg-type]
     assert type(error) is KvorumError
     assert "999" in str(error)
 
 
-def test_compacted_says_what_is_left() -> None:
+def test_compacted_error_carries_oldest_revision() -> None:
     error = from_wire(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=7))
     assert isinstance(error, Compacted)
     assert error.oldest_revision == 7
 
 
 @pytest.mark.parametrize("error", CLASSES, ids=lambda error: error.__name__)
-def test_what_is_raised_can_be_caught_by_its_public_name(error: type[KvorumError]) -> None:
+def test_every_error_class_is_exported(error: type[KvorumError]) -> None:
     assert error.__name__ in kvorum.__all__
 
 
-def test_a_message_does_not_repeat_a_key_of_megabytes() -> None:
+def test_message_with_huge_key_is_shortened_and_keeps_its_end() -> None:
     error = InvalidRequest(f"key {'k' * 9_000_000} begins with a zero byte; such keys are reserved")
     assert len(str(error)) < 300
     assert str(error).endswith("kkk begins with a zero byte; such keys are reserved")
 
 
-def test_they_take_what_any_exception_takes() -> None:
-    """Programs have subclasses of them, and raise them in their own tests."""
+def test_errors_accept_standard_exception_arguments() -> None:
+    """Applications subclass these errors and raise them in their own tests."""
 
     class Mine(KvorumError):
         pass
@@ -62,6 +62,6 @@ def test_they_take_what_any_exception_takes() -> None:
     assert kvorum.DeadlineExceeded(110, "timed out").errno == 110
 
 
-def test_a_message_that_quotes_megabytes_can_be_read() -> None:
+def test_message_with_huge_value_is_short() -> None:
     error = InvalidRequest("key " + "k" * 9_000_000 + " not found")
     assert len(str(error)) < 200

@@ -1,4 +1,4 @@
-"""What a client shows to nodes: one token for all connections, and another when nodes refuse it."""
+"""Tests for client login: connections share one token, which is replaced when it is rejected."""
 
 import asyncio
 from functools import partial
@@ -18,7 +18,7 @@ from kvorum_proto.wire.stream import StreamBroken
 
 
 class Node:
-    """Gives a new token for each login, and knows only the last one."""
+    """A node that issues a new token for each login and accepts only the latest."""
 
     def __init__(self) -> None:
         self.logins = 0
@@ -30,7 +30,7 @@ class Node:
 
 
 class Served:
-    """A stream to that node."""
+    """A stream to a `Node`."""
 
     def __init__(self, node: Node, method: str, token: str) -> None:
         self.node, self.method, self.token = node, method, token
@@ -66,17 +66,17 @@ async def test_all_connections_share_a_login() -> None:
     assert node.logins == 1
 
 
-async def test_a_token_that_is_refused_later_costs_one_broken_stream() -> None:
+async def test_invalidated_token_breaks_one_stream_then_is_replaced() -> None:
     node, login = Node(), Login("ann", "correct horse")
     await connect(node, login)
-    node.logins += 1  # somebody has changed what signs tokens
+    node.logins += 1  # simulate a change of the token signing key
     with pytest.raises(StreamBroken) as broken:
         await connect(node, login)
-    assert broken.value.status == "", "worth another attempt"
+    assert broken.value.status == "", "the error must be retryable"
     assert await connect(node, login) == b"hello"
 
 
-async def test_a_login_that_fails_leaves_the_token_that_is_good(
+async def test_failed_refresh_keeps_valid_token(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hours = [0.0]
@@ -91,14 +91,14 @@ async def test_a_login_that_fails_leaves_the_token_that_is_good(
         await connect(node, login)
 
 
-async def test_a_wrong_password_is_final() -> None:
+async def test_wrong_password_is_not_retried() -> None:
     node, login = Node(), Login("ann", "wrong")
     with pytest.raises(StreamBroken) as broken:
         await connect(node, login)
     assert broken.value.status == UNAUTHENTICATED
 
 
-async def test_a_token_of_somebody_else_is_shown_as_it_is() -> None:
+async def test_supplied_token_is_used_without_login() -> None:
     node, login = Node(), Login(token="t0")
     assert await connect(node, login) == b"hello"
     node.logins += 1
@@ -111,7 +111,7 @@ async def test_a_token_of_somebody_else_is_shown_as_it_is() -> None:
 
 
 class Nodes(Node):
-    """That node at many addresses, but for those whose names say what is wrong with them."""
+    """A `Node` at many addresses; some address names select a failure mode."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -132,18 +132,18 @@ class Nodes(Node):
         return Served(self, method, token)
 
     async def tokens(self, login: Login, *addresses: str) -> list[str]:
-        """What connections get that are made together: a token, or the reason why not."""
+        """Request tokens for `addresses` concurrently; return each token or error message."""
         asking = (login.token(address, self.dial) for address in addresses)
         return [str(one) for one in await asyncio.gather(*asking, return_exceptions=True)]
 
 
-async def test_connections_that_are_made_together_cost_one_check() -> None:
+async def test_concurrent_connections_log_in_once() -> None:
     nodes = Nodes()
     assert await nodes.tokens(Login("ann", "correct horse"), "n1", "n2", "n1") == ["t1"] * 3
     assert nodes.dialled == ["n1"]
 
 
-async def test_a_wrong_password_is_shown_to_one_node() -> None:
+async def test_wrong_password_is_sent_to_only_one_node() -> None:
     nodes = Nodes()
     reasons = await nodes.tokens(Login("ann", "wrong"), "n1", "n2", "n3")
     assert reasons == ["no user of this name has this password"] * 3
@@ -153,13 +153,13 @@ async def test_a_wrong_password_is_shown_to_one_node() -> None:
 @pytest.mark.parametrize(
     ("first", "reason"), [("dead", "refused the connection"), ("strict", WANTS_TLS)]
 )
-async def test_a_node_that_fails_costs_only_connections_to_itself(first: str, reason: str) -> None:
+async def test_failing_node_affects_only_its_own_connections(first: str, reason: str) -> None:
     nodes, login = Nodes(), Login("ann", "correct horse")
     assert await nodes.tokens(login, first, "n2", "n3") == [reason, "t1", "t1"]
     assert nodes.logins == 1
 
 
-async def test_nobody_waits_for_the_end_of_a_login_that_hangs() -> None:
+async def test_hanging_login_does_not_block_other_connections() -> None:
     nodes, login = Nodes(), Login("ann", "correct horse")
     assert await nodes.tokens(login, "hanging", "n2") == ["t1", "t1"]
     assert nodes.dialled == ["hanging", "n2"]
@@ -188,10 +188,10 @@ async def test_rejected_password_is_read_again_from_its_file(tmp_path: Path) -> 
     assert await connect(node, login) == b"hello"
 
 
-# --- What it was told ---
+# --- Credential sources ---
 
 
-def test_variables_stand_in_for_arguments(tmp_path: Path) -> None:
+def test_credentials_default_to_environment_variables(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("\ufeffcorrect horse\r\n".encode())
     by_file = {"KVORUM_USER": "ann", "KVORUM_PASSWORD_FILE": str(file)}
@@ -213,7 +213,7 @@ def test_variables_stand_in_for_arguments(tmp_path: Path) -> None:
         ((None, "secret", None), "a password requires a user"),
     ],
 )
-def test_what_contradicts_itself_is_refused(
+def test_conflicting_credentials_are_rejected(
     told: tuple[str | None, str | None, str | None], reason: str
 ) -> None:
     with pytest.raises(InvalidRequest, match=reason):
@@ -228,7 +228,9 @@ def test_what_contradicts_itself_is_refused(
         ({"KVORUM_TOKEN": "\udcff"}, "the token has characters"),
     ],
 )
-def test_what_is_no_text_is_refused(variables: dict[str, str], reason: str) -> None:
+def test_credentials_with_invalid_unicode_are_rejected(
+    variables: dict[str, str], reason: str
+) -> None:
     with pytest.raises(InvalidRequest, match=reason):
         login_of(None, None, None, variables)
 
@@ -254,13 +256,13 @@ def test_login_with_empty_variables_has_no_credentials() -> None:
     assert login_of(None, None, None, dict.fromkeys(names, "")) is None
 
 
-def test_a_password_file_that_is_not_there_is_named() -> None:
+def test_missing_password_file_is_named_in_error() -> None:
     variables = {"KVORUM_USER": "ann", "KVORUM_PASSWORD_FILE": "/nowhere/password"}
     with pytest.raises(InvalidRequest, match="cannot read /nowhere/password: No such file"):
         login_of(None, None, None, variables)
 
 
-# --- What is to be granted ---
+# --- Grants ---
 
 
 @pytest.mark.parametrize(
@@ -271,11 +273,11 @@ def test_a_password_file_that_is_not_there_is_named() -> None:
         (("a", None, None, None, False, False), "must allow read, write or both"),
     ],
 )
-def test_a_grant_says_what_and_to_what(arguments: tuple[object, ...], reason: str) -> None:
+def test_invalid_grant_is_rejected(arguments: tuple[object, ...], reason: str) -> None:
     with pytest.raises(InvalidRequest, match=reason):
         users._grants(*arguments)  # type: ignore[arg-type]
 
 
-def test_all_keys_are_those_of_users() -> None:
+def test_empty_prefix_grant_excludes_reserved_keys() -> None:
     (grant,) = users._grants(None, None, None, "", True, False)
     assert (grant.key, grant.range_end) == (b"\x01", b"\x00")

@@ -1,4 +1,4 @@
-"""From what a user writes to what is sent, and back."""
+"""Tests for converting operations to wire messages and wire results to Python objects."""
 
 from collections.abc import Callable
 
@@ -33,26 +33,26 @@ from kvorum_proto import command_pb2 as wire
 
 
 def message_of(txn: Txn) -> wire.Txn:
-    """What is sent for a txn."""
+    """Return the wire message for `txn`."""
     message = wire.Txn()
     write_txn(message, txn)
     return message
 
 
 @pytest.mark.parametrize("value", [1, 1.5, None, ["a"], True])
-def test_only_text_and_bytes_are_keys_and_values(value: object) -> None:
+def test_keys_and_values_must_be_str_or_bytes(value: object) -> None:
     with pytest.raises(TypeError, match="must be str or bytes"):
         as_bytes(value, "key")  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("value", [1 << 63, -(1 << 63) - 1])
-def test_numbers_beyond_64_bits_are_refused(value: int) -> None:
+def test_integers_beyond_64_bits_are_rejected(value: int) -> None:
     with pytest.raises(InvalidRequest, match="64-bit"):
         as_int64(value, "by")
 
 
 @pytest.mark.parametrize("value", ["1", 1.0, True])
-def test_what_is_no_number_is_refused(value: object) -> None:
+def test_non_integer_is_rejected(value: object) -> None:
     with pytest.raises(TypeError, match="must be int"):
         as_int64(value, "by")  # type: ignore[arg-type]
 
@@ -61,7 +61,7 @@ KEYS_OF_USERS = st.binary(min_size=1, max_size=5).filter(lambda key: key[0] != 0
 
 
 @given(st.just(b"") | KEYS_OF_USERS, KEYS_OF_USERS)
-def test_a_prefix_is_the_range_of_exactly_its_keys(prefix: bytes, key: bytes) -> None:
+def test_prefix_range_contains_exactly_matching_keys(prefix: bytes, key: bytes) -> None:
     start, end = range_of(None, None, prefix)
     inside = key >= start and (end == b"\x00" or key < end)
     assert inside == key.startswith(prefix)
@@ -85,7 +85,7 @@ NAMING_A_KEY: list[Callable[[str | bytes], object]] = [
 
 
 @pytest.mark.parametrize("name", NAMING_A_KEY)
-def test_reserved_keys_are_for_recipes(name: Callable[[str | bytes], object]) -> None:
+def test_reserved_keys_are_allowed_only_for_recipes(name: Callable[[str | bytes], object]) -> None:
     for key in (RESERVED_KEY, RESERVED_KEY.encode()):
         with pytest.raises(InvalidRequest, match="reserved"):
             name(key)
@@ -93,17 +93,19 @@ def test_reserved_keys_are_for_recipes(name: Callable[[str | bytes], object]) ->
 
 
 @pytest.mark.parametrize("given", [(None, None, None), (None, None, ""), ("", None, None)])
-def test_all_keys_are_all_keys_of_users(given: tuple[str | None, str | None, str | None]) -> None:
+def test_unbounded_range_excludes_reserved_keys(
+    given: tuple[str | None, str | None, str | None],
+) -> None:
     assert range_of(*given) == (b"\x01", b"\x00")
 
 
 @given(st.binary())
-def test_the_end_of_a_prefix_is_beyond_all_its_keys(prefix: bytes) -> None:
+def test_prefix_end_is_greater_than_all_matching_keys(prefix: bytes) -> None:
     end = prefix_end(prefix)
     assert end == b"\x00" or (prefix + b"\xff" * 3 < end and not end.startswith(prefix))
 
 
-def test_a_range_is_named_in_one_way() -> None:
+def test_conflicting_or_empty_range_bounds_are_rejected() -> None:
     with pytest.raises(InvalidRequest, match="not both"):
         range_of("a", None, "b")
     with pytest.raises(InvalidRequest, match="end is empty"):
@@ -120,7 +122,7 @@ def test_a_range_is_named_in_one_way() -> None:
         (Field("create_revision", "a") == 0, wire.Compare.EQUAL, "create_revision", 0),
     ],
 )
-def test_a_compared_field_is_a_condition(
+def test_field_comparison_builds_condition(
     compare: Compare, relation: wire.Compare.Relation, target: str, value: object
 ) -> None:
     assert compare.message.relation == relation
@@ -129,11 +131,11 @@ def test_a_compared_field_is_a_condition(
     assert "a" in repr(compare)
 
 
-def test_a_condition_over_a_range_names_its_end() -> None:
+def test_range_condition_sets_range_end() -> None:
     assert (Field("version", "a", "b") == 0).message.range_end == b"b"
 
 
-def test_a_condition_is_no_truth_value() -> None:
+def test_condition_cannot_be_used_as_bool() -> None:
     with pytest.raises(TypeError, match="when="):
         bool(Field("version", "a") == 0)
     with pytest.raises(TypeError, match="compare it first"):
@@ -142,14 +144,14 @@ def test_a_condition_is_no_truth_value() -> None:
         hash(Field("version", "a"))
 
 
-def test_fields_are_compared_with_their_own_kind() -> None:
+def test_field_comparison_with_wrong_type_is_rejected() -> None:
     with pytest.raises(TypeError, match="str or bytes"):
         assert Field("value", "a") == 1
     with pytest.raises(TypeError, match="with int"):
         assert Field("version", "a") == "1"
 
 
-def test_a_txn_names_its_keys_wherever_they_stand() -> None:
+def test_keys_of_txn_include_all_branches_and_nested_txns() -> None:
     inner = Txn(when=[Field("version", "f") == 0], then=[Put("g", "1")])
     txn = Txn(
         when=[Field("value", "a") == "1"],
@@ -163,27 +165,27 @@ def test_a_txn_names_its_keys_wherever_they_stand() -> None:
 
 
 @pytest.mark.parametrize("operation", [DeleteRange(prefix="a"), Scan(prefix="a", limit=3)])
-def test_ranges_are_found_however_deep(operation: Operation) -> None:
+def test_wide_range_is_detected_in_nested_txn(operation: Operation) -> None:
     assert has_wide_range(message_of(Txn(then=[Txn(otherwise=[operation])])))
 
 
-def test_a_condition_over_a_range_is_a_range() -> None:
+def test_range_condition_counts_as_wide_range() -> None:
     assert has_wide_range(message_of(Txn(when=[Field("version", "a", "b") == 0])))
 
 
-def test_a_range_within_a_tag_lies_in_one_partition() -> None:
+def test_range_within_one_tag_is_not_wide() -> None:
     inside = Txn(when=[Field("version", "{a}1", "{a}2") == 0], then=[Scan(prefix="{a}")])
     assert not has_wide_range(message_of(inside))
 
 
-def test_foreign_objects_in_a_txn_are_refused() -> None:
+def test_invalid_objects_in_txn_are_rejected() -> None:
     with pytest.raises(TypeError, match="a txn holds"):
         message_of(Txn(then=["put"]))  # type: ignore[list-item]
     with pytest.raises(TypeError, match="when holds compares"):
         message_of(Txn(when=[True]))  # type: ignore[list-item]
 
 
-def test_results_come_back_as_they_were_asked() -> None:
+def test_txn_results_match_operation_types() -> None:
     item = wire.Item(key=b"c", value=b"3", create_revision=2, mod_revision=3, version=2)
     page = wire.Result(range=wire.RangeResult(revision=5, items=[item], count=1, next_key=b"d"))
     answer = wire.TxnResult(

@@ -1,4 +1,4 @@
-"""Items in memory that follow a watch, on a node of a few lines."""
+"""Tests for views (in-memory caches updated by a watch), using a fake node."""
 
 import asyncio
 
@@ -21,16 +21,16 @@ from tests.unit.client.client_watch_setup import event
 
 
 def item(key: str, value: str = "v") -> wire.Item:
-    """What is there when a view begins."""
+    """Return an item that exists before the view starts."""
     return event(2, key, value).item
 
 
 def values(view: View | BlockingView) -> dict[str, str]:
-    """What a view shows."""
+    """Return the view's keys and values as strings."""
     return {key.decode(): found.value.decode() for key, found in view.items()}
 
 
-async def test_a_view_shows_what_is_there_and_what_happens() -> None:
+async def test_view_shows_initial_items_and_changes() -> None:
     async with node_and_client() as (node, kv):
         node.items = [item("a"), item("b")]
         async with kv.view(prefix="") as view:
@@ -40,7 +40,7 @@ async def test_a_view_shows_what_is_there_and_what_happens() -> None:
             for key in view:
                 node.tell(event(11, "a", ""), event(12, "c", "new"))
                 await view.wait_for(12)
-                assert key in (b"a", b"b"), "who iterates is not disturbed"
+                assert key in (b"a", b"b"), "updates do not affect an active iterator"
                 break
             assert values(view) == {"b": "v", "c": "new"}
             assert view["c"] is view[b"c"]
@@ -49,12 +49,12 @@ async def test_a_view_shows_what_is_there_and_what_happens() -> None:
             assert view.revision == 12
             assert view.stale_for < 5.0
         await until(lambda: not node.watches)
-        assert len(view) == 2, "what was there stays"
+        assert len(view) == 2, "items remain after closing"
         with pytest.raises(ClientClosed, match="is no longer updated"):
             await view.wait_for(13)
 
 
-async def test_waiting_for_what_is_not_there_yet() -> None:
+async def test_wait_for_blocks_until_revision_or_timeout() -> None:
     async with node_and_client() as (node, kv), kv.view(prefix="k") as view:
         await until(lambda: node.watches)
         await view.wait_for()
@@ -66,14 +66,14 @@ async def test_waiting_for_what_is_not_there_yet() -> None:
         assert b"k" in view
 
 
-async def test_revisions_of_several_partitions_cannot_be_waited_for() -> None:
+async def test_wait_for_revision_with_several_partitions_is_rejected() -> None:
     async with node_and_client(partitions=2) as (_, kv), kv.view() as view:
         await view.wait_for()
         with pytest.raises(InvalidRequest, match="leave out the revision"):
             await view.wait_for(11)
 
 
-async def test_changes_that_come_together_are_one() -> None:
+async def test_simultaneous_changes_are_coalesced() -> None:
     async with node_and_client() as (node, kv):
         seen: list[dict[str, str]] = []
 
@@ -94,7 +94,7 @@ async def test_changes_that_come_together_are_one() -> None:
         assert seen[-1] == {}
 
 
-async def test_a_view_that_missed_something_reads_everything_again() -> None:
+async def test_view_reloads_after_compaction() -> None:
     async with node_and_client() as (node, kv):
         node.items = [item("a"), item("b")]
         async with kv.view() as view:
@@ -111,7 +111,7 @@ async def test_a_view_that_missed_something_reads_everything_again() -> None:
             assert len(view) == 2
 
 
-async def test_a_view_that_reads_again_outlasts_a_transaction_whose_client_has_died() -> None:
+async def test_reload_outlasts_lock_of_abandoned_transaction() -> None:
     async with node_and_client() as (node, kv):
         node.items = [item("a")]
         async with kv.view(timeout=0.05) as view:
@@ -119,14 +119,14 @@ async def test_a_view_that_reads_again_outlasts_a_transaction_whose_client_has_d
             node.items, node.revision, node.is_locked = [item("b")], 500, True
             node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
             await asyncio.sleep(0.2)
-            assert values(view) == {"a": "v"}, "it shows what it had"
+            assert values(view) == {"a": "v"}, "the cached items are still served"
             node.is_locked = False
             await until(lambda: view.reloads)
             assert values(view) == {"b": "v"}
             await view.wait_for()
 
 
-async def test_the_end_of_the_client_is_told_to_who_waits() -> None:
+async def test_client_close_raises_in_waiters() -> None:
     async with node_and_client() as (node, kv), kv.view() as view:
         changes = view.changes()
         await anext(changes)
@@ -137,14 +137,14 @@ async def test_the_end_of_the_client_is_told_to_who_waits() -> None:
             await following
         with pytest.raises(ClientClosed):
             await view.wait_for(12)
-        assert values(view) == {}, "it can still be looked at"
+        assert values(view) == {}, "the view remains readable"
 
 
 @pytest.mark.parametrize(
     ("code", "kind"),
     [(wire.PERMISSION_DENIED, PermissionDenied), (wire.UNAUTHENTICATED, Unauthenticated)],
 )
-async def test_a_view_that_is_refused_shows_no_old_items(
+async def test_view_after_auth_error_raises_instead_of_serving_stale_items(
     code: wire.ErrorCode, kind: type[Exception]
 ) -> None:
     async with node_and_client() as (node, kv):
@@ -173,7 +173,7 @@ async def test_view_ended_as_unauthenticated_resumes_on_a_new_stream() -> None:
         assert values(view) == {}
 
 
-async def test_a_client_that_ends_while_a_view_reads_again() -> None:
+async def test_client_close_during_reload_raises_in_waiter() -> None:
     async with node_and_client() as (node, kv), kv.view() as view:
         await until(lambda: node.watches)
         node.is_mute = True
@@ -185,7 +185,7 @@ async def test_a_client_that_ends_while_a_view_reads_again() -> None:
             await waiting
 
 
-def test_a_blocking_view_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_view_behaves_like_async_view(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node()
     node.items = [item("a")]
     monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
@@ -200,7 +200,7 @@ def test_a_blocking_view_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
         keys = view.keys()
         kv._thread.post(lambda: node.tell(event(12, "a", "")))
         view.wait_for(12)
-        assert [view[key].value for key in keys] == [b"v", b"v"], "they are of one moment"
+        assert [view[key].value for key in keys] == [b"v", b"v"], "the keys are a snapshot"
         assert dict(view) == dict(view.items())
         assert list(view) == list(view.keys()) == [b"b"]
         assert [found.value for found in view.values()] == [b"v"]

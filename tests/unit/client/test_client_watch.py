@@ -1,7 +1,7 @@
-"""Watches as users see them, on a node of a few lines whose streams are queues.
+"""Tests for the public watch API, using a fake node with in-memory streams.
 
-What real nodes make of a watch is tested with real nodes (``tests/integration/test_watches.py``).
-Here it is who waits, who goes away, and what is left behind.
+These tests cover waiting, cancellation and cleanup. ``tests/integration/test_watches.py`` tests
+watches against real nodes.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ T = TypeVar("T")
 
 
 async def revisions(watch: Watch, count: int) -> list[int]:
-    """Of the next so many events."""
+    """Return the revisions of the next `count` events."""
     return [(await anext(watch)).revision for _ in range(count)]
 
 
-# --- Where it begins ---
+# --- Starting ---
 
 
-async def test_a_watch_begins_where_it_is_entered() -> None:
+async def test_watch_starts_at_revision_when_entered() -> None:
     async with node_and_client() as (node, kv):
         async with kv.watch("k") as watch:
             assert watch.places == {1: REVISION + 1}
@@ -46,7 +46,7 @@ async def test_a_watch_begins_where_it_is_entered() -> None:
         await until(lambda: not node.watches)
 
 
-async def test_without_that_it_begins_with_the_first_event() -> None:
+async def test_watch_without_context_starts_on_first_iteration() -> None:
     async with node_and_client() as (node, kv):
         watch = kv.watch("k")
         assert (watch.places, watch.stale_for) == ({}, 0.0)
@@ -83,7 +83,7 @@ async def test_a_range_is_watched_in_every_partition() -> None:
                 await anext(kv.watch(prefix="k", from_revision=before_the_first))
 
 
-def test_a_watch_is_of_a_key_or_of_a_range() -> None:
+def test_invalid_watch_arguments_are_rejected() -> None:
     kv = AsyncClient("n1:7400")
     with pytest.raises(InvalidRequest, match="not both"):
         kv.watch("k", prefix="k")
@@ -93,10 +93,10 @@ def test_a_watch_is_of_a_key_or_of_a_range() -> None:
         kv.watch("k", only="update")  # type: ignore[arg-type]
 
 
-# --- How it ends ---
+# --- Ending ---
 
 
-async def test_a_dropped_watch_ends_by_itself() -> None:
+async def test_garbage_collected_watch_is_canceled() -> None:
     async with node_and_client() as (node, kv):
 
         async def read_one() -> Event:
@@ -128,7 +128,7 @@ async def test_cancelling_loses_no_event() -> None:
                 assert await revisions(watch, 1) == [revision]
 
 
-async def test_closing_ends_the_iteration_of_others() -> None:
+async def test_close_ends_iteration_in_other_task() -> None:
     async with node_and_client() as (node, kv):
         watch = kv.watch("k")
 
@@ -145,12 +145,12 @@ async def test_closing_ends_the_iteration_of_others() -> None:
         assert [event async for event in watch] == []
 
 
-def test_a_watch_that_has_not_begun_is_where_it_shall_begin() -> None:
-    """Who saves the places in any case must not forget them while the cluster is away."""
+def test_unstarted_watch_reports_initial_places() -> None:
+    """A caller that always saves `places` must not lose them while the cluster is down."""
     assert AsyncClient("n1:7400").watch("a", from_revision={"1": 7}).places == {1: 7}
 
 
-async def test_a_watch_that_was_closed_before_it_began_never_begins() -> None:
+async def test_watch_closed_before_start_never_starts() -> None:
     async with node_and_client() as (node, kv):
         watch = kv.watch("k")
         await watch.close()
@@ -158,7 +158,7 @@ async def test_a_watch_that_was_closed_before_it_began_never_begins() -> None:
         assert not node.begins
 
 
-async def test_a_closed_client_says_so() -> None:
+async def test_watch_on_closed_client_raises_client_closed() -> None:
     async with node_and_client() as (node, kv):
         watch = kv.watch("k")
         reading = asyncio.ensure_future(anext(watch))
@@ -172,7 +172,7 @@ async def test_a_closed_client_says_so() -> None:
             await anext(kv.watch("k", from_revision=3))
 
 
-async def test_compaction_is_an_error_that_names_what_is_left() -> None:
+async def test_compacted_error_carries_oldest_revision() -> None:
     async with node_and_client() as (node, kv), kv.watch("k", from_revision=2) as watch:
         await until(lambda: node.watches)
         node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=7))
@@ -181,10 +181,10 @@ async def test_compaction_is_an_error_that_names_what_is_left() -> None:
         assert caught.value.oldest_revision == 7
 
 
-# --- Without await ---
+# --- Blocking API ---
 
 
-def test_a_blocking_watch_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_watch_behaves_like_async_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node()
     monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
     with Client("n1:7400") as kv, kv.watch("k") as watch:
@@ -198,7 +198,7 @@ def test_a_blocking_watch_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
         assert list(watch) == []
 
 
-def test_a_blocking_iterator_changes_threads_once_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_iterator_switches_threads_once_per_page(monkeypatch: pytest.MonkeyPatch) -> None:
     node, switches = Node(), 0
     wait = LoopThread._wait
 
@@ -216,7 +216,7 @@ def test_a_blocking_iterator_changes_threads_once_a_page(monkeypatch: pytest.Mon
         for found in (kv.scan(prefix="k"), transaction.scan(prefix="k"), watch.present()):
             switches = 0
             assert [one.key for one in found] == keys
-            assert switches == 2, "a page, and the end"
+            assert switches == 2, "one switch for the page and one for the end"
         kv._thread.run(lambda: until(lambda: node.watches))
         kv._thread.post(lambda: node.tell(*(put(11, key.decode()) for key in keys)))
         switches = 0

@@ -1,4 +1,4 @@
-"""The watches of a client: scripts of what nodes and networks do, then chance in their place."""
+"""Tests for the watch registry under scripted and random node and network behavior."""
 
 import random
 
@@ -25,12 +25,12 @@ from tests.unit.client.client_watch_setup import GROUP, NODES, Node, Setup, crea
 
 
 def revisions(events: list[Event]) -> list[int]:
-    """Of events, in their order."""
+    """Return the revisions of `events`, in order."""
     return [one.revision for one in events]
 
 
 def started(setup: Setup) -> Reader:
-    """A watch of everything from the beginning, and a node that serves it."""
+    """Start a watch of all keys from the first revision and connect it to a node."""
     reader = setup.watch()
     setup.converse()
     return reader
@@ -39,7 +39,7 @@ def started(setup: Setup) -> Reader:
 # --- Events ---
 
 
-def test_events_come_as_they_happened() -> None:
+def test_events_are_delivered_in_order() -> None:
     setup = Setup()
     reader = setup.watch(create("k"))
     setup.write(event(2), event(3, "other"), event(4, value=""))
@@ -51,7 +51,7 @@ def test_events_come_as_they_happened() -> None:
     assert deleted.item is None
 
 
-def test_all_watches_begin_with_one_frame_of_one_stream() -> None:
+def test_new_watches_share_one_frame_and_stream() -> None:
     setup = Setup()
     readers = [setup.watch(create(f"k{number}")) for number in range(50)]
     setup.flush()
@@ -63,7 +63,7 @@ def test_all_watches_begin_with_one_frame_of_one_stream() -> None:
     assert setup.carriers(readers[0]) == ["n1:1"]
 
 
-def test_a_watch_that_ends_before_it_was_sent_costs_nothing() -> None:
+def test_watch_ended_before_flush_sends_nothing() -> None:
     setup = Setup()
     started(setup)
     reader = setup.watch()
@@ -84,10 +84,10 @@ def test_many_watches_are_spread_over_nodes() -> None:
     assert not any(node.served for node in setup.nodes.values())
 
 
-# --- Going on ---
+# --- Resuming ---
 
 
-def test_a_broken_stream_is_replaced_within_one_revision() -> None:
+def test_watch_resumes_mid_revision_after_stream_break() -> None:
     setup = Setup()
     reader = setup.watch()
     setup.write(event(2, "a"), event(2, "b"), event(2, "c"), event(3))
@@ -108,7 +108,7 @@ def test_a_broken_stream_is_replaced_within_one_revision() -> None:
 
 
 @pytest.mark.parametrize("is_first", [True, False], ids=["first hello", "later hello"])
-def test_a_watch_follows_its_group_to_a_node_that_only_its_stream_has_named(is_first: bool) -> None:
+def test_watch_moves_to_node_learned_from_watch_stream(is_first: bool) -> None:
     setup = Setup()
     setup.nodes["n4:1"] = Node()
     hello = ServerHello(cluster_id=b"c", addresses=[*NODES, "n4:1"])
@@ -129,7 +129,7 @@ def test_a_watch_follows_its_group_to_a_node_that_only_its_stream_has_named(is_f
     assert revisions(setup.read(reader)) == [2]
 
 
-def test_a_mark_moves_an_idle_watch_away_from_compaction() -> None:
+def test_progress_notification_advances_idle_watch() -> None:
     setup = Setup()
     reader = setup.watch(create("quiet"))
     setup.write(event(2), event(1000))
@@ -142,7 +142,7 @@ def test_a_mark_moves_an_idle_watch_away_from_compaction() -> None:
     assert setup.nodes["n2:1"].to_node[0].created[0].from_revision == 1001
 
 
-def test_a_mark_that_crossed_the_beginning_of_a_watch_says_nothing_of_it() -> None:
+def test_progress_sent_before_watch_creation_is_ignored_for_it() -> None:
     setup = Setup()
     first = started(setup)
     setup.write(event(5))
@@ -159,7 +159,7 @@ def test_a_mark_that_crossed_the_beginning_of_a_watch_says_nothing_of_it() -> No
     assert revisions(setup.read(late)) == [5]
 
 
-def test_the_lower_mark_of_an_older_watch_sets_nobody_back() -> None:
+def test_lower_progress_revision_does_not_rewind_watch() -> None:
     setup = Setup()
     first = setup.watch(create("quiet"))
     setup.write(*(event(revision) for revision in range(2, 100)))
@@ -171,7 +171,7 @@ def test_the_lower_mark_of_an_older_watch_sets_nobody_back() -> None:
     assert setup.watches.places(first) == {1: 100}
 
 
-def test_places_tell_where_another_watch_would_go_on() -> None:
+def test_places_give_resume_position() -> None:
     setup = Setup()
     reader = started(setup)
     setup.write(event(5), event(6), event(7))
@@ -182,7 +182,7 @@ def test_places_tell_where_another_watch_would_go_on() -> None:
     setup.read_one(reader)
     assert setup.watches.places(reader) == {1: 5}
     setup.read(reader)
-    assert setup.watches.places(reader) == {1: 7}, "revision 7 may bring more"
+    assert setup.watches.places(reader) == {1: 7}, "revision 7 may have more events"
     outcome = setup.ask(reader)
     assert not outcome.done()
     setup.converse()
@@ -193,10 +193,10 @@ def test_places_tell_where_another_watch_would_go_on() -> None:
     setup.read_one(reader)
     setup.ask(reader)
     setup.converse()
-    assert setup.watches.places(reader) == {1: 9}, "who has an event in hand may not have used it"
+    assert setup.watches.places(reader) == {1: 9}, "the last event may be unprocessed"
 
 
-def test_places_are_of_what_was_read_and_not_of_what_was_taken() -> None:
+def test_places_follow_read_events_not_prefetched_ones() -> None:
     setup = Setup()
     reader = setup.watch(create(group=1), create(group=2))
     setup.write(event(5), event(6), event(7), group=1)
@@ -208,11 +208,11 @@ def test_places_are_of_what_was_read_and_not_of_what_was_taken() -> None:
         places = setup.watches.places(reader)
         last = {1: 2, 2: 2} | {1 if one < 8 else 2: one for one in read[:-1]}
         assert all(places[group] >= revision for group, revision in last.items())
-        assert min(places.values()) <= event_read.revision, "the event in hand comes again"
+        assert min(places.values()) <= event_read.revision, "the last event is replayed"
     assert sorted(read) == [5, 6, 7, 8]
 
 
-def test_several_groups_are_one_watch() -> None:
+def test_one_watch_merges_several_groups() -> None:
     setup = Setup()
     reader = setup.watch(create(group=1), create(group=2, start=7))
     setup.write(event(3), group=1)
@@ -222,14 +222,14 @@ def test_several_groups_are_one_watch() -> None:
     assert setup.watches.places(reader) == {1: 4, 2: 9}
 
 
-# --- Trouble ---
+# --- Failures ---
 
 
-def test_a_silent_node_is_asked_and_then_left() -> None:
+def test_silent_node_is_probed_then_abandoned() -> None:
     setup = Setup()
     reader = started(setup)
     setup.pass_time(QUIET_SECONDS * 10)
-    assert setup.carriers(reader) == ["n1:1"], "a node that answers keeps its watches"
+    assert setup.carriers(reader) == ["n1:1"], "a responsive node keeps its watches"
     setup.pass_time(QUIET_SECONDS * 2.5, answering=["n2:1", "n3:1"])
     assert setup.carriers(reader) == ["n2:1"]
     setup.write(event(5))
@@ -238,14 +238,14 @@ def test_a_silent_node_is_asked_and_then_left() -> None:
     assert setup.now - setup.watches.heard_at(reader) < QUIET_SECONDS
 
 
-def test_how_long_nobody_was_heard_of() -> None:
+def test_last_contact_time_stops_when_nodes_are_silent() -> None:
     setup = Setup()
     reader = started(setup)
     setup.pass_time(20.0, answering=[])
     assert 15.0 < setup.now - setup.watches.heard_at(reader) <= 20.0
 
 
-def test_a_node_that_does_not_open_is_waited_for_only_a_moment() -> None:
+def test_hanging_connection_attempt_fails_over_quickly() -> None:
     setup = Setup()
     reader = setup.watch()
     setup.flush()
@@ -254,18 +254,18 @@ def test_a_node_that_does_not_open_is_waited_for_only_a_moment() -> None:
     assert setup.carriers(reader) == ["n2:1"]
 
 
-def test_a_node_that_refuses_is_no_contact() -> None:
+def test_rejection_does_not_count_as_contact() -> None:
     setup = Setup()
     for node in setup.nodes.values():
         node.is_busy = True
     reader = setup.watch()
     setup.pass_time(20.0)
     assert setup.now - setup.watches.heard_at(reader) >= 20.0
-    assert setup.watches.places(reader) == {1: 2}, "its marks are not for whom it has refused"
+    assert setup.watches.places(reader) == {1: 2}, "a rejected watch makes no progress"
 
 
 @pytest.mark.parametrize("code", [wire.WRONG_GROUP, wire.BUSY, wire.TOO_STALE, wire.UNAVAILABLE])
-def test_a_node_that_refuses_is_not_asked_again_at_once(code: wire.ErrorCode) -> None:
+def test_rejecting_node_is_not_retried_immediately(code: wire.ErrorCode) -> None:
     setup = Setup()
     reader = started(setup)
     setup.end("n1:1", reader, wire.Error(code=code, message="no"))
@@ -280,7 +280,7 @@ def test_a_node_that_refuses_is_not_asked_again_at_once(code: wire.ErrorCode) ->
     assert setup.carriers(reader) != [""]
 
 
-def test_what_was_compacted_is_said_after_the_events_before_it() -> None:
+def test_compacted_error_follows_earlier_events() -> None:
     setup = Setup()
     reader = started(setup)
     setup.write(event(5))
@@ -294,14 +294,14 @@ def test_what_was_compacted_is_said_after_the_events_before_it() -> None:
     assert setup.carriers(reader) == [""]
 
 
-def test_a_range_that_cannot_be_is_an_error_of_the_caller() -> None:
+def test_invalid_range_fails_watch_with_invalid_request() -> None:
     setup = Setup()
     reader = started(setup)
     setup.end("n1:1", reader, wire.Error(code=wire.INVALID_REQUEST, message="the range ends"))
     assert isinstance(reader.error, InvalidRequest)
 
 
-def test_another_cluster_serves_nobody() -> None:
+def test_nodes_of_other_cluster_fail_watch() -> None:
     setup = Setup()
     reader = setup.watch()
     for address in NODES:
@@ -311,7 +311,7 @@ def test_another_cluster_serves_nobody() -> None:
     assert setup.watches.wake_at() is None
 
 
-def test_a_node_without_a_cluster_is_asked_again() -> None:
+def test_node_without_cluster_is_reported_as_not_ready() -> None:
     setup = Setup()
     setup.watch()
     setup.flush()
@@ -327,7 +327,7 @@ def test_a_node_without_a_cluster_is_asked_again() -> None:
     ],
     ids=["before the beginning", "back", "nobody's"],
 )
-def test_events_that_cannot_be_end_the_stream(frame: WatchedFrame) -> None:
+def test_out_of_order_or_unknown_events_are_protocol_violation(frame: WatchedFrame) -> None:
     setup = Setup()
     started(setup)
     link = setup.nodes["n1:1"].link
@@ -336,7 +336,7 @@ def test_events_that_cannot_be_end_the_stream(frame: WatchedFrame) -> None:
         setup.watches.received(link, frame, setup.now)
 
 
-def test_a_node_that_forgot_events_is_found_out() -> None:
+def test_node_that_skips_events_is_detected() -> None:
     setup = Setup()
     reader = started(setup)
     setup.write(event(5), event(5, "b"))
@@ -357,7 +357,7 @@ def test_a_node_that_forgot_events_is_found_out() -> None:
 # --- Readers ---
 
 
-def test_a_slow_reader_holds_up_nobody_and_loses_nothing() -> None:
+def test_slow_reader_blocks_no_others_and_loses_no_events() -> None:
     setup = Setup()
     slow, fast = setup.watch(), setup.watch()
     setup.converse()
@@ -368,7 +368,7 @@ def test_a_slow_reader_holds_up_nobody_and_loses_nothing() -> None:
         setup.converse()
         read += revisions(setup.read(fast))
     assert read == list(range(2, 42))
-    assert setup.carriers(slow) == [""], "nobody serves who does not read"
+    assert setup.carriers(slow) == [""], "a stalled reader's watch is suspended"
     assert slow.size_bytes < 1.3 * READER_BYTES_MAX
     assert len(setup.nodes["n1:1"].served) == 1
     read.clear()
@@ -381,7 +381,7 @@ def test_a_slow_reader_holds_up_nobody_and_loses_nothing() -> None:
     assert read == list(range(2, 42))
 
 
-def test_who_waits_is_woken() -> None:
+def test_waiting_reader_is_woken_by_event_or_end() -> None:
     setup = Setup()
     reader = started(setup)
     reader.wanted = Outcome()
@@ -393,16 +393,16 @@ def test_who_waits_is_woken() -> None:
     assert reader.wanted.done()
 
 
-def test_the_end_of_the_client_is_the_end_of_its_watches() -> None:
+def test_client_close_fails_all_watches() -> None:
     setup = Setup()
     readers = [started(setup) for _ in range(3)]
     setup.watches.abandon(ClientClosed("closed"))
     assert all(isinstance(reader.error, ClientClosed) for reader in readers)
     setup.watches.end(readers[0])
-    assert readers[0].error is not None, "an end is an end"
+    assert readers[0].error is not None, "ending a watch keeps its error"
 
 
-def test_a_stream_that_nobody_uses_is_closed_after_a_while() -> None:
+def test_idle_stream_is_closed_after_timeout() -> None:
     setup = Setup()
     setup.watches.end(started(setup))
     setup.pass_time(IDLE_STREAM_SECONDS * 0.9)
@@ -412,18 +412,18 @@ def test_a_stream_that_nobody_uses_is_closed_after_a_while() -> None:
     assert setup.watches.wake_at() is None
 
 
-def test_a_client_has_a_limit_of_watches() -> None:
+def test_watches_beyond_limit_are_rejected() -> None:
     setup = Setup()
     setup.watch(*(create() for _ in range(FEEDS_MAX)))
     with pytest.raises(Busy, match="close some"):
         setup.watch()
 
 
-# --- Chance ---
+# --- Randomized ---
 
 
 class Weather:
-    """Nodes, network and readers that do anything, in any order."""
+    """Random actions of nodes, the network and readers, in any order."""
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -439,7 +439,7 @@ class Weather:
         self.read: dict[Reader, tuple[WatchCreate, list[Event]]] = {}
 
     def write(self) -> None:
-        """One revision with one to three events; some nodes apply it later."""
+        """Write one revision with one to three events, which some nodes apply later."""
         self.revision += 1
         keys = self.chance.sample("abc", self.chance.randint(1, 3))
         values = [self.chance.choice(["", "v"]) for _ in keys]
@@ -448,7 +448,7 @@ class Weather:
             node.applied -= self.chance.choice([0, 0, len(keys)])
 
     def talk(self) -> None:
-        """A node says hello, or something of what it has to say."""
+        """Make a random node send its hello or some pending events."""
         address = self.chance.choice(NODES)
         if address in self.setup.dialled():
             self.setup.open(address)
@@ -456,13 +456,13 @@ class Weather:
             self.setup.tell(address, self.chance.randint(0, 4))
 
     def disturb(self) -> None:
-        """A stream breaks."""
+        """Break a random stream."""
         address = self.chance.choice(NODES)
         if self.setup.nodes[address].stands or address in self.setup.dialled():
             self.setup.break_stream(address)
 
     def refuse(self) -> None:
-        """A node has too many watches, or not any more; it may end one that it has."""
+        """Toggle whether a random node is busy, and possibly drop one of its watches."""
         node = self.setup.nodes[self.chance.choice(NODES)]
         node.is_busy = not node.is_busy
         if node.served and self.chance.random() < 0.5:
@@ -471,26 +471,26 @@ class Weather:
             node.refused.append(number)
 
     def begin(self) -> None:
-        """A watch more."""
+        """Start another watch."""
         if self.creates:
             wanted = self.creates.pop()
             copy = WatchCreate.FromString(wanted.SerializeToString())
             self.read[self.setup.watch(wanted)] = copy, []
 
     def take(self) -> None:
-        """Readers read a little."""
+        """Read a few events from each reader."""
         for reader, (_, events) in self.read.items():
             for _ in range(self.chance.randint(0, 3)):
                 if (taken := self.setup.read_one(reader, self.chance.randint(1, 9))) is not None:
                     events.append(taken)
 
     def wait(self) -> None:
-        """Time passes."""
+        """Advance the clock."""
         self.setup.now += self.chance.choice([0.01, 0.1, 3.0])
         self.setup.watches.tick(self.setup.now)
 
     def step(self) -> None:
-        """Any of these, and a frame arrives."""
+        """Perform a random action, then deliver one frame."""
         often = [self.talk] * 3 + [self.setup.flush] * 2
         self.chance.choice(
             [*often, self.write, self.begin, self.take, self.wait, self.disturb, self.refuse]
@@ -498,7 +498,7 @@ class Weather:
         self.setup.arrive(self.chance.choice(NODES))
 
     def clear_up(self) -> None:
-        """Everybody is well again, and has time to finish."""
+        """Remove all faults and let every watch catch up."""
         while self.creates:
             self.begin()
         for node in self.setup.nodes.values():
@@ -511,7 +511,7 @@ class Weather:
 
 
 @given(st.integers(0, 1 << 32), st.integers(1, 200))
-def test_whatever_happens_every_event_comes_once(seed: int, steps: int) -> None:
+def test_every_event_is_delivered_once_under_random_faults(seed: int, steps: int) -> None:
     weather = Weather(random.Random(seed))
     for _ in range(steps):
         weather.step()

@@ -1,4 +1,4 @@
-"""Status of nodes that belong to two clusters: after a recovery the old ones may still run."""
+"""Tests for the status of nodes from two clusters, as when old nodes run after a recovery."""
 
 import contextlib
 from collections.abc import AsyncIterator
@@ -14,7 +14,7 @@ OLD, NEW = b"o" * 16, b"n" * 16
 
 @contextlib.asynccontextmanager
 async def node(cluster_id: bytes, identity: int, term: int) -> AsyncIterator[str]:
-    """A node that leads its only group in a term; where."""
+    """Run a node that leads its only group in `term`, and yield its address."""
     group = GroupStatus(group=1, role="leader", term=term)
     status = StatusResponse(cluster_id=cluster_id, identity=identity, groups=[group])
 
@@ -26,7 +26,7 @@ async def node(cluster_id: bytes, identity: int, term: int) -> AsyncIterator[str
         yield address
 
 
-async def test_a_client_sees_one_cluster_and_names_the_other() -> None:
+async def test_nodes_of_other_cluster_are_reported_as_unreachable() -> None:
     async with node(NEW, 1, term=2) as new, node(OLD, 2, term=9) as old:
         for endpoints, cluster_id, ours, other in (
             ([new, old], b"", new, old),
@@ -38,4 +38,4 @@ async def test_a_client_sees_one_cluster_and_names_the_other() -> None:
             ((endpoint, reason),) = status.unreachable
             assert endpoint == other
             assert "belongs to another cluster" in reason
-            assert leader_of(1, status) == ours, "whatever terms the other one has"
+            assert leader_of(1, status) == ours, "terms of the other cluster are ignored"

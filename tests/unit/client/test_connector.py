@@ -1,4 +1,4 @@
-"""How a client is told to dial, and what it says when a certificate stands in the way."""
+"""Tests for a client's TLS configuration and its certificate error messages."""
 
 import asyncio
 import re
@@ -19,7 +19,7 @@ from kvorum_proto.wire.stream import ANSWER, HEAD, StreamBroken
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ELSEWHERE = "127.0.0.2"
-"""This machine by an address that no certificate has unless it is told to."""
+"""A loopback address that certificates do not include by default."""
 
 
 @pytest.fixture(scope="module")
@@ -41,8 +41,9 @@ def files_of(directory: Path, name: str) -> TlsFiles:
 async def answering(
     files: TlsFiles | None, host: str, answer: bytes = ANSWER + HEAD.pack(2) + b"ok"
 ) -> AsyncIterator[tuple[str, list[bytes]]]:
-    """Answers every stream with one frame, by TLS if there is a certificate; where, and how the
-    streams began.
+    """Run a server that sends `answer` on every stream, over TLS if `files` is given.
+
+    Yield its address and the list of received preambles.
     """
     begun: list[bytes] = []
 
@@ -60,7 +61,7 @@ async def answering(
         server.close()
 
 
-async def test_a_stream_goes_by_tls(certificates: Path) -> None:
+async def test_request_uses_tls(certificates: Path) -> None:
     connector = Connector(tls=Tls(files_of(certificates, "ann")))
     async with answering(files_of(certificates, "n1"), "127.0.0.1") as (address, begun):
         assert await request(connector, address, "Cluster/Status", b"", 5) == b"ok"
@@ -76,7 +77,7 @@ async def test_a_stream_goes_by_tls(certificates: Path) -> None:
         ("", "ca.pem", "it speaks no TLS: start it with a certificate, or unset KVORUM_TLS"),
     ],
 )
-async def test_a_call_says_what_is_wrong_and_what_to_do(
+async def test_tls_error_states_cause_and_remedy(
     certificates: Path, certificate: str, ca: str, complaint: str
 ) -> None:
     files = files_of(certificates, certificate) if certificate else None
@@ -90,7 +91,7 @@ async def test_a_call_says_what_is_wrong_and_what_to_do(
             await kv.get("key", timeout=1)
 
 
-async def test_a_client_without_tls_is_told_what_the_node_wants() -> None:
+async def test_plaintext_client_gets_tls_required_error() -> None:
     async with (
         answering(None, "127.0.0.1", b"\x15\x03\x01\x00\x02\x02\x46") as (address, _),
         AsyncClient(address, tls=False) as kv,
@@ -99,7 +100,7 @@ async def test_a_client_without_tls_is_told_what_the_node_wants() -> None:
             await kv.status(address)
 
 
-async def test_a_node_behind_a_name_may_have_a_certificate_for_the_name(certificates: Path) -> None:
+async def test_certificate_may_match_dns_discovery_name(certificates: Path) -> None:
     connector = Connector(tls=Tls(files_of(certificates, "ann")))
     async with answering(files_of(certificates, "n1"), ELSEWHERE) as (address, _):
 
@@ -115,8 +116,8 @@ async def test_a_node_behind_a_name_may_have_a_certificate_for_the_name(certific
             assert await request(connector, address, "Cluster/Status", b"", 5) == b"ok"
 
 
-async def test_dns_alone_is_not_believed_where_public_cas_judge(certificates: Path) -> None:
-    """Whoever can forge an answer would name a host of his own, with a certificate for it."""
+async def test_srv_target_is_not_trusted_with_system_cas(certificates: Path) -> None:
+    """A forged DNS response could name an attacker's host that has a valid certificate."""
     connector = Connector(tls=Tls(TlsFiles()))
     record = Record("10.0.0.7:7400", target="evil.example")
 
@@ -129,7 +130,7 @@ async def test_dns_alone_is_not_believed_where_public_cas_judge(certificates: Pa
     assert connector.names_of(record.address) == ("",)
 
 
-def test_where_a_client_learns_of_tls(certificates: Path) -> None:
+def test_tls_settings_come_from_argument_or_environment(certificates: Path) -> None:
     ca, certificate, key = (str(certificates / name) for name in ("ca.pem", "ann.pem", "ann.key"))
     variables = {
         "KVORUM_TLS_CA": ca,
@@ -160,7 +161,7 @@ def test_where_a_client_learns_of_tls(certificates: Path) -> None:
         (__file__, "as CA: no PEM file"),
     ],
 )
-def test_files_that_cannot_be_used_are_refused_at_once(tls: Security, complaint: str) -> None:
+def test_unusable_tls_files_are_rejected_by_constructor(tls: Security, complaint: str) -> None:
     for kind in (AsyncClient, Client):
         with pytest.raises(InvalidRequest, match=complaint):
             kind(tls=tls)

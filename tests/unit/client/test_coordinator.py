@@ -1,4 +1,4 @@
-"""The coordinator of a commit and the state machines of two groups; all else is up to the test."""
+"""Tests for the commit coordinator against two real state machines, with scripted delivery."""
 
 from collections.abc import Iterator
 
@@ -50,7 +50,7 @@ CONFIG = Config(transaction_ms_max=10_000)
 
 
 class Groups:
-    """The groups that a coordinator speaks with, and the way there."""
+    """A coordinator and the two groups that it sends messages to."""
 
     def __init__(self) -> None:
         self.groups = {group: Harness(CONFIG, group=group) for group in (PRIMARY, OTHER)}
@@ -58,27 +58,27 @@ class Groups:
         self.coordinator = Coordinator(IDENTITY, self.parts)
 
     def send(self, group: int, message: Submission) -> "TransactionOutcome | KvorumError":
-        """A message arrives, and so does its answer."""
+        """Apply `message` in `group` and return the response."""
         return answer_of(self.groups[group].do(message))
 
     def round(self) -> None:
-        """Everybody gets what the coordinator sends, and answers."""
+        """Deliver the coordinator's pending messages and pass it the responses."""
         messages = self.coordinator.messages()
         self.coordinator.answered({group: self.send(group, messages[group]) for group in messages})
 
     def values(self) -> list[bytes | None]:
-        """What the keys hold after the groups have spoken with each other."""
+        """Let the groups resolve the transaction, then return the values of both keys."""
         run_errands(self.groups[PRIMARY], self.groups[OTHER], 0)
         return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
 
     def send_last_message(self) -> None:
-        """The primary hears that the transaction was given up."""
+        """Notify the primary that the transaction was abandoned."""
         last_message = self.coordinator.last_message()
         assert last_message is not None
         self.send(PRIMARY, last_message)
 
     def is_free(self) -> bool:
-        """Whether nobody holds a lock."""
+        """Return whether no group holds a lock."""
         query = Query(transactions=TransactionsQuery())
         answers = [harness.read(query).transactions for harness in self.groups.values()]
         return not any(one.locks for answer in answers for one in answer.transactions)
@@ -96,10 +96,10 @@ def answer_of(result: Result) -> "TransactionOutcome | KvorumError":
 def groups() -> Iterator[Groups]:
     groups = Groups()
     yield groups
-    assert groups.is_free(), "nothing is left behind"
+    assert groups.is_free(), "no locks may remain"
 
 
-def test_two_rounds_commit(groups: Groups) -> None:
+def test_commit_across_groups_takes_two_rounds(groups: Groups) -> None:
     assert list(groups.coordinator.messages()) == [OTHER]
     groups.round()
     assert list(groups.coordinator.messages()) == [PRIMARY]
@@ -118,16 +118,16 @@ def test_one_group_needs_one_round() -> None:
     assert primary.get(b"a") == b"1"
 
 
-def test_a_refusal_of_the_primary_is_the_end_everywhere(groups: Groups) -> None:
+def test_conflict_at_primary_aborts_all_groups(groups: Groups) -> None:
     groups.parts[PRIMARY].reads.append(KeyRead(key=b"a", mod_revision=9))
     groups.round()
     with pytest.raises(Conflict):
         groups.round()
-    assert groups.coordinator.last_message() is None, "the primary knows"
+    assert groups.coordinator.last_message() is None, "the primary already has the outcome"
     assert groups.values() == [None, None]
 
 
-def test_who_refuses_to_prepare_holds_nothing(groups: Groups) -> None:
+def test_rejected_prepare_leaves_no_locks(groups: Groups) -> None:
     groups.parts[OTHER].reads.append(KeyRead(key=b"b", mod_revision=9))
     with pytest.raises(Conflict):
         groups.round()
@@ -135,7 +135,7 @@ def test_who_refuses_to_prepare_holds_nothing(groups: Groups) -> None:
     assert groups.values() == [None, None]
 
 
-def test_who_may_have_prepared_is_told_to_let_go(groups: Groups) -> None:
+def test_lost_prepare_response_leads_to_abort(groups: Groups) -> None:
     ((group, prepare),) = groups.coordinator.messages().items()
     groups.send(group, prepare)
     with pytest.raises(DeadlineExceeded, match="nothing was written"):
@@ -145,7 +145,7 @@ def test_who_may_have_prepared_is_told_to_let_go(groups: Groups) -> None:
 
 
 @pytest.mark.parametrize("arrived", [False, True])
-def test_cancelled_while_it_decides_it_is_never_half_done(groups: Groups, arrived: bool) -> None:
+def test_cancellation_during_decide_is_atomic(groups: Groups, arrived: bool) -> None:
     groups.round()
     ((group, decide),) = groups.coordinator.messages().items()
     if arrived:
@@ -156,7 +156,7 @@ def test_cancelled_while_it_decides_it_is_never_half_done(groups: Groups, arrive
 
 
 @pytest.mark.parametrize("arrived", [False, True])
-def test_a_lost_decision_is_settled(groups: Groups, arrived: bool) -> None:
+def test_lost_decision_is_resolved(groups: Groups, arrived: bool) -> None:
     groups.round()
     ((group, decide),) = groups.coordinator.messages().items()
     if arrived:
@@ -171,10 +171,10 @@ def test_a_lost_decision_is_settled(groups: Groups, arrived: bool) -> None:
 
 @pytest.mark.parametrize("level", [1, 2])
 @pytest.mark.parametrize("arrived", [False, True])
-def test_a_decision_may_be_settled_too_late_to_know(
+def test_decision_retried_after_retention_has_unknown_outcome(
     groups: Groups, arrived: bool, level: int
 ) -> None:
-    """A machine that was suspended sends its decision again when the first may be forgotten."""
+    """A suspended client resends its decision after the outcome may have been deleted."""
     groups.round()
     ((group, decide),) = groups.coordinator.messages().items()
     if arrived:
@@ -189,13 +189,13 @@ def test_a_decision_may_be_settled_too_late_to_know(
         primary.apply(*forget)
     groups.coordinator.answered({group: LOST})
     if level == 1:
-        groups.round()  # It says "aborted", as it has to.
+        groups.round()  # At level 1 the primary must report "aborted".
     with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
         groups.round()
     run_errands(groups.groups[OTHER], primary, groups.groups[OTHER].stamp + 1000)
 
 
-def test_without_an_answer_or_time_the_outcome_is_unknown(groups: Groups) -> None:
+def test_unconfirmed_decision_has_unknown_outcome(groups: Groups) -> None:
     assert isinstance(groups.coordinator.late(), DeadlineExceeded)
     groups.round()
     groups.coordinator.answered({PRIMARY: LOST})
@@ -208,7 +208,7 @@ def test_without_an_answer_or_time_the_outcome_is_unknown(groups: Groups) -> Non
     assert groups.values() == [None, None]
 
 
-def test_an_abort_is_recorded_however_long_the_transaction_would_have_had() -> None:
+def test_abort_is_recorded_for_transaction_with_excessive_deadline() -> None:
     groups = Groups()
     far = TransactionId(number=b"f" * 16, primary=PRIMARY, not_after=CONFIG.transaction_ms_max * 9)
     groups.coordinator = Coordinator(far, groups.parts)
@@ -222,17 +222,17 @@ def test_an_abort_is_recorded_however_long_the_transaction_would_have_had() -> N
     assert recovered.recover.outcome == ABORTED
 
 
-def test_the_first_to_refuse_ends_the_round() -> None:
+def test_first_rejection_ends_round() -> None:
     parts = {PRIMARY: puts(a="1"), OTHER: puts(b="2"), 3: puts(c="3")}
     coordinator = Coordinator(IDENTITY, parts)
     with pytest.raises(Locked):
         coordinator.answered({OTHER: Locked("somebody else")})
     last_message = coordinator.last_message()
     assert last_message is not None
-    assert list(last_message.decide.participants) == [3], "whose answer nobody has waited for"
+    assert list(last_message.decide.participants) == [3], "group 3 has not responded"
 
 
-def test_the_primary_is_written_and_read_most() -> None:
+def test_primary_is_written_group_with_most_operations() -> None:
     read = [KeyRead(key=b"k%d" % number) for number in range(3)]
     write = Operation(put=Put(key=b"w"))
     parts = {
@@ -244,7 +244,7 @@ def test_the_primary_is_written_and_read_most() -> None:
     assert primary_of(parts) == 3
 
 
-def test_an_id_survives_being_written_down() -> None:
+def test_transaction_id_round_trips_through_text() -> None:
     assert identity_of(text_of(IDENTITY)) == IDENTITY
     for text in ("", "t", "00-1-2", "-1--2", f"{text_of(IDENTITY)}-1"):
         with pytest.raises(InvalidRequest, match="not the id"):
