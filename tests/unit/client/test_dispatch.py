@@ -1,7 +1,6 @@
-"""The life of calls, told one situation at a time, with the test as cluster, network and clock.
+"""Tests for call routing, retries and errors, with simulated nodes, network and clock.
 
-This story follows a call to the node that can serve it, through what goes wrong on the way, to what
-its caller is told. ``test_dispatch_sessions.py`` tells of the session that a write belongs to.
+``test_dispatch_sessions.py`` covers the sessions that writes belong to.
 """
 
 import pytest
@@ -43,7 +42,7 @@ from tests.unit.client.dispatcher_setup import (
 )
 
 
-def test_the_first_put_opens_a_stream_then_a_session_then_is_sent() -> None:
+def test_first_put_opens_stream_and_session_before_sending() -> None:
     setup = Setup()
     outcome = setup.put()
     assert setup.flush() == []
@@ -60,7 +59,7 @@ def test_the_first_put_opens_a_stream_then_a_session_then_is_sent() -> None:
     assert setup.dispatcher.wake_at() is None, "an idle client needs no timer"
 
 
-def test_calls_of_one_pass_share_a_frame_and_reads_do_not_wait_for_the_session() -> None:
+def test_calls_share_frame_and_reads_do_not_wait_for_session() -> None:
     setup = Setup()
     setup.put("a")
     setup.put("b")
@@ -72,7 +71,7 @@ def test_calls_of_one_pass_share_a_frame_and_reads_do_not_wait_for_the_session()
     assert len(frames) == 1
 
 
-def test_a_follower_that_knows_the_leader_is_believed_at_once() -> None:
+def test_leader_hint_is_followed_immediately() -> None:
     setup = Setup(leader="n2:1")
     outcome = setup.put()
     (request,) = setup.start()
@@ -87,7 +86,7 @@ def test_a_follower_that_knows_the_leader_is_believed_at_once() -> None:
     assert outcome.result == PutResult(2)
 
 
-def test_two_nodes_that_name_each_other_are_not_followed_for_ever() -> None:
+def test_redirect_loop_is_bounded() -> None:
     setup = Setup()
     setup.get()
     (request,) = setup.connect()
@@ -103,10 +102,10 @@ def test_two_nodes_that_name_each_other_are_not_followed_for_ever() -> None:
             break
         (request,) = sent
         hops += 1
-    assert hops == 3, "then the route searches by itself, and pauses between steps"
+    assert hops == 3, "then the route searches, with pauses between attempts"
 
 
-def test_when_the_leader_dies_one_call_searches_for_all() -> None:
+def test_one_call_probes_for_new_leader_after_failure() -> None:
     setup = Setup()
     outcomes = [setup.put(str(number)) for number in range(100)]
     assert len(setup.start()) == 100
@@ -116,7 +115,7 @@ def test_when_the_leader_dies_one_call_searches_for_all() -> None:
     setup.open("n2:1")
     (probe,) = setup.flush()
     setup.answer(probe, refusal(wire.NOT_LEADER))
-    assert setup.flush() == [], "not again in the same moment"
+    assert setup.flush() == [], "no immediate retry"
     assert setup.pass_time(0.020) == []
     setup.open("n3:1")
     (probe,) = setup.flush()
@@ -127,10 +126,10 @@ def test_when_the_leader_dies_one_call_searches_for_all() -> None:
         setup.answer(request, done())
     assert all(outcome.result == PutResult(2) for outcome in outcomes)
     sequences = [submission_of(request).sequence for request in (probe, *rest)]
-    assert sequences == list(range(1, 101)), "repeated in their order"
+    assert sequences == list(range(1, 101)), "retried in the original order"
 
 
-def test_a_stopped_leader_is_asked_no_more_after_half_a_second() -> None:
+def test_write_to_silent_leader_fails_over_after_half_a_second() -> None:
     setup = Setup()
     outcome = setup.put()
     (request,) = setup.start()
@@ -142,10 +141,10 @@ def test_a_stopped_leader_is_asked_no_more_after_half_a_second() -> None:
     assert copy.message == request.message
     setup.answer(copy, done(5))
     setup.answer(request, done(5))
-    assert outcome.result == PutResult(5), "the late answer of the stopped leader changes nothing"
+    assert outcome.result == PutResult(5), "the late response is ignored"
 
 
-def test_reads_too_leave_a_stopped_node() -> None:
+def test_read_from_silent_node_fails_over() -> None:
     setup = Setup()
     outcome = setup.get()
     setup.connect()
@@ -157,7 +156,7 @@ def test_reads_too_leave_a_stopped_node() -> None:
     assert outcome.result is None
 
 
-def test_a_slow_leader_that_answers_others_is_not_doubted() -> None:
+def test_slow_call_on_responsive_leader_does_not_fail_over() -> None:
     setup = Setup()
     setup.get("slow")
     setup.connect()
@@ -171,7 +170,7 @@ def test_a_slow_leader_that_answers_others_is_not_doubted() -> None:
     assert setup.dialled == []
 
 
-def test_a_stream_that_owes_answers_and_is_silent_for_seconds_is_given_up() -> None:
+def test_silent_stream_with_pending_calls_is_abandoned() -> None:
     setup = Setup()
     outcome = setup.get(timeout=20.0)
     (request,) = setup.connect()
@@ -179,7 +178,7 @@ def test_a_stream_that_owes_answers_and_is_silent_for_seconds_is_given_up() -> N
     link = setup.links[request.address]
     assert not link.unwanted
     setup.pass_time(1.0)
-    assert link.unwanted, "the pump ends such a stream"
+    assert link.unwanted, "the pump closes unwanted streams"
     setup.break_link(request.address, "the client gave up the stream")
     for address in setup.dialled:
         setup.open(address)
@@ -188,7 +187,7 @@ def test_a_stream_that_owes_answers_and_is_silent_for_seconds_is_given_up() -> N
     assert outcome.done()
 
 
-def test_a_stream_is_not_given_up_while_an_answer_may_come_that_cannot_be_asked_for_again() -> None:
+def test_stream_with_pending_non_retryable_write_is_kept() -> None:
     setup = Setup(sessions=False)
     outcome = setup.put(timeout=20.0)
     (request,) = setup.connect()
@@ -198,7 +197,7 @@ def test_a_stream_is_not_given_up_while_an_answer_may_come_that_cannot_be_asked_
     assert outcome.result == PutResult(2)
 
 
-def test_busy_is_asked_again_after_the_pause_that_it_named() -> None:
+def test_busy_is_retried_after_requested_delay() -> None:
     setup = Setup()
     outcome = setup.put()
     (request,) = setup.start()
@@ -219,7 +218,7 @@ def test_busy_is_asked_again_after_the_pause_that_it_named() -> None:
         (wire.WRONG_GROUP, Unavailable),
     ],
 )
-def test_what_is_refused_until_the_deadline_says_why(
+def test_call_rejected_until_deadline_raises_matching_error(
     code: wire.ErrorCode, error: type[KvorumError]
 ) -> None:
     setup = Setup()
@@ -234,7 +233,7 @@ def test_what_is_refused_until_the_deadline_says_why(
     assert "0.5 s" in str(error_of(outcome))
 
 
-def test_a_write_that_was_sent_and_never_answered_is_an_unknown_outcome() -> None:
+def test_write_without_response_has_unknown_outcome() -> None:
     setup = Setup()
     outcome = setup.put(timeout=0.5)
     setup.start()
@@ -242,7 +241,7 @@ def test_a_write_that_was_sent_and_never_answered_is_an_unknown_outcome() -> Non
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
-def test_once_uncertain_a_refusal_does_not_make_it_certain() -> None:
+def test_uncertain_write_stays_unknown_after_rejection() -> None:
     setup = Setup()
     outcome = setup.put(timeout=0.5)
     (request,) = setup.start()
@@ -254,7 +253,7 @@ def test_once_uncertain_a_refusal_does_not_make_it_certain() -> None:
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
-def test_a_read_that_was_sent_and_never_answered_exceeds_its_deadline() -> None:
+def test_read_without_response_exceeds_deadline() -> None:
     setup = Setup()
     outcome = setup.get(timeout=0.5)
     setup.connect()
@@ -263,7 +262,7 @@ def test_a_read_that_was_sent_and_never_answered_exceeds_its_deadline() -> None:
     assert isinstance(error_of(outcome), TimeoutError)
 
 
-def test_a_dead_cluster_is_reported_with_every_endpoint_and_its_reason() -> None:
+def test_unavailable_error_lists_endpoints_and_reason() -> None:
     setup = Setup()
     outcome = setup.put(timeout=0.5)
     setup.flush()
@@ -278,7 +277,7 @@ def test_a_dead_cluster_is_reported_with_every_endpoint_and_its_reason() -> None
     assert "\n" not in message
 
 
-def test_dialling_a_dead_cluster_slows_down() -> None:
+def test_reconnects_to_unreachable_cluster_back_off() -> None:
     setup = Setup()
     setup.put(timeout=20)
     attempts = 0
@@ -289,10 +288,10 @@ def test_dialling_a_dead_cluster_slows_down() -> None:
             setup.break_link(address)
         setup.dialled.clear()
         setup.pass_time(0.01)
-    assert 30 < attempts < 100, "three endpoints, up to one a second each, quicker at first"
+    assert 30 < attempts < 100, "three endpoints, each backing off to a one-second limit"
 
 
-def test_one_frame_may_answer_calls_of_several_routes() -> None:
+def test_one_frame_carries_replies_for_several_routes() -> None:
     setup = Setup()
     fresh, stale = setup.get(), setup.get(stale=True)
     requests = setup.connect()
@@ -307,11 +306,11 @@ def test_one_frame_may_answer_calls_of_several_routes() -> None:
     assert stale.done()
     assert not fresh.done()
     assert link.address == "n1:1"
-    assert setup.dispatcher.leader_of(1) == "n1:1", "known from the hello, no longer the target"
+    assert setup.dispatcher.leader_of(1) == "n1:1", "the leader from the hello is still known"
     assert setup.dispatcher.route(1).target is None
 
 
-def test_after_a_wrong_cluster_new_calls_fail_at_once() -> None:
+def test_new_calls_fail_immediately_after_wrong_cluster() -> None:
     setup = Setup()
     setup.dispatcher.cluster_id = b"mine"
     setup.put()
@@ -323,7 +322,7 @@ def test_after_a_wrong_cluster_new_calls_fail_at_once() -> None:
         setup.put()
 
 
-def test_a_final_refusal_ends_the_call() -> None:
+def test_non_retryable_error_fails_call() -> None:
     setup = Setup()
     outcome = setup.increment()
     (request,) = setup.start()
@@ -332,7 +331,7 @@ def test_a_final_refusal_ends_the_call() -> None:
     assert setup.dispatcher.wake_at() is None
 
 
-def test_an_oversize_request_is_refused_before_it_is_sent() -> None:
+def test_oversized_write_is_rejected_before_sending() -> None:
     setup = Setup()
     setup.put("first")
     (request,) = setup.start()
@@ -346,14 +345,14 @@ def test_an_oversize_request_is_refused_before_it_is_sent() -> None:
     assert after.done()
 
 
-def test_an_oversize_question_is_refused_before_anybody_is_dialled() -> None:
+def test_oversized_query_is_rejected_before_connecting() -> None:
     setup = Setup()
     outcome = setup.get("k" * (REQUEST_BYTES_MAX + 1))
     assert isinstance(error_of(outcome), LimitExceeded)
     assert setup.dispatcher.wake_at() is None
 
 
-def test_a_stale_read_moves_on_to_a_fresher_replica() -> None:
+def test_too_stale_read_is_retried_on_other_replica() -> None:
     setup = Setup()
     outcome = setup.get(stale=True)
     (request,) = setup.connect()
@@ -367,10 +366,10 @@ def test_a_stale_read_moves_on_to_a_fresher_replica() -> None:
 
 
 @pytest.mark.parametrize("stale", [False, True], ids=["a leader", "any replica"])
-def test_a_node_that_says_busy_for_ever_is_left_and_one_that_says_it_once_is_not(
+def test_call_fails_over_only_after_repeated_busy_errors(
     stale: bool,
 ) -> None:
-    """The disk of the former is stuck, and what it had to do at that time is never done."""
+    """A node with a stuck disk stays busy because its backlog never drains."""
     setup = Setup()
     outcome = setup.get(stale=stale)
     asked = setup.connect()
@@ -383,13 +382,13 @@ def test_a_node_that_says_busy_for_ever_is_left_and_one_that_says_it_once_is_not
         for address in setup.dialled:
             setup.open(address)
         setup.dialled.clear()
-        assert not outcome.done(), "nobody else was asked"
+        assert not outcome.done(), "no other node was tried"
     assert refused > 1
     setup.answer(asked[-1], wire.Result(get=wire.GetResult()))
     assert outcome.done()
 
 
-def test_a_cluster_with_another_id_is_refused_when_no_right_one_is_left() -> None:
+def test_wrong_cluster_is_raised_when_no_endpoint_matches() -> None:
     setup = Setup()
     setup.dispatcher.cluster_id = b"mine"
     outcome = setup.put()
@@ -400,7 +399,7 @@ def test_a_cluster_with_another_id_is_refused_when_no_right_one_is_left() -> Non
     assert isinstance(error_of(outcome), WrongCluster)
 
 
-def test_a_node_that_belongs_to_no_cluster_yet_is_asked_again_later() -> None:
+def test_node_without_cluster_is_retried_later() -> None:
     setup = Setup()
     setup.dispatcher.cluster_id = b"c"
     setup.put()
@@ -409,10 +408,10 @@ def test_a_node_that_belongs_to_no_cluster_yet_is_asked_again_later() -> None:
     reason = setup.open(address, cluster=b"")
     assert reason == "is not part of a complete cluster yet"
     setup.dispatcher.broken(setup.links[address], reason, setup.now)
-    assert setup.links[address].dialable(setup.now + 1), "it may belong to ours by then"
+    assert setup.links[address].dialable(setup.now + 1), "it may have joined by then"
 
 
-def test_closing_tells_apart_what_may_be_applied() -> None:
+def test_close_reports_unknown_outcome_only_for_sent_writes() -> None:
     setup = Setup()
     sent = setup.put("a")
     setup.start()
@@ -424,7 +423,7 @@ def test_closing_tells_apart_what_may_be_applied() -> None:
     assert isinstance(error_of(read), ClientClosed)
 
 
-def test_calls_that_fail_together_do_so_in_the_order_of_asking() -> None:
+def test_calls_expiring_together_fail_in_submission_order() -> None:
     told: list[int] = []
 
     class Caller(Outcome):
@@ -445,7 +444,7 @@ def test_calls_that_fail_together_do_so_in_the_order_of_asking() -> None:
     assert told == list(range(100))
 
 
-def test_time_in_which_the_program_stood_still_does_not_count() -> None:
+def test_process_stall_does_not_count_toward_timeout() -> None:
     setup = Setup()
     before = setup.get(timeout=5.0)
     since = setup.now
@@ -471,7 +470,7 @@ def test_pending_calls_are_bounded() -> None:
 @pytest.mark.parametrize(
     "result", [wire.Result(get=wire.GetResult()), wire.Result()], ids=["another arm", "no arm"]
 )
-def test_an_answer_to_another_question_ends_the_stream(result: wire.Result) -> None:
+def test_mismatched_result_type_is_protocol_violation(result: wire.Result) -> None:
     setup = Setup()
     setup.put()
     (request,) = setup.start()
@@ -479,7 +478,7 @@ def test_an_answer_to_another_question_ends_the_stream(result: wire.Result) -> N
         setup.answer(request, result)
 
 
-def test_an_answer_that_nobody_asked_for_ends_the_stream() -> None:
+def test_reply_with_unknown_id_is_protocol_violation() -> None:
     setup = Setup()
     setup.put()
     (request,) = setup.start()
@@ -487,15 +486,15 @@ def test_an_answer_that_nobody_asked_for_ends_the_stream() -> None:
         setup.answer(Request(request.address, 999, request.message), done())
 
 
-def test_a_name_that_leads_to_another_member_is_dialled_again() -> None:
-    """Else the member that should be there would be out of reach for as long as the other lives."""
+def test_address_reaching_other_member_is_redialed() -> None:
+    """Otherwise the intended member would be unreachable while the other one runs."""
     setup = Setup(leader="n1:1")
     setup.dispatcher = Dispatcher(["n1:1"], jitter=lambda: 0.5)
     outcome = setup.put()
     setup.flush()
     link = setup.links["n1:1"]
     reason = setup.dispatcher.opened(link, setup.hello(address="n2:1"), setup.now)
-    assert setup.dispatcher.addresses() == NODES, "it has named all of them"
+    assert setup.dispatcher.addresses() == NODES, "the hello listed all members"
     assert reason
     setup.break_link("n1:1", reason)
     setup.dialled.clear()

@@ -1,10 +1,10 @@
-"""Exactly once, whatever happens on the way.
+"""Tests for exactly-once writes under random faults.
 
-A seeded adversary stands between the dispatcher and a model of one group: it delays, loses,
-refuses and repeats, breaks streams, moves the leadership, applies a command and loses the answer,
-expires the session. The counter that the group keeps must then agree with what the callers were
-told: an answered increment counts once, one that failed with an error counts not at all, one of
-unknown outcome at most once. And when the faults stop, every call ends.
+A seeded adversary sits between the dispatcher and a model of one group. It delays, drops, rejects
+and duplicates requests, breaks streams, moves the leadership, loses responses to applied commands,
+and expires sessions. The group's counters must match the results that callers received: a
+successful increment counts once, a failed one not at all, and one with an unknown outcome at most
+once. Every call must complete after the faults stop.
 """
 
 from random import Random
@@ -29,7 +29,7 @@ def _time(event: Arrival | Answer) -> float:
 
 
 class Group:
-    """What the cluster keeps: sessions with their results, and how often each key was increased."""
+    """A model of a group: sessions with their results, and the increment count of each key."""
 
     def __init__(self) -> None:
         self.last_session = 0
@@ -38,7 +38,7 @@ class Group:
         self.counts: dict[bytes, int] = {}
 
     def apply(self, submission: wire.Submission) -> wire.Result:
-        """Applies a command, once for each sequence."""
+        """Apply a command at most once per sequence number."""
         if submission.WhichOneof("command") == "session_open":
             self.last_session += 1
             self.sessions[self.last_session] = {}
@@ -61,7 +61,7 @@ class Group:
 
 
 class Adversary:
-    """Plays three nodes and the network between them and one dispatcher."""
+    """Simulates three nodes and the network between them and one dispatcher."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -77,11 +77,11 @@ class Adversary:
         self.outcomes: dict[bytes, Outcome] = {}
 
     def chance(self, probability: float) -> bool:
-        """Whether a fault happens now; never once the faults have stopped."""
+        """Return whether to inject a fault now; always false once `calm` is set."""
         return not self.calm and self.random.random() < probability
 
     def start_call(self, timeout: float) -> None:
-        """One increment, of a key of its own."""
+        """Start an increment of a new key."""
         key = b"%d" % len(self.outcomes)
         batch = wire.CommandBatch()
         batch.submissions.add().increment.key = key
@@ -92,7 +92,7 @@ class Adversary:
         self.dispatcher.submit(call)
 
     def deliver(self, link: Link, data: bytes) -> None:
-        """A frame leaves; what it holds arrives later, even if the stream is cut meanwhile."""
+        """Schedule the arrival of a frame's commands, even if the stream breaks meanwhile."""
         for proposal in ClientFrame.FromString(data).proposals:
             batch = wire.CommandBatch.FromString(proposal.commands)
             for number, submission in zip(proposal.ids, batch.submissions, strict=True):
@@ -100,11 +100,11 @@ class Adversary:
                 self.arrivals.append((arrival, link, self.streams[link], number, submission))
 
     def delay(self) -> float:
-        """How long the way takes, seconds; sometimes far too long."""
+        """Return a random network delay in seconds, occasionally a very long one."""
         return self.random.expovariate(200) + (1.5 if self.chance(0.02) else 0.0)
 
     def arrive(self) -> None:
-        """Nodes judge what has arrived, and answer, unless the answer is lost."""
+        """Process the commands that have arrived and schedule responses, dropping some."""
         due = sorted((arrival for arrival in self.arrivals if arrival[0] <= self.now), key=_time)
         self.arrivals = [arrival for arrival in self.arrivals if arrival[0] > self.now]
         for _, link, stream, number, submission in due:
@@ -113,7 +113,7 @@ class Adversary:
                 self.answers.append((self.now + self.delay(), link, stream, number, result))
 
     def judge(self, address: str, submission: wire.Submission) -> wire.Result:
-        """What a node does with a command."""
+        """Return the result of sending `submission` to the node at `address`."""
         if address != self.leader:
             hint = self.random.choice(["", self.leader, *NODES])
             return refusal(wire.NOT_LEADER, leader=hint)
@@ -126,7 +126,7 @@ class Adversary:
         return self.group.apply(submission)
 
     def step(self) -> None:
-        """A few milliseconds of life."""
+        """Simulate a few milliseconds."""
         self.now += self.random.uniform(0.001, 0.02)
         if self.chance(0.02):
             self.leader = self.random.choice(NODES)
@@ -165,13 +165,13 @@ def test_no_increment_is_lost_or_counted_twice(seed: int) -> None:
     adversary.start_call(5.0)
     for _ in range(1500):
         adversary.step()
-    assert adversary.dispatcher.wake_at() is None, "every call has ended"
+    assert adversary.dispatcher.wake_at() is None, "every call must have completed"
     kinds = set()
     for key, outcome in adversary.outcomes.items():
         count = adversary.group.counts.get(key, 0)
         if outcome.error is None:
             kinds.add("answered")
-            assert count == 1, f"{key!r} was answered and counts {count} times"
+            assert count == 1, f"{key!r} succeeded and counts {count} times"
         elif isinstance(outcome.error, UnknownOutcome):
             kinds.add("unknown")
             assert count <= 1, f"{key!r} is unknown and counts {count} times"
@@ -179,10 +179,10 @@ def test_no_increment_is_lost_or_counted_twice(seed: int) -> None:
             kinds.add("failed")
             assert count == 0, f"{key!r} failed with {outcome.error} and counts {count} times"
     assert "answered" in kinds
-    assert outcome.error is None, "the call after the faults went well"
+    assert outcome.error is None, "the call after the faults must succeed"
 
 
-def test_news_of_other_nodes_come_with_the_answers() -> None:
+def test_new_addresses_are_learned_from_updated_hello() -> None:
     setup = Setup()
     setup.put()
     setup.start()
@@ -194,7 +194,7 @@ def test_news_of_other_nodes_come_with_the_answers() -> None:
     assert "n9:1" in setup.dispatcher.addresses()
     setup.break_link(link.address)
     setup.pass_time(1.0)
-    assert "n9:1" in setup.dialled, "when the old ones do not answer, new ones may"
+    assert "n9:1" in setup.dialled, "new addresses are tried when known ones fail"
 
 
 def test_call_left_at_silent_former_leader_is_sent_to_new_leader():

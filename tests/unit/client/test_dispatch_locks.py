@@ -1,4 +1,4 @@
-"""Calls that meet the lock of a transaction: they are asked again, and applied once."""
+"""Tests that calls blocked by a transaction's lock are retried and applied once."""
 
 from kvorum._core.call import CommandCall, Outcome
 from kvorum._core.link import SILENCE_SECONDS
@@ -11,12 +11,12 @@ from kvorum_proto.kv_pb2 import Replies, ServerFrame
 from tests.unit.client.dispatcher_setup import GROUP, Setup, done, error_of, refusal, submission_of
 
 
-def test_a_put_that_meets_a_lock_comes_again_as_another_command() -> None:
+def test_locked_put_is_retried_with_new_sequence() -> None:
     setup = Setup()
     outcome = setup.put()
     (first,) = setup.start()
     setup.answer(first, refusal(wire.LOCKED))
-    assert setup.flush() == [], "not at once"
+    assert setup.flush() == [], "no immediate retry"
     (second,) = setup.pass_time(0.011)
     assert submission_of(second).sequence == submission_of(first).sequence + 1
     assert submission_of(second).acknowledged_below == submission_of(second).sequence
@@ -24,7 +24,7 @@ def test_a_put_that_meets_a_lock_comes_again_as_another_command() -> None:
     assert outcome.result == PutResult(7)
 
 
-def test_who_meets_a_lock_until_the_deadline_is_told_so() -> None:
+def test_call_locked_until_deadline_raises_locked() -> None:
     setup = Setup()
     put = setup.put(timeout=0.2)
     requests = setup.start()
@@ -39,8 +39,8 @@ def test_who_meets_a_lock_until_the_deadline_is_told_so() -> None:
     assert setup.dispatcher.wake_at() is None
 
 
-def test_a_question_that_comes_again_says_when_it_was_asked_first() -> None:
-    """So it waits for the locks that were there, and not for those that come after them."""
+def test_retried_query_carries_time_of_first_attempt() -> None:
+    """The query then waits only for the locks that existed at its first attempt."""
     setup = Setup()
     outcome = setup.get()
     (request,) = setup.connect()
@@ -57,8 +57,8 @@ def test_a_question_that_comes_again_says_when_it_was_asked_first() -> None:
     assert outcome.done()
 
 
-def test_a_late_answer_to_an_earlier_copy_means_nothing() -> None:
-    """The leader was silent, so the put was sent to another node as well."""
+def test_late_response_to_earlier_copy_is_ignored() -> None:
+    """The leader was silent, so the put was also sent to another node."""
     setup = Setup()
     outcome = setup.put()
     (silent,) = setup.start()
@@ -71,12 +71,12 @@ def test_a_late_answer_to_an_earlier_copy_means_nothing() -> None:
     setup.answer(copy, refusal(wire.LOCKED))
     (again,) = setup.pass_time(0.011)
     setup.answer(silent, refusal(wire.LOCKED))
-    assert setup.pass_time(0.1) == [], "the newer command is on its way already"
+    assert setup.pass_time(0.1) == [], "the newer command is already in flight"
     setup.answer(again, done(7))
     assert outcome.result == PutResult(7)
 
 
-def test_a_transaction_that_meets_a_lock_lets_go_at_once() -> None:
+def test_locked_prepare_fails_immediately() -> None:
     setup = Setup()
     outcome, batch = Outcome(), wire.CommandBatch()
     batch.submissions.add().prepare.SetInParent()
@@ -87,7 +87,7 @@ def test_a_transaction_that_meets_a_lock_lets_go_at_once() -> None:
     assert isinstance(error_of(outcome), Locked)
 
 
-def test_the_log_time_of_a_group_is_reckoned_on_for_a_while() -> None:
+def test_log_time_is_extrapolated_for_limited_time() -> None:
     setup = Setup()
     route = setup.dispatcher.route(GROUP)
     assert route.log_time_at(setup.now) is None

@@ -1,4 +1,4 @@
-"""Where requests go when only some of the nodes hold the group, and when it moves."""
+"""Tests for routing when only some nodes replicate a group, and when the group moves."""
 
 from kvorum._core.call import Outcome, QueryCall
 from kvorum._core.directory import LOST_STEPS
@@ -12,7 +12,7 @@ FOUND = wire.Result(get=wire.GetResult())
 
 
 def met(*holders: str) -> Setup:
-    """A client that n1 has told who holds the group; nobody knows who leads it."""
+    """Return a setup whose client knows the group's replicas but not its leader."""
     setup = Setup(sessions=False, leader="", holders=holders)
     contact = QueryCall(setup.dispatcher.contact, wire.Query(), GET, Outcome(), setup.now + 1, 1)
     setup.dispatcher.submit(contact)
@@ -23,7 +23,7 @@ def met(*holders: str) -> Setup:
 
 
 def next_asked(setup: Setup) -> Request:
-    """The next request, and who gets it; whoever is dialled says hello."""
+    """Return the next request, accepting any connection attempts on the way."""
     requests = setup.flush()
     for _ in range(100):
         if requests:
@@ -31,10 +31,10 @@ def next_asked(setup: Setup) -> Request:
         while setup.dialled:
             setup.open(setup.dialled.pop())
         requests = setup.pass_time(0.001)
-    raise AssertionError("nobody is asked")
+    raise AssertionError("no request was sent")
 
 
-def test_the_first_request_goes_to_the_node_that_should_lead() -> None:
+def test_first_request_goes_to_preferred_leader() -> None:
     setup = met("n3:1", "n2:1")
     outcome = setup.get()
     request = next_asked(setup)
@@ -43,7 +43,7 @@ def test_the_first_request_goes_to_the_node_that_should_lead() -> None:
     assert outcome.done()
 
 
-def test_a_search_asks_only_those_who_hold_the_group_until_it_is_lost() -> None:
+def test_search_tries_replicas_before_other_nodes() -> None:
     setup = met("n3:1", "n2:1")
     setup.get(timeout=60)
     asked: list[str] = []
@@ -55,19 +55,19 @@ def test_a_search_asks_only_those_who_hold_the_group_until_it_is_lost() -> None:
     assert "n1:1" in asked[LOST_STEPS:], "the table may be wrong"
 
 
-def test_a_group_that_has_moved_is_found_by_the_hint_of_a_node_that_held_it() -> None:
+def test_moved_group_is_found_through_former_replica_hint() -> None:
     setup = met("n2:1")
     outcome = setup.get()
     request = next_asked(setup)
     setup.answer(request, refusal(wire.WRONG_GROUP, leader="n4:1"))
     assert setup.flush() == []
-    assert setup.dialled == ["n4:1"], "an address that nobody had named before"
+    assert setup.dialled == ["n4:1"], "a previously unknown address is dialed"
     request = next_asked(setup)
     setup.answer(request, FOUND)
     assert outcome.done()
 
 
-def test_who_holds_the_group_no_more_is_not_asked_again() -> None:
+def test_former_replica_is_not_retried() -> None:
     setup = met("n2:1", "n3:1")
     setup.get()
     setup.answer(next_asked(setup), refusal(wire.WRONG_GROUP))
@@ -77,7 +77,7 @@ def test_who_holds_the_group_no_more_is_not_asked_again() -> None:
         setup.answer(request, refusal(wire.NOT_LEADER))
 
 
-def test_the_newest_table_counts_whichever_node_it_is_from() -> None:
+def test_newest_partition_table_wins() -> None:
     setup = met("n2:1")
     setup.catalog_index, setup.holders = 7, ("n3:1",)
     setup.tell("n1:1")
@@ -87,7 +87,7 @@ def test_the_newest_table_counts_whichever_node_it_is_from() -> None:
     assert next_asked(setup).address == "n3:1"
 
 
-def test_stale_reads_are_for_nodes_that_hold_the_group() -> None:
+def test_stale_reads_go_only_to_replicas() -> None:
     setup = met("n2:1", "n3:1")
     outcome = setup.get(stale=True)
     request = next_asked(setup)
@@ -97,7 +97,7 @@ def test_stale_reads_are_for_nodes_that_hold_the_group() -> None:
     assert request.address == "n3:1"
     setup.answer(request, refusal(wire.TOO_STALE))
     request = next_asked(setup)
-    assert request.address == "n2:1", "n1 holds nothing"
+    assert request.address == "n2:1", "n1 is not a replica"
     setup.answer(request, FOUND)
     assert outcome.done()
 
@@ -115,17 +115,17 @@ def test_requests_to_groups_of_one_node_share_a_frame() -> None:
     frame = ClientFrame.FromString(data)
     assert [inquiry.group for inquiry in frame.inquiries] == list(range(1, 9))
     numbers = [number for inquiry in frame.inquiries for number in inquiry.ids]
-    assert len(set(numbers)) == 8, "each request has a number of its own"
+    assert len(set(numbers)) == 8, "request IDs must be unique"
 
 
-def test_watches_are_served_by_nodes_that_hold_the_group() -> None:
+def test_watches_prefer_replicas_of_group() -> None:
     setup = client_watch_setup.Setup()
     held = Partition(group=client_watch_setup.GROUP, replicas=["n3:1"])
     hello = ServerHello(table=PartitionTable(partitions=[held], catalog_index=1))
     setup.dispatcher.directory.learn(hello)
     reader = setup.watch()
     setup.converse()
-    assert setup.carriers(reader) == ["n3:1"], "others have lower ranks"
+    assert setup.carriers(reader) == ["n3:1"], "a replica is preferred over rank order"
     setup.break_stream("n3:1")
     setup.converse()
-    assert setup.carriers(reader) == ["n1:1"], "the table may be old"
+    assert setup.carriers(reader) == ["n1:1"], "the table may be outdated"

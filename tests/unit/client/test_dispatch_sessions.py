@@ -1,10 +1,9 @@
-"""The sessions of writes, told one situation at a time: what the dispatcher must send and tell so
-that a write which is repeated is applied once.
+"""Tests for the write sessions that ensure a retried write is applied once.
 
-A write has a place in a session, its sequence. The session is bounded by a window above what has
-been answered, lives as long as it is used, and may be refused, full or gone. Whatever happens to
-it, the outcome of a write is called unknown only when some copy of it may have been applied.
-``test_dispatch.py`` tells how calls find the node that serves them.
+Each write has a sequence number in a session. A window above the acknowledged sequence limits the
+writes in flight. A session stays alive while it is used, and may be rejected, full or expired. In
+every case, a write's outcome is unknown only if some copy of it may have been applied.
+``test_dispatch.py`` covers how calls are routed to nodes.
 """
 
 import pytest
@@ -22,7 +21,7 @@ from tests.unit.client.dispatcher_setup import (
 )
 
 
-def test_acknowledged_below_follows_the_oldest_unanswered_call() -> None:
+def test_acknowledged_below_follows_oldest_pending_call() -> None:
     setup = Setup()
     setup.put("a")
     setup.put("b")
@@ -30,26 +29,26 @@ def test_acknowledged_below_follows_the_oldest_unanswered_call() -> None:
     setup.answer(second, done())
     setup.put("c")
     (third,) = setup.flush()
-    assert submission_of(third).acknowledged_below == 1, "the first is still wanted"
+    assert submission_of(third).acknowledged_below == 1, "the first call is still pending"
     setup.answer(first, done())
     setup.put("d")
     (fourth,) = setup.flush()
     assert submission_of(fourth).acknowledged_below == 3
 
 
-def test_the_window_holds_calls_back() -> None:
+def test_window_limits_writes_in_flight() -> None:
     setup = Setup()
     for number in range(5000):
         setup.put(str(number))
     requests = setup.start()
     assert len(requests) == 4096
     setup.answer(requests[1], done())
-    assert setup.flush() == [], "the oldest is still wanted"
+    assert setup.flush() == [], "the oldest call is still pending"
     setup.answer(requests[0], done())
     assert len(setup.flush()) == 2
 
 
-def test_giving_up_the_oldest_call_opens_the_window() -> None:
+def test_abandoning_oldest_call_advances_window() -> None:
     setup = Setup()
     setup.put("a")
     setup.start()
@@ -91,7 +90,7 @@ def test_reading_does_not_keep_a_session_alive() -> None:
     assert request.command == "session_open"
 
 
-def test_an_expired_session_has_applied_nothing_that_was_sent_once() -> None:
+def test_write_sent_once_is_retried_after_session_expiry() -> None:
     setup = Setup()
     outcomes = [setup.put("a"), setup.put("b")]
     first, second = setup.start()
@@ -108,7 +107,7 @@ def test_an_expired_session_has_applied_nothing_that_was_sent_once() -> None:
 
 
 @pytest.mark.parametrize("code", [wire.SESSION_EXPIRED, wire.PERMISSION_DENIED])
-def test_a_refusal_says_nothing_of_a_copy_whose_answer_was_lost(code: wire.ErrorCode) -> None:
+def test_rejection_after_lost_response_has_unknown_outcome(code: wire.ErrorCode) -> None:
     setup = Setup()
     outcome = setup.put("a")
     (request,) = setup.start()
@@ -118,13 +117,13 @@ def test_a_refusal_says_nothing_of_a_copy_whose_answer_was_lost(code: wire.Error
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
-def test_a_full_session_does_not_make_certain_what_another_copy_left_open() -> None:
-    """Its refusal is not stored: when older answers are acknowledged, the other copy is applied."""
+def test_full_session_with_other_copy_in_flight_has_unknown_outcome() -> None:
+    """The rejection is not stored, so the other copy can apply once the session has space."""
     setup = Setup()
     outcome, alone = setup.put("a"), setup.put("b")
     _, second = setup.start()
     setup.answer(second, refusal(wire.LIMIT_EXCEEDED))
-    assert isinstance(error_of(alone), LimitExceeded), "there is no other copy of this one"
+    assert isinstance(error_of(alone), LimitExceeded), "this write has no other copy"
     setup.pass_time(SILENCE_SECONDS + 0.1)
     setup.open(setup.dialled.pop())
     (copy,) = setup.flush()
@@ -132,7 +131,7 @@ def test_a_full_session_does_not_make_certain_what_another_copy_left_open() -> N
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
-def test_when_no_session_can_be_had_the_waiting_writes_are_told() -> None:
+def test_failed_session_open_fails_waiting_writes() -> None:
     setup = Setup()
     outcome = setup.put()
     (opening,) = setup.connect()
@@ -140,7 +139,7 @@ def test_when_no_session_can_be_had_the_waiting_writes_are_told() -> None:
     assert isinstance(error_of(outcome), LimitExceeded)
 
 
-def test_without_sessions_a_lost_write_is_unknown_and_a_refused_one_is_repeated() -> None:
+def test_without_sessions_rejected_write_is_retried_and_lost_one_is_unknown() -> None:
     setup = Setup(sessions=False)
     outcome = setup.put()
     (request,) = setup.connect()

@@ -1,4 +1,4 @@
-"""What may be written as an endpoint, and what a client makes of it."""
+"""Tests for parsing and formatting endpoints."""
 
 import pytest
 from hypothesis import given
@@ -15,7 +15,7 @@ SERVERS = some.just("") | some.builds("127.0.0.{}:{}".format, some.integers(1, 9
 
 
 @given(NAMES, PORTS, SERVERS)
-def test_a_name_is_written_as_it_is_read(name: str, port: int, server: str) -> None:
+def test_dns_name_round_trips(name: str, port: int, server: str) -> None:
     hosts, service = f"dns://{server}/{name}:{port}", f"srv://{server}/{name}"
     assert parse_endpoint(hosts) == DnsName("dns", name, port, server)
     assert parse_endpoint(service) == DnsName("srv", name, 0, server)
@@ -23,14 +23,14 @@ def test_a_name_is_written_as_it_is_read(name: str, port: int, server: str) -> N
 
 
 @given(NAMES | some.ip_addresses(v=4).map(str) | some.ip_addresses(v=6).map("[{}]".format), PORTS)
-def test_an_address_stays_as_it_is(host: str, port: int) -> None:
+def test_plain_address_is_unchanged(host: str, port: int) -> None:
     address = f"{host}:{port}"
     assert parse_endpoint(address) == address
     assert split_address(address) == (host.strip("[]"), port)
 
 
 @given(some.text() | some.text(alphabet="dnsrv:/.[]_a1").map("srv:///{}".format))
-def test_any_text_is_an_endpoint_or_refused_in_one_line(text: str) -> None:
+def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
     try:
         endpoint: Endpoint | ValueError = parse_endpoint(text)
     except ValueError as error:
@@ -57,19 +57,19 @@ def test_any_text_is_an_endpoint_or_refused_in_one_line(text: str) -> None:
         ("srv://10.0.0.1:x/a", "names no DNS server"),
     ],
 )
-def test_what_is_no_endpoint_is_refused(text: str, complaint: str) -> None:
+def test_invalid_endpoint_is_rejected(text: str, complaint: str) -> None:
     with pytest.raises(InvalidRequest, match=complaint):
         parse_endpoints(f"n1:1,{text}")
 
 
-def test_a_number_needs_no_lookup_and_a_server_no_port() -> None:
+def test_ip_literal_needs_no_lookup_and_dns_port_defaults_to_53() -> None:
     assert parse_endpoint("dns:///127.0.0.1:7400") == "127.0.0.1:7400"
     assert parse_endpoint("dns:///[::1]:7400") == "[::1]:7400"
     assert parse_endpoint("srv://10.0.0.2/a.b") == DnsName("srv", "a.b", 0, "10.0.0.2:53")
     assert parse_endpoint("srv://[::1]/a.b") == DnsName("srv", "a.b", 0, "[::1]:53")
 
 
-def test_a_node_has_one_address() -> None:
+def test_node_address_must_be_single_address() -> None:
     assert parse_address(" n1:7400") == "n1:7400"
     for several in ("n1:1,n2:1", "dns:///n1.example:7400"):
         with pytest.raises(InvalidRequest, match="not the address of one node"):

@@ -1,4 +1,4 @@
-"""A client whose streams are no gRPC: what a simulator does, in small."""
+"""Tests for injecting a client's transport and randomness, as the simulator does."""
 
 import random
 
@@ -11,27 +11,25 @@ from kvorum_proto.wire.stream import StreamBroken
 
 
 class DeadStream:
-    """Nobody is there."""
+    """A stream whose reads and writes always fail."""
 
     def __init__(self, address: str, method: str) -> None:
         self.opened = (address, method)
         self.closed = 0
 
     async def write(self, frame: bytes) -> None:
-        """Fails."""
         raise StreamBroken(f"nobody took {len(frame)} bytes")
 
     async def read(self) -> bytes:
-        """Fails."""
         raise StreamBroken("nobody spoke")
 
     async def close(self) -> None:
-        """Is counted."""
+        """Count the call."""
         self.closed += 1
 
 
 async def _attempts(seed: int) -> int:
-    """How often a client with this seed dials in a fifth of a second; all it does is checked."""
+    """Return the number of connection attempts in 0.2 s, and check that each was closed."""
     streams: list[DeadStream] = []
 
     def connect(address: str, method: str) -> DeadStream:
@@ -49,11 +47,11 @@ async def _attempts(seed: int) -> int:
     return len(streams)
 
 
-async def test_streams_come_from_outside() -> None:
+async def test_client_uses_injected_transport() -> None:
     assert await _attempts(1) > 1
 
 
-def test_chance_is_not_that_of_the_module_random() -> None:
+def test_randomness_is_independent_of_global_seed() -> None:
     random.seed(1)
     first = Environment().randomness.getrandbits(63)
     random.seed(1)

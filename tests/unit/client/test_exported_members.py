@@ -1,4 +1,4 @@
-"""The public surface: complete, sorted, documented, and the same with and without ``await``."""
+"""Tests that the public API is complete, sorted, documented, and the same in both clients."""
 
 import inspect
 
@@ -13,7 +13,7 @@ from kvorum._recipes.methods import RecipeMethods
 
 
 def public_names(owner: type) -> set[str]:
-    """The methods that a user may call."""
+    """Return the public attribute names of `owner`."""
     return {name for name in dir(owner) if not name.startswith("_")}
 
 
@@ -23,26 +23,26 @@ def test_all_is_sorted_and_complete() -> None:
 
 
 @pytest.mark.parametrize("name", kvorum.__all__)
-def test_public_names_say_that_they_come_from_kvorum(name: str) -> None:
+def test_public_classes_have_kvorum_module_and_docstring(name: str) -> None:
     value = getattr(kvorum, name)
     if inspect.isclass(value):
         assert value.__module__ == "kvorum"
         assert value.__doc__, f"{name} has no docstring"
 
 
-def test_what_is_not_there_is_an_attribute_error() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="'kvorum' has no attribute 'Clinet'"):
-        getattr(kvorum, "Clinet")  # noqa: B009 - type checkers know it, too
+        getattr(kvorum, "Clinet")  # noqa: B009 - type checkers would reject a direct access
 
 
-def test_both_clients_offer_the_same() -> None:
+def test_both_clients_have_same_methods() -> None:
     assert AsyncClient is DefinedAsyncClient
     assert Client is DefinedClient
     assert public_names(Client) == public_names(AsyncClient)
 
 
 @pytest.mark.parametrize("name", sorted(public_names(AsyncClient)))
-def test_both_clients_are_called_the_same_way(name: str) -> None:
+def test_both_clients_have_same_signatures(name: str) -> None:
     theirs, ours = getattr(AsyncClient, name), getattr(Client, name)
     if name != "close":
         assert inspect.signature(ours).parameters == inspect.signature(theirs).parameters
@@ -51,7 +51,7 @@ def test_both_clients_are_called_the_same_way(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(public_names(AsyncClient)))
-def test_options_are_named(name: str) -> None:
+def test_options_are_keyword_only(name: str) -> None:
     for parameter in inspect.signature(getattr(AsyncClient, name)).parameters.values():
         if parameter.name in {"timeout", "previous", "revision", "limit", "prefix", "atomic"}:
             assert parameter.kind is parameter.KEYWORD_ONLY or name == "compact"

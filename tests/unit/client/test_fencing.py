@@ -1,4 +1,4 @@
-"""A resource refuses who no longer holds the lock: in a database, and before a Python object."""
+"""Tests that a database and a Python object reject stale fencing tokens."""
 
 import asyncio
 import sqlite3
@@ -27,8 +27,8 @@ def database(tmp_path: Path) -> Iterator[sqlite3.Connection]:
         yield database
 
 
-def test_a_table_refuses_a_holder_who_was_asleep(database: sqlite3.Connection) -> None:
-    """The story of docs: A reads, falls asleep, loses the lock to B, wakes up and writes."""
+def test_table_rejects_write_with_stale_token(database: sqlite3.Connection) -> None:
+    """The scenario from the docs: A reads, pauses, loses the lock to B, resumes and writes."""
 
     def write(balance: int, token: int) -> bool:
         row = {"name": "savings", "balance": balance, "token": token}
@@ -36,13 +36,13 @@ def test_a_table_refuses_a_holder_who_was_asleep(database: sqlite3.Connection) -
 
     assert write(100, token=33), "A holds the lock"
     seen_by_a = database.execute("SELECT balance FROM account").fetchone()[0]
-    assert write(150, token=34), "B has got it meanwhile"
+    assert write(150, token=34), "B has acquired the lock meanwhile"
     assert write(170, token=34)
-    assert not write(seen_by_a - 30, token=33), "A wakes up and believes that it holds the lock"
+    assert not write(seen_by_a - 30, token=33), "A resumes with a stale token"
     assert database.execute("SELECT balance, token FROM account").fetchall() == [(170, 34)]
 
 
-def test_tokens_outlive_the_process_that_checks_them(database: sqlite3.Connection) -> None:
+def test_persisted_token_is_enforced_by_new_resource(database: sqlite3.Connection) -> None:
     database.execute("INSERT INTO account VALUES ('newest', 0, 0)")
 
     def remember(token: int) -> int:
@@ -52,17 +52,17 @@ def test_tokens_outlive_the_process_that_checks_them(database: sqlite3.Connectio
     with FencedResource(remember).access(7):
         assert database.in_transaction is False
     with pytest.raises(StaleToken, match="has seen token 7"), FencedResource(remember).access(6):
-        raise AssertionError("an old holder was let in")
+        raise AssertionError("a stale holder was admitted")
 
 
-async def test_one_holder_at_a_time_whether_thread_or_task() -> None:
+async def test_access_is_exclusive_across_threads_and_tasks() -> None:
     resource = FencedResource()
     inside: list[int] = []
     refused: list[int] = []
     admitted: list[int] = []
 
     def visit(token: int) -> None:
-        assert not inside, "somebody else is inside"
+        assert not inside, "another holder has access"
         inside.append(token)
         admitted.append(token)
 

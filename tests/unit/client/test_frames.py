@@ -1,4 +1,4 @@
-"""How much goes into one frame, and what is left for the next."""
+"""Tests for batching calls into frames within the size and count limits."""
 
 import pytest
 
@@ -12,14 +12,14 @@ from kvorum_proto.kv_pb2 import ClientFrame
 
 
 def trusted_route(link: Link) -> Route:
-    """A route that sends everything to a link."""
+    """Return a route that sends all calls to `link`."""
     route = Route(1, any_replica=False)
     route.aim(link, 1.0, trusted=True)
     return route
 
 
 def add_put(route: Route, size: int) -> CommandCall:
-    """Queues a put with a value of this size."""
+    """Queue a put with a value of `size` bytes."""
     batch = wire.CommandBatch()
     batch.submissions.add().put.value = b"v" * size
     call = CommandCall(route, batch, PUT, Outcome(), 9.0, 5.0)
@@ -29,7 +29,7 @@ def add_put(route: Route, size: int) -> CommandCall:
 
 
 def add_get(route: Route) -> QueryCall:
-    """Queues a get."""
+    """Queue a get."""
     query = wire.Query()
     query.get.key = b"k"
     call = QueryCall(route, query, GET, Outcome(), 9.0, 5.0)
@@ -39,13 +39,13 @@ def add_get(route: Route) -> QueryCall:
 
 
 def prepare(call: CommandCall, now: float) -> bool:
-    """Every command may leave, without a session."""
+    """Encode `call` without a session and allow it to be sent."""
     call.encode_alone(repeatable=False)
     return True
 
 
 def all_frames(route: Route, link: Link) -> list[ClientFrame]:
-    """Everything that leaves, frame by frame."""
+    """Return all outgoing frames."""
     frames = []
     while (data := next_frame(route, link, 1.0, prepare)) is not None:
         frames.append(ClientFrame.FromString(data))
@@ -63,7 +63,7 @@ def all_frames(route: Route, link: Link) -> list[ClientFrame]:
     ],
     ids=["small", "halves", "thirds", "one too large", "many"],
 )
-def test_a_frame_closes_at_its_limits(sizes: list[int], expected: list[int]) -> None:
+def test_calls_are_split_at_frame_limits(sizes: list[int], expected: list[int]) -> None:
     link = Link("n1:1")
     route = trusted_route(link)
     for size in sizes:
@@ -97,7 +97,7 @@ def test_an_untrusted_link_gets_one_call() -> None:
     assert len(route.queries) == 2
 
 
-def test_what_nobody_waits_for_is_not_sent() -> None:
+def test_completed_calls_are_not_sent() -> None:
     link = Link("n1:1")
     route = trusted_route(link)
     put, get = add_put(route, 1), add_get(route)
@@ -116,7 +116,7 @@ def test_a_call_is_not_sent_twice_on_one_link() -> None:
     assert all_frames(route, link) == []
 
 
-def test_what_is_urgent_goes_first_and_by_itself() -> None:
+def test_urgent_command_is_sent_first_in_own_proposal() -> None:
     link = Link("n1:1")
     route = trusted_route(link)
     add_put(route, 10)

@@ -1,4 +1,4 @@
-"""What a body is told when the ground under it is gone: an event, an interrupt, an error."""
+"""Tests for how a guarded block learns of a loss: by an event, cancellation or an error."""
 
 import asyncio
 from types import TracebackType
@@ -10,7 +10,7 @@ from kvorum._kv.guard import LossGuard
 
 
 class Ground:
-    """What a body rests on, as a lock or a lease would be."""
+    """A guarded resource that stands in for a lock or a lease."""
 
     def __init__(self, guard: LossGuard) -> None:
         self._guard = guard
@@ -31,25 +31,25 @@ class Ground:
 
 
 async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
-    """A body that waits for something."""
+    """Wait for `body` inside a guarded block."""
     async with Ground(guard):
         await body
 
 
-async def test_a_loss_is_an_event_and_an_error_at_the_end() -> None:
+async def test_loss_sets_event_and_raises_on_exit() -> None:
     guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
     await asyncio.sleep(0)
     guard.lose("it was asleep")
     assert guard.lost.is_set()
-    assert not running.done(), "nobody asked to be interrupted"
+    assert not running.done(), "cancellation was not requested"
     body.set_result(None)
     with pytest.raises(LockLost, match="the lock 'a' was lost: it was asleep"):
         await running
 
 
-async def test_a_body_can_ask_to_be_interrupted() -> None:
+async def test_loss_cancels_body_when_requested() -> None:
     guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
@@ -59,7 +59,7 @@ async def test_a_body_can_ask_to_be_interrupted() -> None:
     assert running.cancelling() == 0
 
 
-async def test_who_is_cancelled_by_somebody_else_stays_cancelled() -> None:
+async def test_external_cancellation_is_preserved() -> None:
     guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
@@ -69,7 +69,7 @@ async def test_who_is_cancelled_by_somebody_else_stays_cancelled() -> None:
         await running
 
 
-async def test_the_error_of_a_body_is_not_hidden() -> None:
+async def test_body_exception_is_not_masked_by_loss() -> None:
     guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
@@ -80,7 +80,7 @@ async def test_the_error_of_a_body_is_not_hidden() -> None:
         await running
 
 
-async def test_a_guard_can_be_used_again() -> None:
+async def test_guard_is_reusable_after_loss() -> None:
     guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     guard.lose("it was asleep")
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -89,8 +89,8 @@ async def test_a_guard_can_be_used_again() -> None:
     assert not guard.lost.is_set()
 
 
-async def test_who_looks_learns_of_a_loss_that_nobody_could_tell() -> None:
-    """A body that blocks the event loop lets nobody set an event."""
+async def test_is_set_detects_loss_while_loop_is_blocked() -> None:
+    """No other task can set the event while the body blocks the event loop."""
 
     guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
     reason = ""

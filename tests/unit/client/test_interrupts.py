@@ -1,7 +1,7 @@
-"""The blocking client under signal handlers: whatever they raise or call, wherever they strike.
+"""Tests for the blocking client when signal handlers raise or call it at any point.
 
-Nothing stays taken, nothing that was asked for is lost, and no thread waits for ever. ``Room``
-stands for locks, jobs, leases and all that is taken and given back.
+No resource stays acquired, no result is lost, and no thread hangs. ``Room`` represents locks, jobs,
+leases and other resources that are acquired and released.
 """
 
 import asyncio
@@ -26,11 +26,11 @@ from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
 
 BEFORE_GIVING = "giving.<locals>.call"
-"""The first instruction of what gives something back: Python has not begun it yet."""
+"""The first instruction of a releasing method, before the release has started."""
 
 
 class Room:
-    """It counts who is inside."""
+    """A resource that counts its holders."""
 
     def __init__(self) -> None:
         self.inside = 0
@@ -43,22 +43,22 @@ class Room:
         await self.leave()
 
     async def enter(self) -> None:
-        """A method that takes something."""
+        """Acquire the resource."""
         await asyncio.sleep(0)
         self.inside += 1
 
     async def leave(self) -> None:
-        """A method that gives it back."""
+        """Release the resource."""
         await asyncio.sleep(0)
         self.inside -= 1
 
     async def ask(self, function: Any) -> int:
-        """A method that takes a function."""
+        """Accept a callback."""
         answer = function()
         return int(await answer)
 
     async def numbers(self) -> AsyncIterator[int]:
-        """A method that answers an iterator."""
+        """Return an async iterator."""
         for number in range(4):
             await asyncio.sleep(0)
             yield number
@@ -75,7 +75,7 @@ class BlockingRoom(BlockingContext[Room]):
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """A client that never meets a cluster."""
+    """Yield a client that never reaches a cluster."""
     with Client(NOBODY) as client:
         yield client
 
@@ -88,7 +88,7 @@ def room(client: Client) -> BlockingRoom:
 # --- Handlers that raise ---
 
 
-def test_who_enters_has_left(room: BlockingRoom) -> None:
+def test_interrupted_with_block_always_releases(room: BlockingRoom) -> None:
     def story() -> None:
         with room:
             assert room._original.inside == 1
@@ -97,13 +97,13 @@ def test_who_enters_has_left(room: BlockingRoom) -> None:
         assert room._original.inside == 0, place
 
 
-def test_what_was_not_answered_is_not_taken(room: BlockingRoom) -> None:
+def test_interrupted_acquire_holds_nothing(room: BlockingRoom) -> None:
     for place in each_interrupt(room.enter):
         assert room._original.inside == 0, place
-    assert room._original.inside == 1, "the last story had no interrupt"
+    assert room._original.inside == 1, "the last run was not interrupted"
 
 
-def test_giving_back_is_waited_for(room: BlockingRoom) -> None:
+def test_interrupted_release_completes(room: BlockingRoom) -> None:
     places = each_interrupt(room.leave)
     assert next(places).startswith(BEFORE_GIVING)
     for place in places:
@@ -111,7 +111,7 @@ def test_giving_back_is_waited_for(room: BlockingRoom) -> None:
         room._original.inside = 0
 
 
-def test_an_iterator_loses_nothing(room: BlockingRoom) -> None:
+def test_interrupted_iterator_loses_no_items(room: BlockingRoom) -> None:
     numbers = room.numbers()
     found: list[int] = []
 
@@ -126,13 +126,13 @@ def test_an_iterator_loses_nothing(room: BlockingRoom) -> None:
         numbers = room.numbers()
 
 
-def test_a_function_of_the_user_ends_with_the_call(room: BlockingRoom) -> None:
+def test_interrupted_call_with_callback_leaves_no_pending_call(room: BlockingRoom) -> None:
     for _ in each_interrupt(lambda: room.ask(lambda: 42)):
         assert not room._thread.calls
     assert room.ask(lambda: 42) == 42
 
 
-def test_a_watch_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node()
     monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
     with Client("n1:7400") as kv, kv.watch("k") as watch:
@@ -159,15 +159,15 @@ def test_a_watch_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_second_signal_ends_the_wait_and_not_the_giving_back(room: BlockingRoom) -> None:
-    """Unless both strike at its first instructions: Python has begun nothing then."""
+def test_second_signal_stops_waiting_but_release_completes(room: BlockingRoom) -> None:
+    """The exception is when both signals arrive before the release has started."""
 
     def story() -> None:
         with room:
             pass
 
     async def settled() -> None:
-        await until(lambda: len(room._thread.calls) == 1)  # this one
+        await until(lambda: len(room._thread.calls) == 1)  # only this call remains
 
     for place in each_interrupt(story, twice=True):
         room._thread.run(settled)
@@ -176,7 +176,7 @@ def test_a_second_signal_ends_the_wait_and_not_the_giving_back(room: BlockingRoo
         assert room._original.inside == 0, place
 
 
-def test_no_function_begins_when_its_time_is_over(room: BlockingRoom) -> None:
+def test_callback_does_not_start_after_interrupt(room: BlockingRoom) -> None:
     is_over = False
 
     def handler() -> None:
@@ -192,13 +192,13 @@ def test_no_function_begins_when_its_time_is_over(room: BlockingRoom) -> None:
         is_over = False
 
 
-def test_what_was_taken_at_the_last_moment_is_given_back_once(room: BlockingRoom) -> None:
+def test_acquire_abandoned_at_completion_is_released_once(room: BlockingRoom) -> None:
     async def enter() -> None:
         await room._original.enter()
-        asyncio.get_running_loop().call_soon(call.abandon)  # before the loop tells of the end
+        asyncio.get_running_loop().call_soon(call.abandon)  # before completion is reported
 
     async def settled() -> None:
-        await until(lambda: len(room._thread.calls) == 1)  # this one
+        await until(lambda: len(room._thread.calls) == 1)  # only this call remains
 
     call = room._thread.call(enter, room._original.leave)
     room._thread.wait(call)
@@ -210,7 +210,7 @@ def test_what_was_taken_at_the_last_moment_is_given_back_once(room: BlockingRoom
 # --- Handlers that use the client ---
 
 
-def test_a_handler_may_use_the_client_that_it_interrupts(room: BlockingRoom) -> None:
+def test_handler_can_use_interrupted_client(room: BlockingRoom) -> None:
     def story() -> None:
         with room:
             assert list(room.numbers()) == [0, 1, 2, 3]
@@ -223,7 +223,7 @@ def test_a_handler_may_use_the_client_that_it_interrupts(room: BlockingRoom) -> 
         assert room._original.inside == 0, place
 
 
-def test_a_handler_may_close_the_client_that_it_interrupts() -> None:
+def test_handler_can_close_interrupted_client() -> None:
     clients: list[Client] = []
 
     def story() -> None:
@@ -240,18 +240,18 @@ def test_a_handler_may_close_the_client_that_it_interrupts() -> None:
     assert len(clients) > 50
 
 
-# --- Other ends ---
+# --- Other cleanup paths ---
 
 
-def test_what_is_collected_in_the_thread_of_the_client_is_given_back(room: BlockingRoom) -> None:
+def test_release_from_loop_thread_completes(room: BlockingRoom) -> None:
     room.enter()
     room._thread.post(room.leave)
     room._thread.run(lambda: until(lambda: not room._original.inside))
     assert not room._thread.calls
 
 
-def test_a_program_ends_although_something_is_held() -> None:
-    """Python closes what is left when no other thread runs any more."""
+def test_program_exits_while_resource_is_held() -> None:
+    """Python finalizes the remaining objects after other threads have stopped."""
     program = """
 from kvorum import Client
 from tests.unit.client.test_interrupts import BlockingRoom, Room
@@ -268,7 +268,7 @@ print(next(held))
     assert (ended.stdout, ended.stderr) == ("0\n", "")
 
 
-def test_the_error_of_a_body_outlives_the_client(client: Client, room: BlockingRoom) -> None:
+def test_body_exception_is_not_masked_by_closed_client(client: Client, room: BlockingRoom) -> None:
     def fail() -> None:
         with room:
             client.close()
@@ -280,7 +280,7 @@ def test_the_error_of_a_body_outlives_the_client(client: Client, room: BlockingR
         room.enter()
     with pytest.raises(ClientClosed) as second:
         room.enter()
-    assert first.value is not second.value, "each has a traceback of its own"
+    assert first.value is not second.value, "each error needs its own traceback"
 
 
 def test_threads_may_share_an_iterator(room: BlockingRoom) -> None:
@@ -290,7 +290,7 @@ def test_threads_may_share_an_iterator(room: BlockingRoom) -> None:
             assert sorted(chain.from_iterable(found)) == [0, 1, 2, 3]
 
 
-def test_nobody_is_told_of_an_error_that_nobody_waits_for(room: BlockingRoom) -> None:
+def test_error_of_abandoned_call_is_not_logged(room: BlockingRoom) -> None:
     told: list[object] = []
 
     async def listen() -> None:

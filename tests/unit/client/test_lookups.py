@@ -1,4 +1,4 @@
-"""A client whose endpoints are names, on a real loop and real sockets, with the test as DNS."""
+"""Tests for a client with DNS endpoints, using real sockets and a fake resolver."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ from tests.unit.client.test_pump import Node, serving
 
 
 class Dns:
-    """Knows one name."""
+    """A fake resolver that returns `addresses` for any name."""
 
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
@@ -24,7 +24,7 @@ class Dns:
         self.is_slow = False
 
     async def look_up(self, name: DnsName) -> Answer:
-        """Answers, or never does."""
+        """Return the addresses, or hang if `is_slow` is set."""
         self.asked.append(name)
         if self.is_slow:
             await asyncio.get_running_loop().create_future()
@@ -34,7 +34,7 @@ class Dns:
 
 
 def client_with(look_up: LookUp) -> type[AsyncClient]:
-    """A client whose DNS is this one."""
+    """Return a client class that resolves names with `look_up`."""
 
     class NamingClient(AsyncClient):
         _environment = Environment(look_up=look_up)
@@ -44,23 +44,23 @@ def client_with(look_up: LookUp) -> type[AsyncClient]:
 
 @contextlib.asynccontextmanager
 async def node_and_address() -> AsyncIterator[tuple[Node, str]]:
-    """A node that serves, and its address."""
+    """Run a node and yield it with its address."""
     node = Node()
     async with serving(node) as address:
         yield node, address
 
 
-async def test_a_client_that_knows_only_a_name_asks_once_and_goes_on() -> None:
+async def test_name_is_resolved_once_on_first_call() -> None:
     async with node_and_address() as (_, address):
         dns = Dns(address)
         async with client_with(dns.look_up)("srv:///_kvorum._tcp.kvorum.test", timeout=10) as kv:
-            assert not dns.asked, "nothing is asked before the first call"
+            assert not dns.asked, "no lookup before the first call"
             await asyncio.gather(*(kv.put(f"k{number}", "v") for number in range(10)))
             assert await kv.endpoints() == (address,)
         assert dns.asked == [DnsName("srv", "_kvorum._tcp.kvorum.test")]
 
 
-async def test_a_node_that_fails_has_dns_asked_again() -> None:
+async def test_node_failure_triggers_new_lookup() -> None:
     async with node_and_address() as (_, address):
         dns = Dns(NOBODY)
         async with client_with(dns.look_up)("dns:///kvorum.test:1", timeout=10) as kv:
@@ -71,7 +71,7 @@ async def test_a_node_that_fails_has_dns_asked_again() -> None:
             assert await pending is None
 
 
-async def test_a_name_that_dns_does_not_know_is_said_in_one_line() -> None:
+async def test_unknown_name_is_reported_in_one_line() -> None:
     async with client_with(Dns().look_up)("srv:///nowhere.test", timeout=0.2) as kv:
         with pytest.raises(Unavailable) as caught:
             await kv.get("k")
@@ -93,7 +93,7 @@ async def test_closing_does_not_wait_for_dns() -> None:
     assert not [name for name in left if name.startswith("kvorum")]
 
 
-async def test_a_stopped_client_looks_up_nothing() -> None:
+async def test_stopped_client_performs_no_lookups() -> None:
     dns = Dns("n1:1")
     async with client_with(dns.look_up)("dns:///kvorum.test:1") as kv:
         directory = kv._caller.dispatcher.directory
@@ -103,7 +103,7 @@ async def test_a_stopped_client_looks_up_nothing() -> None:
         assert not dns.asked
 
 
-async def test_a_blocking_client_has_names_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocking_client_resolves_names(monkeypatch: pytest.MonkeyPatch) -> None:
     async with node_and_address() as (_, address):
         monkeypatch.setattr(AsyncClient, "_environment", Environment(look_up=Dns(address).look_up))
 

@@ -1,4 +1,4 @@
-"""Changing the members with the client library: what is refused before anything is sent."""
+"""Tests for the client's membership methods, without a cluster."""
 
 from typing import Any
 
@@ -18,18 +18,18 @@ from tests.kit.cluster import NOBODY
         ("a:1,b:2", "is not the address of one node"),
     ],
 )
-async def test_an_address_that_is_none_is_refused(address: str, reason: str) -> None:
+async def test_invalid_member_address_is_rejected(address: str, reason: str) -> None:
     async with AsyncClient(NOBODY) as kv:
         with pytest.raises(InvalidRequest, match=reason):
             await kv.add_member("n4", address)
 
 
-def test_the_methods_of_the_client_are_those_of_the_module() -> None:
+def test_client_inherits_member_methods() -> None:
     assert AsyncClient.add_member is MemberMethods.add_member
     assert AsyncClient.remove_member is MemberMethods.remove_member
 
 
-async def test_without_a_cluster_nothing_is_changed_and_nothing_is_unknown() -> None:
+async def test_member_change_without_cluster_raises_unavailable() -> None:
     async with AsyncClient(NOBODY, timeout=0.05) as kv:
         for change in (
             kv.add_member("n4", "a:1"),
@@ -45,12 +45,12 @@ async def test_without_a_cluster_nothing_is_changed_and_nothing_is_unknown() -> 
             await kv.membership()
 
 
-async def test_who_gives_up_is_told_which_change_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyPatch) -> None:
     async with AsyncClient(NOBODY) as kv:
         caller, told = kv._caller, []
 
         async def table(*_: object) -> None:
-            """As if a node had answered."""
+            """Act as if the partition table had been received."""
 
         def start(route: Any, batch: Any, decoder: Any, _: object) -> Outcome:
             outcome = Outcome()
@@ -60,7 +60,7 @@ async def test_who_gives_up_is_told_which_change_it_was(monkeypatch: pytest.Monk
             return outcome
 
         async def finish(_: object) -> None:
-            """As if it were done."""
+            """Act as if the call had completed."""
 
         monkeypatch.setattr(caller, "table", table)
         monkeypatch.setattr(caller, "start_idempotent", start)

@@ -1,4 +1,4 @@
-"""What a namespace makes of keys, of messages and of the methods of a client."""
+"""Tests for how a namespace affects keys, messages and client methods."""
 
 from collections.abc import Iterator
 
@@ -25,22 +25,22 @@ TEAM = Namespace("team-a")
 @pytest.mark.parametrize(
     "name", ["", "/a", "a/", "a\0b", "a{b", "a}", "x" * (NAMESPACE_BYTES_MAX + 1)]
 )
-def test_impossible_namespaces_are_refused(name: str) -> None:
+def test_invalid_namespace_is_rejected(name: str) -> None:
     with pytest.raises(InvalidRequest, match="namespace"):
         AsyncClient("127.0.0.1:9", namespace=name)
 
 
-def test_an_open_range_ends_with_the_namespace() -> None:
+def test_open_range_is_limited_to_namespace() -> None:
     start, end = TEAM.range(b"\x01", b"\x00")
     assert start <= b"team-a/x" < end
     assert not start <= b"team-ab/x" < end
     assert not start <= b"team-a" < end
     assert TEAM.range(b"a", b"c") == (b"team-a/a", b"team-a/c")
     assert TEAM.range(b"", b"c") == (b"team-a/", b"team-a/c")
-    assert TEAM.key(b"") == b"", "an empty key is refused, and not that of the namespace"
+    assert TEAM.key(b"") == b"", "an empty key must stay empty so that it is rejected"
 
 
-def test_only_keys_without_a_tag_lie_elsewhere() -> None:
+def test_namespace_changes_partition_only_for_untagged_keys() -> None:
     parts = [(number + 1, TokenRange.of_partition(number, 8)) for number in range(8)]
     partitions = [
         Partition(group=group, token_first=part.first, token_last=part.last)
@@ -57,22 +57,22 @@ def test_only_keys_without_a_tag_lie_elsewhere() -> None:
 
 
 @pytest.mark.parametrize("name", ["nightly", "a/b", "a{b", "{user/7}/edit", "{x}"])
-def test_a_recipe_is_that_of_the_whole_name_and_judged_by_it(name: str) -> None:
+def test_recipe_prefix_and_permission_use_full_name(name: str) -> None:
     prefix = recipe_prefix("lock", name, TEAM.prefix)
     assert prefix == recipe_prefix("lock", f"team-a/{name}")
     assert subject_of(prefix, b"") == (b"team-a/" + name.encode(), b"")
 
 
 @pytest.mark.parametrize("name", ["a}b", "{}", "}", ""])
-def test_a_name_whose_beginning_could_not_be_told_is_refused(name: str) -> None:
+def test_ambiguous_recipe_name_is_rejected(name: str) -> None:
     with pytest.raises(InvalidRequest):
         recipe_prefix("lock", name, TEAM.prefix)
 
 
-# --- No message is forgotten ---
+# --- Coverage of all messages ---
 
 KEYS = {"key", "keys", "range_end", "next_key"}
-"""What fields with keys are called in the protocol."""
+"""The names of the protocol fields that hold keys."""
 DEPTH_MAX = 4
 
 
@@ -81,7 +81,7 @@ def arms(message: type[Message] | Message, oneof: str) -> list[str]:
 
 
 def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
-    """Gives every key in a message this value; lists get an element for each kind there is."""
+    """Set every key field in `message` to `key`, adding one list element of each kind."""
     for field in message.DESCRIPTOR.fields:
         if field.containing_oneof is not None and arm and field.name != arm:
             continue
@@ -89,7 +89,7 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
         if field.name in KEYS:
             if isinstance(value, bytes):
                 setattr(message, field.name, key)
-            elif not isinstance(value, int):  # a lease says how many it has
+            elif not isinstance(value, int):  # in a lease, `keys` is a count
                 value.append(key)
         elif field.message_type is not None and depth < DEPTH_MAX:
             if isinstance(value, Message):
@@ -102,7 +102,7 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
 
 
 def keys_in(message: Message, path: str = "") -> Iterator[tuple[str, bytes]]:
-    """All keys of a message, with the way to each."""
+    """Yield the field path and value of every key in `message`."""
     for field, value in message.ListFields():
         place = f"{path}.{field.name}"
         if field.name in KEYS:
@@ -122,7 +122,7 @@ def test_every_key_of_a_command_gets_the_prefix(arm: str) -> None:
         assert set(sent.values()) <= {b"k"}, "the catalog has no namespaces"
     else:
         assert set(sent.values()) <= {b"team-a/k"}, sent
-    assert batch.SerializeToString() == before, "it may be sent again"
+    assert batch.SerializeToString() == before, "the batch must be unchanged for retries"
 
 
 @pytest.mark.parametrize("arm", arms(wire.Query, "query"))
@@ -131,13 +131,13 @@ def test_every_key_of_a_query_gets_the_prefix(arm: str) -> None:
     fill(query, b"k", arm)
     sent = dict(keys_in(TEAM.query(query)))
     if arm == "lease":
-        assert sent == {".lease.key": b"k"}, "it is the next_key of the answer before"
+        assert sent == {".lease.key": b"k"}, "the key is the previous response's next_key"
     else:
         assert set(sent.values()) <= {b"team-a/k"}, sent
 
 
 @pytest.mark.parametrize("arm", arms(wire.Result, "result"))
-def test_every_key_of_an_answer_loses_the_prefix(arm: str) -> None:
+def test_prefix_is_stripped_from_every_result_key(arm: str) -> None:
     result = wire.Result()
     fill(result, b"team-a/k", arm)
     taken = dict(keys_in(TEAM.answer(result)))
@@ -145,11 +145,11 @@ def test_every_key_of_an_answer_loses_the_prefix(arm: str) -> None:
     assert all(
         place.endswith((".lease.next_key", ".roles.grants.key", ".roles.grants.range_end"))
         for place in kept
-    ), "these are for the cluster"
+    ), "only cluster-wide keys keep the prefix"
     assert {key for place, key in taken.items() if place not in kept} <= {b"k"}
 
 
-def test_watches_and_events_are_of_the_namespace() -> None:
+def test_watches_and_events_are_namespaced() -> None:
     create, event = WatchCreate(), WatchEvent()
     fill(create, b"k")
     fill(event, b"team-a/k")
@@ -164,7 +164,7 @@ def test_a_lease_shows_only_keys_of_the_namespace() -> None:
     assert TEAM.answer(result).lease.keys == [b"k", own]
 
 
-# --- No method is forgotten ---
+# --- Coverage of all methods ---
 
 NAMESPACED = {
     *("put", "put_many", "get", "get_many", "delete", "delete_range", "scan", "count", "watch"),
@@ -193,8 +193,8 @@ CLUSTER_WIDE = {
 }
 
 
-def test_every_method_is_known_to_be_of_the_namespace_or_of_the_cluster() -> None:
-    """Tests of a namespaced client are in tests/integration/test_namespaces.py: add yours there."""
+def test_every_method_is_classified_as_namespaced_or_cluster_wide() -> None:
+    """Add tests for a new namespaced method to tests/integration/test_namespaces.py."""
     public = {name for name in dir(AsyncClient) if not name.startswith("_")}
     assert public == NAMESPACED | CLUSTER_WIDE
     assert not NAMESPACED & CLUSTER_WIDE

@@ -1,4 +1,4 @@
-"""Which partition has a key, as the client library tells it."""
+"""Tests for the client's partition lookup and its validation of group numbers and names."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.unit.client.client_watch_node import node_and_client
 HALF = 1 << 63
 
 
-async def test_every_key_has_its_partition() -> None:
+async def test_partition_of_returns_partition_for_key() -> None:
     async with node_and_client(partitions=2) as (node, kv):
         for number, partition in enumerate(node.hello.table.partitions):
             partition.replicas.extend(["n1:7400", f"n{number + 2}:7400"])
@@ -22,27 +22,27 @@ async def test_every_key_has_its_partition() -> None:
 
 
 @pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
-async def test_only_partitions_are_compacted(group: int) -> None:
+async def test_compact_rejects_non_partition_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
         with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
             await kv.compact(1, group=group)
 
 
 @pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
-async def test_only_partitions_are_asked_for_an_outcome(group: int) -> None:
+async def test_transaction_outcome_rejects_non_partition_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
         with pytest.raises(InvalidRequest, match=r"no partition|not the id of a transaction"):
             await kv.transaction_outcome(f"{'00' * 16}-{group}-1700")
 
 
 @pytest.mark.parametrize("group", [-1, 99, 1 << 32])
-async def test_no_leader_is_looked_for_of_a_group_that_there_is_not(group: int) -> None:
+async def test_transfer_leadership_rejects_unknown_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
         with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
             await kv.transfer_leadership(group)
 
 
-async def test_the_name_of_a_member_is_text() -> None:
+async def test_member_name_with_invalid_unicode_is_rejected() -> None:
     async with node_and_client() as (_, kv):
         for call in (
             kv.add_member("\udcff", "n4:7400"),
@@ -56,5 +56,5 @@ async def test_the_name_of_a_member_is_text() -> None:
                 await call
 
 
-def test_the_method_of_the_client_is_that_of_the_module() -> None:
+def test_client_inherits_partition_methods() -> None:
     assert AsyncClient.partition_of is PartitionMethods.partition_of

@@ -1,4 +1,4 @@
-"""What a transaction sees of its own writes, and what it remembers of its reads."""
+"""Tests for a transaction's visibility of its own writes and for its read set."""
 
 from collections.abc import AsyncIterator
 
@@ -36,7 +36,7 @@ async def pages(keys: list[bytes], size: int = 2) -> AsyncIterator[list[Item]]:
 async def scanned(
     parts: Parts, keys: list[bytes], *, limit: int = 0, reverse: bool = False
 ) -> list[str]:
-    """Scans from k0 to k9 while the cluster has these keys; what the transaction sees."""
+    """Return what the transaction sees from k0 to k9 when the cluster holds `keys`."""
     for group in (1, 2):
         parts.agree(group, 10 * group)
 
@@ -49,7 +49,7 @@ async def scanned(
     ]
 
 
-def test_a_key_is_written_once_whatever_was_done_to_it() -> None:
+def test_writes_to_one_key_are_combined() -> None:
     assert combined(Put(b"n", b"5"), Delete(b"n")) == Delete(b"n")
     assert combined(Delete(b"n"), Increment(b"n", 3)) == Put(b"n", b"3")
     assert combined(Increment(b"n", 3), Put(b"n", b"x")) == Put(b"n", b"x")
@@ -58,7 +58,7 @@ def test_a_key_is_written_once_whatever_was_done_to_it() -> None:
 
 
 @pytest.mark.parametrize("value", range(-3, 12))
-def test_two_increments_are_one_with_the_bounds_of_both(value: int) -> None:
+def test_combined_increments_keep_bounds_of_both(value: int) -> None:
     first, second = Increment(b"n", -2, 0, 8), Increment(b"n", 3, 2, 9)
     both = combined(first, second)
     assert isinstance(both, Increment)
@@ -81,12 +81,12 @@ def test_two_increments_are_one_with_the_bounds_of_both(value: int) -> None:
 @pytest.mark.parametrize(
     ("write", "value"), [(Put(b"n", b"1"), b"1"), (Delete(b"n"), None), (Increment(b"n", 2), b"42")]
 )
-def test_what_was_written_is_seen_without_revisions(write: Write, value: bytes | None) -> None:
+def test_own_writes_are_visible_with_zero_revisions(write: Write, value: bytes | None) -> None:
     seen = written_item(b"n", write, item(b"n", b"40"))
     assert seen == (None if value is None else Item(b"n", value, 0, 0, 0))
 
 
-def test_the_first_answer_of_a_group_is_its_moment() -> None:
+def test_first_response_fixes_group_snapshot_revision() -> None:
     parts = Parts()
     assert parts.revision_of(1) == 0
     assert parts.agree(1, 7)
@@ -94,7 +94,7 @@ def test_the_first_answer_of_a_group_is_its_moment() -> None:
     assert (parts.revision_of(1), parts.revision_of(2)) == (7, 0)
 
 
-def test_each_group_gets_its_part() -> None:
+def test_reads_and_writes_are_split_by_group() -> None:
     parts = Parts()
     read, absent, written = ONE[0], TWO[0], TWO[1]
     parts.remember(read, item(read))
@@ -126,7 +126,7 @@ async def test_a_scan_shows_own_writes_in_order(reverse: bool) -> None:
         (3, True, KEYS[5], b"k9", KEYS[5:]),
     ],
 )
-async def test_a_scan_answers_for_what_was_seen(
+async def test_scan_records_only_range_that_was_read(
     limit: int, reverse: bool, start: bytes, range_end: bytes, seen: list[bytes]
 ) -> None:
     parts = Parts()
@@ -137,7 +137,7 @@ async def test_a_scan_answers_for_what_was_seen(
         assert list(part.scans) == [expected]
 
 
-async def test_an_empty_range_has_to_stay_empty() -> None:
+async def test_empty_scan_is_recorded_in_read_set() -> None:
     parts = Parts()
     assert await scanned(parts, []) == []
     scans = [list(part.scans) for part in parts.by_group(TABLE).values()]

@@ -1,4 +1,4 @@
-"""What is told of a cluster whose nodes are down, cut off, full or late."""
+"""Tests for the problems reported when nodes are down, disconnected, full or lagging."""
 
 from dataclasses import replace
 
@@ -40,7 +40,7 @@ def test_a_healthy_cluster_has_no_problems() -> None:
     assert told(node(1), node(2), node(3)) == []
 
 
-def test_a_dead_node_costs_the_spare_one() -> None:
+def test_one_dead_node_warns_of_lost_fault_tolerance() -> None:
     dead = (("h3:7400", "h3:7400 gave no status: connection refused"),)
     assert told(node(1), node(2), unreachable=dead) == [
         "warning: n3 does not answer: h3:7400 gave no status: connection refused",
@@ -49,8 +49,8 @@ def test_a_dead_node_costs_the_spare_one() -> None:
     ]
 
 
-def test_without_a_quorum_it_is_said_who_is_missing() -> None:
-    assert told(node(1))[0].startswith("critical: no quorum"), "though it leads for a moment more"
+def test_lost_quorum_names_missing_nodes() -> None:
+    assert told(node(1))[0].startswith("critical: no quorum"), "even if n1 is still the leader"
     alone = node(2)
     first, *_ = told(alone)
     assert first == (
@@ -61,12 +61,12 @@ def test_without_a_quorum_it_is_said_who_is_missing() -> None:
     assert remedy.startswith("start n1 or n3 again")
 
 
-def test_a_quorum_without_a_leader_is_another_problem() -> None:
+def test_quorum_without_leader_is_reported_as_no_leader() -> None:
     followers = [node(identity) for identity in (2, 3)]
     assert told(*followers)[0].startswith("critical: no leader for the catalog and partition 1")
 
 
-def test_one_node_can_have_many() -> None:
+def test_several_problems_of_one_node_are_all_reported() -> None:
     groups = (group(0, "follower"), replace(group(1, "follower"), lag=12_345))
     alarms = ("disk full: writes are refused", "group 1: differs")
     sick = node(
@@ -84,13 +84,13 @@ def test_one_node_can_have_many() -> None:
     assert "n3 is 12,345 entries behind in partition 1" in text
 
 
-def test_nodes_that_answer_and_do_not_reach_each_other() -> None:
+def test_disconnected_peers_are_reported() -> None:
     cut = tuple(replace(member, connected=member.identity != 2) for member in node(3).members)
     (found,) = told(node(1), node(2), node(3, members=cut))
     assert found == "warning: n2 and n3 both respond, but have no connection to each other"
 
 
-def test_a_zone_that_holds_a_quorum() -> None:
+def test_quorum_dependent_on_one_zone_is_reported() -> None:
     zones = {1: "a", 2: "a", 3: "b"}
     members = tuple(replace(one, zone=zones[one.identity]) for one in node(1).members)
     (found,) = told(*(node(identity, members=members) for identity in (1, 2, 3)))

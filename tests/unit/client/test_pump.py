@@ -1,8 +1,7 @@
-"""The clients over real sockets, against a node of a few lines that this test scripts.
+"""Tests for both clients over real sockets, against a minimal scripted node.
 
-What a cluster does with requests is tested with real nodes elsewhere; here it is the wire:
-streams that open, break, stay silent or speak nonsense, callers that go away, loops, threads and
-forks.
+These tests cover the transport: streams that open, break, hang or send invalid data, canceled
+calls, event loops, threads and forks. Request semantics are tested elsewhere with real nodes.
 """
 
 import asyncio
@@ -43,7 +42,7 @@ from tests.unit.server.transport.listener_setup import listening
 
 
 class Node:
-    """A node that greets, opens sessions, and answers every other request with ``result``."""
+    """A node that sends a hello, opens sessions, and responds to other requests with `result`."""
 
     def __init__(self) -> None:
         self.result: wire.Result | None = done()
@@ -54,7 +53,7 @@ class Node:
         self.cut = asyncio.Event()
 
     async def session(self, _: object, context: ServicerContext) -> None:
-        """Handler of KV.Session."""
+        """Handle ``KV.Session``."""
         self.streams += 1
         reading = asyncio.ensure_future(self._read(context))
         cutting = asyncio.ensure_future(self.cut.wait())
@@ -99,13 +98,13 @@ class Node:
 
 
 def serving(node: Node) -> contextlib.AbstractAsyncContextManager[str]:
-    """The node on a port of its own; its address."""
+    """Serve `node` on a free port; the context manager yields its address."""
     return listening({"KV/Session": node.session})
 
 
 @contextlib.asynccontextmanager
 async def node_and_client(*, sessions: bool = True) -> AsyncIterator[tuple[Node, AsyncClient]]:
-    """A node, and a client of it."""
+    """Yield a scripted node and a client that connects to it."""
     node = Node()
     async with (
         serving(node) as address,
@@ -115,12 +114,12 @@ async def node_and_client(*, sessions: bool = True) -> AsyncIterator[tuple[Node,
 
 
 def requests_in(frame: ClientFrame) -> int:
-    """How many requests a node received with a frame."""
+    """Return the number of requests in `frame`."""
     commands = sum(len(proposal.ids) for proposal in frame.proposals)
     return commands + sum(len(inquiry.ids) for inquiry in frame.inquiries)
 
 
-async def test_of_very_many_calls_the_first_go_ahead_and_the_rest_together() -> None:
+async def test_large_burst_sends_first_calls_early_and_batches_rest() -> None:
     keys = [f"k{number}" for number in range(4 * HEAD_START_CALLS)]
     async with node_and_client(sessions=False) as (node, kv):
         await kv.put("first", "1")
@@ -130,7 +129,7 @@ async def test_of_very_many_calls_the_first_go_ahead_and_the_rest_together() -> 
         assert list(map(requests_in, node.frames)) == [HEAD_START_CALLS, 3 * HEAD_START_CALLS] * 2
 
 
-async def test_a_hundred_calls_are_one_frame() -> None:
+async def test_concurrent_calls_share_one_frame() -> None:
     async with node_and_client() as (node, kv):
         await kv.put("first", "1")
         node.frames.clear()
@@ -143,10 +142,10 @@ async def test_a_hundred_calls_are_one_frame() -> None:
         assert len(node.frames) == 2
 
 
-async def test_who_was_busy_for_a_minute_gets_the_answers_all_the_same(
+async def test_calls_succeed_after_event_loop_stall(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A program that starts very many calls, or computes, does not run its loop meanwhile."""
+    """The event loop does not run while a program computes or starts very many calls."""
 
     async with node_and_client() as (node, kv):
         await kv.put("first", "1")
@@ -161,10 +160,10 @@ async def test_who_was_busy_for_a_minute_gets_the_answers_all_the_same(
             await asyncio.sleep(0)
         monkeypatch.setattr(loop, "time", lambda: time() + 120.0)
         node.result = done()
-        assert await silent == PutResult(2), "the node is asked again"
+        assert await silent == PutResult(2), "the call is retried"
 
 
-async def test_reserved_keys_are_refused_by_every_method_but_not_to_recipes() -> None:
+async def test_reserved_keys_are_rejected_except_for_recipes() -> None:
     async with node_and_client() as (node, kv):
 
         def calls(key: bytes) -> list[Awaitable[object]]:
@@ -195,7 +194,7 @@ async def test_reserved_keys_are_refused_by_every_method_but_not_to_recipes() ->
             task.cancel()
 
 
-async def test_a_broken_stream_is_opened_again_and_the_call_repeated() -> None:
+async def test_broken_stream_is_reopened_and_call_retried() -> None:
     async with node_and_client() as (node, kv):
         await kv.put("first", "1")
         node.result = None
@@ -209,7 +208,7 @@ async def test_a_broken_stream_is_opened_again_and_the_call_repeated() -> None:
         assert node.frames[2].proposals[0].commands == node.frames[3].proposals[0].commands
 
 
-async def test_without_sessions_a_broken_stream_is_an_unknown_outcome() -> None:
+async def test_broken_stream_without_sessions_has_unknown_outcome() -> None:
     async with node_and_client(sessions=False) as (node, kv):
         node.result = None
         pending = asyncio.ensure_future(kv.put("k", "v"))
@@ -220,7 +219,7 @@ async def test_without_sessions_a_broken_stream_is_an_unknown_outcome() -> None:
             await pending
 
 
-async def test_a_cancelled_call_leaves_nothing_behind() -> None:
+async def test_canceled_call_is_acknowledged_in_session() -> None:
     async with node_and_client() as (node, kv):
         await kv.put("first", "1")
         node.result = None
@@ -236,7 +235,7 @@ async def test_a_cancelled_call_leaves_nothing_behind() -> None:
         assert batch.submissions[0].acknowledged_below == batch.submissions[0].sequence
 
 
-async def test_closing_says_goodbye_and_ends_what_is_pending() -> None:
+async def test_close_ends_session_and_fails_pending_calls() -> None:
     async with node_and_client() as (node, kv):
         await kv.put("first", "1")
         node.result = None
@@ -253,7 +252,7 @@ async def test_closing_says_goodbye_and_ends_what_is_pending() -> None:
         await kv.close()
 
 
-async def test_nobody_there_is_said_in_one_line_within_the_timeout() -> None:
+async def test_unreachable_endpoints_are_reported_in_one_line() -> None:
     other = NOBODY.replace("127.0.0.1", "127.0.0.2")
     async with AsyncClient([NOBODY, other], timeout=0.5) as kv:
         with pytest.raises(Unavailable) as caught:
@@ -265,7 +264,7 @@ async def test_nobody_there_is_said_in_one_line_within_the_timeout() -> None:
 
 
 async def test_a_closed_client_opens_no_more_streams() -> None:
-    for milliseconds in range(1, 61):  # a stream may break at any moment of the closing
+    for milliseconds in range(1, 61):  # a stream may break at any point during close
         async with AsyncClient(NOBODY, timeout=milliseconds / 1000) as kv:
             with pytest.raises(Unavailable):
                 await kv.get("a")
@@ -274,7 +273,7 @@ async def test_a_closed_client_opens_no_more_streams() -> None:
         assert not [name for name in left if name.startswith("kvorum")]
 
 
-def test_a_port_that_never_answers_is_unavailable() -> None:
+def test_unresponsive_port_raises_unavailable() -> None:
     async def run(address: str) -> None:
         async with AsyncClient(address, timeout=0.3) as kv:
             with pytest.raises(Unavailable, match="has not answered"):
@@ -292,16 +291,16 @@ async def test_a_node_of_another_protocol_is_unavailable(first: bytes) -> None:
             await kv.get("k", timeout=0.3)
 
 
-async def test_another_cluster_is_refused_before_the_deadline() -> None:
+async def test_wrong_cluster_fails_before_deadline() -> None:
     node = Node()
     async with serving(node) as address:
         async with AsyncClient(address, timeout=60.0, cluster_id=b"mine".hex()) as kv:
             with pytest.raises(WrongCluster, match="belongs to cluster 63"):
                 await kv.put("k", "v")
-        assert not node.frames, "no request has left"
+        assert not node.frames, "no request was sent"
 
 
-async def test_a_read_that_is_never_answered_ends_at_its_deadline() -> None:
+async def test_calls_without_response_fail_at_deadline() -> None:
     async with node_and_client() as (node, kv):
         await kv.get("k")
         node.result = None
@@ -311,7 +310,7 @@ async def test_a_read_that_is_never_answered_ends_at_its_deadline() -> None:
             await kv.get("k", timeout=0.2)
 
 
-def test_a_client_belongs_to_one_loop_until_that_is_closed() -> None:
+def test_client_is_bound_to_one_loop_until_it_closes() -> None:
     kv = AsyncClient(NOBODY)
     with asyncio.Runner() as first, asyncio.Runner() as second:
         for _ in range(2):
@@ -325,7 +324,7 @@ def test_a_client_belongs_to_one_loop_until_that_is_closed() -> None:
         asyncio.run(kv.put("k", "v", timeout=0.1))
 
 
-async def test_a_blocking_client_works_from_a_thread_of_its_own() -> None:
+async def test_blocking_client_works_from_worker_thread() -> None:
     def use(address: str) -> None:
         with Client(address) as kv:
             assert kv.put("k", "v") == PutResult(2)
@@ -340,7 +339,7 @@ async def test_a_blocking_client_works_from_a_thread_of_its_own() -> None:
         await asyncio.to_thread(use, address)
 
 
-def test_a_forked_child_is_told_that_the_client_stayed_in_the_parent() -> None:
+def test_client_in_forked_child_raises_client_closed() -> None:
     script = """
 import os, kvorum
 kv = kvorum.Client("n1:1")
@@ -356,7 +355,7 @@ os._exit(1)
     assert subprocess.run([sys.executable, "-c", script], timeout=60, check=False).returncode == 7
 
 
-def test_options_that_cannot_be_are_refused() -> None:
+def test_invalid_client_options_are_rejected() -> None:
     with pytest.raises(InvalidRequest, match="timeout"):
         AsyncClient(timeout=0)
     with pytest.raises(InvalidRequest, match="has no port"):
@@ -367,7 +366,7 @@ def test_options_that_cannot_be_are_refused() -> None:
         AsyncClient(balancing="random")  # type: ignore[arg-type]
 
 
-def test_connections_that_were_inherited_through_a_fork_are_of_no_use() -> None:
+def test_connections_inherited_through_fork_are_unusable() -> None:
     caller = Caller(
         ["n1:1"],
         timeout=1.0,
@@ -382,7 +381,7 @@ def test_connections_that_were_inherited_through_a_fork_are_of_no_use() -> None:
     assert "before a fork" in str(connections.unusable)
 
 
-def test_a_question_to_nobody_says_why() -> None:
+def test_request_to_closed_port_reports_connection_refused() -> None:
     with pytest.raises(StreamBroken, match="connection refused"):
         asyncio.run(request(dial, NOBODY, "Cluster/Status", b"", 1.0))
 

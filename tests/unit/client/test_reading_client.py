@@ -1,4 +1,4 @@
-"""Reads that cannot be what their caller meant are refused before anything is sent."""
+"""Tests that reads with invalid arguments are rejected before anything is sent."""
 
 from collections.abc import Awaitable, Callable
 
@@ -18,7 +18,7 @@ REFUSED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
 
 
 @pytest.mark.parametrize("read", REFUSED.values(), ids=REFUSED.keys())
-async def test_an_impossible_read_is_refused_at_once(
+async def test_invalid_read_is_rejected_immediately(
     read: Callable[[AsyncClient], Awaitable[object]],
 ) -> None:
     async with AsyncClient(NOBODY, timeout=0.2) as kv:

@@ -1,4 +1,4 @@
-"""Whoever failed to enter may try again; whoever is inside is alone."""
+"""Tests that the reentry check rejects a second entry but allows a retry after a failure."""
 
 import pytest
 
@@ -6,14 +6,14 @@ from kvorum import InvalidRequest
 from kvorum._kv.reentry_check import ReentryCheck
 
 
-def test_a_failure_leaves_the_entrance_free() -> None:
+def test_entry_is_allowed_after_failure_and_rejected_while_entered() -> None:
     check = ReentryCheck("somebody is inside")
     with pytest.raises(ValueError, match="no job"), check:
         raise ValueError("no job")
     with check, pytest.raises(InvalidRequest, match="somebody is inside"), check:
-        raise AssertionError("two are inside")
+        raise AssertionError("a second entry was allowed")
     with pytest.raises(InvalidRequest), check:
-        raise AssertionError("two are inside")
+        raise AssertionError("a second entry was allowed")
     check.leave()
     with check:
         pass

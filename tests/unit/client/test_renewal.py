@@ -1,10 +1,10 @@
-"""When leases are renewed, and when they are given up: a clock made of numbers."""
+"""Tests for the timing of lease renewal and expiry, with a simulated clock."""
 
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 
 
 class Holder:
-    """Somebody with leases: renewals, and what was told about losses."""
+    """A lease holder that records loss notifications."""
 
     def __init__(self) -> None:
         self.renewals = Renewals()
@@ -21,7 +21,7 @@ class Holder:
         return [kept_lease.lease for kept_lease in self.renewals.take_due(now)]
 
 
-def test_a_lease_is_renewed_at_a_third_of_its_ttl_and_not_asked_for_twice() -> None:
+def test_lease_is_renewed_once_at_third_of_ttl() -> None:
     holder = Holder()
     kept_lease = holder.keep(7, ttl=9.0, since=100.0)
     assert holder.renewals.wake_at == 103.0
@@ -33,14 +33,14 @@ def test_a_lease_is_renewed_at_a_third_of_its_ttl_and_not_asked_for_twice() -> N
     assert holder.renewals.wake_at == 106.0
 
 
-def test_who_is_due_soon_goes_along() -> None:
+def test_leases_due_soon_are_renewed_together() -> None:
     holder = Holder()
     for lease in range(3):
         holder.keep(lease, ttl=9.0, since=100.0 + lease)
     assert holder.due(103.0) == [0, 1]
 
 
-def test_time_counts_from_the_sending_so_the_client_gives_up_first() -> None:
+def test_ttl_counts_from_send_time_so_client_expires_first() -> None:
     holder = Holder()
     kept_lease = holder.keep(7, ttl=9.0, since=100.0)
     assert holder.due(104.0) == [7]
@@ -50,10 +50,10 @@ def test_time_counts_from_the_sending_so_the_client_gives_up_first() -> None:
     holder.renewals.end_overdue(109.0)
     assert holder.told == [(7, "it could not be renewed within its ttl of 9 s")]
     holder.renewals.answered([kept_lease], [0], 104.0)
-    assert len(holder.told) == 1, "a loss is told once"
+    assert len(holder.told) == 1, "a loss is reported once"
 
 
-def test_a_renewal_that_failed_is_asked_again_soon() -> None:
+def test_failed_renewal_is_retried_soon() -> None:
     holder = Holder()
     kept_lease = holder.keep(7, ttl=10.0, since=100.0)
     assert holder.due(104.0) == [7]
@@ -62,7 +62,7 @@ def test_a_renewal_that_failed_is_asked_again_soon() -> None:
     assert holder.due(holder.renewals.wake_at) == [7]
 
 
-def test_an_answer_that_comes_late_shortens_nothing() -> None:
+def test_late_response_does_not_shorten_lease() -> None:
     holder = Holder()
     kept_lease = holder.keep(7, ttl=9.0, since=100.0)
     kept_lease.renewed(106.0)
@@ -70,7 +70,7 @@ def test_an_answer_that_comes_late_shortens_nothing() -> None:
     assert kept_lease.expires_at == 115.0
 
 
-def test_what_was_dropped_is_neither_renewed_nor_told() -> None:
+def test_dropped_lease_is_neither_renewed_nor_reported() -> None:
     holder = Holder()
     kept_lease = holder.keep(7, ttl=9.0, since=100.0)
     assert holder.renewals.drop(kept_lease)

@@ -1,4 +1,4 @@
-"""When DNS is asked, and what counts in between, with the test as DNS and clock."""
+"""Tests for DNS refresh timing and cached results, with a fake resolver and clock."""
 
 from collections import Counter
 from random import Random
@@ -24,24 +24,24 @@ DOWN = Answer(trouble="cannot be looked up")
 
 
 def answer(*addresses: str, ttl: float = 30.0) -> Answer:
-    """What DNS says while all is well."""
+    """Return a successful DNS response with `addresses`."""
     return Answer(tuple(Record(address) for address in addresses), ttl)
 
 
 class Setup:
-    """A name, and a DNS that says what the test wants."""
+    """One name whose DNS responses are controlled by the test."""
 
     def __init__(self) -> None:
         self.names = Resolution([NAME], jitter=lambda: 0.0)
         self.now = 100.0
 
     def ask(self, answer: Answer) -> None:
-        """The name is due, and DNS answers."""
+        """Assert that the name is due for a lookup and respond with `answer`."""
         assert self.names.due(self.now) == [NAME]
         self.names.answered(NAME, answer, self.now)
 
     def quiet_for(self, longest: float = 1000.0) -> float:
-        """How long nobody asks DNS, from now on; time passes until then."""
+        """Advance the clock to the next lookup, fail it, and return the elapsed seconds."""
         begin = self.now
         while not self.names.due(self.now):
             self.now += 0.125
@@ -51,27 +51,27 @@ class Setup:
 
     @property
     def addresses(self) -> list[str]:
-        """What the name stands for now."""
+        """The addresses that the name currently resolves to."""
         return list(self.names.priorities())
 
 
-def test_a_name_is_asked_for_once_at_a_time_and_again_when_its_answer_has_run_out() -> None:
+def test_name_has_one_lookup_at_a_time_and_refreshes_after_ttl() -> None:
     setup = Setup()
     assert setup.names.due(setup.now) == [NAME]
-    assert setup.names.due(setup.now) == [], "a lookup is under way"
+    assert setup.names.due(setup.now) == [], "a lookup is in flight"
     setup.names.answered(NAME, answer("n1:1", "n2:1"), setup.now)
     assert setup.addresses == ["n1:1", "n2:1"]
     assert setup.quiet_for() == 30.0
 
 
 @pytest.mark.parametrize(("ttl", "quiet"), [(0, TTL_SECONDS_MIN), (86_400, TTL_SECONDS_MAX)])
-def test_a_time_to_live_has_bounds(ttl: float, quiet: float) -> None:
+def test_ttl_is_clamped(ttl: float, quiet: float) -> None:
     setup = Setup()
     setup.ask(answer("n1:1", ttl=ttl))
     assert setup.quiet_for() == quiet
 
 
-def test_a_failed_endpoint_makes_a_name_due_at_once_but_not_all_the_time() -> None:
+def test_endpoint_failure_triggers_rate_limited_refresh() -> None:
     setup = Setup()
     setup.ask(answer("n1:1"))
     setup.now += 10
@@ -81,7 +81,7 @@ def test_a_failed_endpoint_makes_a_name_due_at_once_but_not_all_the_time() -> No
     assert setup.quiet_for() == REFRESH_SECONDS_MIN
 
 
-def test_the_last_answer_stays_while_there_is_no_better_one() -> None:
+def test_last_result_is_kept_while_lookups_fail() -> None:
     setup = Setup()
     setup.ask(answer("n1:1", "n2:1"))
     pauses = [setup.quiet_for() for _ in range(6)]
@@ -95,7 +95,7 @@ def test_the_last_answer_stays_while_there_is_no_better_one() -> None:
     assert setup.names.describe() == []
 
 
-def test_a_name_that_was_never_known_says_why() -> None:
+def test_unresolved_name_reports_reason() -> None:
     setup = Setup()
     assert setup.names.describe() == [f"{NAME} was not looked up"]
     setup.ask(Answer(trouble="does not exist"))
@@ -103,7 +103,7 @@ def test_a_name_that_was_never_known_says_why() -> None:
     assert setup.addresses == []
 
 
-def test_an_answer_without_end_is_cut() -> None:
+def test_oversized_response_is_truncated_by_priority() -> None:
     setup = Setup()
     far = [Record(f"far:{port}", priority=9) for port in range(1, 1000)]
     setup.ask(Answer((*far, Record("near:1", priority=1)), 30.0))
@@ -114,7 +114,7 @@ def test_an_answer_without_end_is_cut() -> None:
 # --- Order ---
 
 
-def test_priorities_decide_and_weights_among_equals() -> None:
+def test_records_are_ordered_by_priority_then_weight() -> None:
     records = [Record("c:1", 20), Record("a:1", 10, 3), Record("b:1", 10, 1), Record("z:1", 10, 0)]
     random = Random(1)
     orders = [[record.address for record in in_order(records, random.random)] for _ in range(4000)]
@@ -124,22 +124,22 @@ def test_priorities_decide_and_weights_among_equals() -> None:
     assert first["z:1"] < 40, "weight 0 is nearly never first"
 
 
-def test_without_weights_everybody_is_first_as_often() -> None:
+def test_unweighted_records_are_ordered_uniformly() -> None:
     random = Random(2)
     records = [Record("a:1"), Record("b:1"), Record("c:1")]
     first = Counter(in_order(records, random.random)[0].address for _ in range(3000))
     assert all(900 < count < 1100 for count in first.values())
 
 
-# --- With what else a client knows ---
+# --- Interaction with the directory ---
 
 
 def hello(catalog_index: int, *addresses: str) -> ServerHello:
-    """A node that names the members."""
+    """Return a hello that lists `addresses` as the members."""
     return ServerHello(addresses=addresses, table=PartitionTable(catalog_index=catalog_index))
 
 
-def test_an_endpoint_that_nobody_names_any_more_is_forgotten_when_it_is_idle() -> None:
+def test_unlisted_endpoint_is_removed_when_idle() -> None:
     directory = Directory(["given:1", NAME], jitter=lambda: 0.0)
     directory.names.due(0.0)
     directory.looked_up(NAME, answer("n1:1", "n2:1", "n3:1", "n4:1"), 0.0)
@@ -155,7 +155,7 @@ def test_an_endpoint_that_nobody_names_any_more_is_forgotten_when_it_is_idle() -
     directory.names.due(50.0)
     directory.looked_up(NAME, answer("n5:1"), 50.0)
     assert directory.forget() == [standing]
-    assert standing.unwanted, "its stream ends"
+    assert standing.unwanted, "its stream must be closed"
     assert directory.addresses() == ("given:1", "n1:1", "n2:1", "n4:1", "n9:1", "n5:1")
     busy.in_flight.clear()
     opening.become_idle("connection refused", 51.0, 0.0)
@@ -165,14 +165,14 @@ def test_an_endpoint_that_nobody_names_any_more_is_forgotten_when_it_is_idle() -
     assert directory.addresses() == ("given:1", "n9:1", "n5:1")
 
 
-def test_old_news_of_the_cluster_name_nobody() -> None:
+def test_outdated_hello_adds_no_addresses() -> None:
     directory = Directory(["n1:1"], jitter=lambda: 0.0)
     directory.learn(hello(9, "n1:1", "n2:1"))
     directory.learn(hello(3, "n1:1", "n7:1"))
     assert directory.addresses() == ("n1:1", "n2:1")
 
 
-def test_the_nearest_are_those_of_the_lowest_priority_or_of_none() -> None:
+def test_nearest_links_have_lowest_or_no_priority() -> None:
     directory = Directory([NAME], jitter=lambda: 0.0)
     directory.names.due(0.0)
     records = (Record("near:1", 10), Record("far:1", 20))

@@ -1,4 +1,4 @@
-"""What will hurt a cluster that is well: limits, slow disks, clocks, and no backup."""
+"""Tests for the risks reported for a healthy cluster: limits, slow disks, clocks and backups."""
 
 from dataclasses import replace
 
@@ -24,12 +24,12 @@ def told(*nodes: NodeStatus) -> list[str]:
     return [f"{problem.severity}: {problem.text}" for problem in found]
 
 
-def test_a_sound_cluster_has_no_risks_and_an_old_release_is_not_judged() -> None:
+def test_healthy_nodes_and_old_releases_have_no_risks() -> None:
     assert told(sound(1), sound(2)) == []
     assert told(sound(1), replace(node(2), election_timeout_ms=0)) == []
 
 
-def test_a_slow_disk_few_files_and_an_interpreted_core() -> None:
+def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
     activity = (Activity(1.0, 5.0, 1, 0, 1.0, 1.0, slow_sync_ms=80.0),)
     found = told(sound(1, activity=activity, open_files_max=1024, compiled=False, clock_steps=2))
     assert found == [
@@ -42,7 +42,7 @@ def test_a_slow_disk_few_files_and_an_interpreted_core() -> None:
     assert told(sound(1, open_files=900, open_files_max=1000))[0].startswith("critical: n1 has 900")
 
 
-def test_certificates_that_end() -> None:
+def test_expiring_certificates_are_reported() -> None:
     days = {"certificate_ends": NOW + 31 * DAY_SECONDS, "ca_ends": NOW + 3000 * DAY_SECONDS}
     assert told(sound(1, **days)) == []
     days["certificate_ends"] -= 11 * DAY_SECONDS
@@ -83,13 +83,13 @@ def test_single_administrator_is_reported_once_when_auth_is_enabled() -> None:
     assert found.startswith("note: the cluster has a single administrator")
 
 
-def test_clocks_that_are_apart() -> None:
+def test_clock_skew_is_reported() -> None:
     assert told(sound(1), sound(2, wall_time=NOW + 60)) == [
         "warning: the clocks of n1 and n2 are 60 s apart"
     ]
 
 
-def test_the_oldest_partition_counts_for_the_last_backup() -> None:
+def test_backup_age_is_that_of_oldest_partition_backup() -> None:
     never = replace(group(2, "leader"), backup_at=0.0)
     old = replace(group(2, "leader"), backup_at=NOW - (BACKUP_DAYS_MAX + 2) * DAY_SECONDS)
     fresh = sound(1).groups

@@ -1,4 +1,4 @@
-"""Which groups a client asks for a key, a range, or the keys of a txn."""
+"""Tests for mapping a key, a range or a txn to groups."""
 
 import pytest
 from hypothesis import given
@@ -13,7 +13,7 @@ from kvorum_proto.wire.tokens import TOKENS, TokenRange
 
 
 def table_of(count: int) -> RoutingTable:
-    """Groups 1..count with equal shares."""
+    """Return a table of groups 1 to `count` with equal token ranges."""
     partitions = []
     for number in range(count):
         tokens = TokenRange.of_partition(number, count)
@@ -53,15 +53,13 @@ def test_one_partition_serves_everything() -> None:
     ],
     ids=["empty", "ends early", "begins late", "overlap"],
 )
-def test_a_table_with_gaps_or_overlaps_is_refused(partitions: list[Partition]) -> None:
+def test_table_with_gaps_or_overlaps_is_rejected(partitions: list[Partition]) -> None:
     with pytest.raises(InvalidRequest, match="newer client"):
         RoutingTable(PartitionTable(version=3, partitions=partitions))
 
 
 @given(st.binary().filter(lambda stem: b"{" not in stem), st.binary(), st.binary())
-def test_a_range_between_ends_with_one_tag_lies_in_one_group(
-    stem: bytes, one: bytes, other: bytes
-) -> None:
+def test_range_within_one_tag_maps_to_one_group(stem: bytes, one: bytes, other: bytes) -> None:
     table = table_of(8)
     start, end = sorted((stem + b"{tag}" + one, stem + b"{tag}" + other))
     groups = table.groups_of_range(start, end)
@@ -73,13 +71,13 @@ def test_a_range_between_ends_with_one_tag_lies_in_one_group(
     ("start", "end"),
     [(b"a", b"b"), (b"{a}", b"{b}"), (b"{a", b"{a}"), (b"{}{a}", b"{}{a}x"), (b"{a}", b"\x00")],
 )
-def test_a_range_without_a_tag_of_its_own_lies_everywhere(start: bytes, end: bytes) -> None:
+def test_range_without_common_tag_maps_to_all_groups(start: bytes, end: bytes) -> None:
     assert table_of(8).groups_of_range(start, end) == tuple(range(1, 9))
     assert table_of(1).groups_of_range(start, end) == (1,)
 
 
 def txn_on(*keys: str, range_end: str = "") -> wire.Txn:
-    """A txn that puts some keys, the first one under a condition."""
+    """Return a txn that puts `keys`, with a condition on the first one."""
     txn = wire.Txn()
     write_txn(
         txn,

@@ -1,4 +1,4 @@
-"""``run_transaction`` by itself: when it gives up, and what it says then."""
+"""Tests for the timeout and the final error of ``run_transaction``."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from kvorum._transactions.transactions import Transaction
 from tests.kit.cluster import NOBODY
 
 
-async def test_a_late_step_has_what_is_left_of_the_time() -> None:
+async def test_later_step_gets_remaining_timeout() -> None:
     left: list[float] = []
 
     async def look(t: Transaction) -> None:
@@ -21,7 +21,7 @@ async def test_a_late_step_has_what_is_left_of_the_time() -> None:
     assert 0.0 < left[0] <= 0.95
 
 
-async def test_who_runs_out_of_time_hears_what_was_in_the_way() -> None:
+async def test_timeout_after_conflict_raises_conflict() -> None:
     attempts = 0
 
     async def come_too_late(_: Transaction) -> None:

@@ -1,4 +1,4 @@
-"""Ranges read page by page: one group or many, forwards and backwards, with and without a limit."""
+"""Tests for paged scans over one or many groups, in both directions, with and without a limit."""
 
 import random
 from collections.abc import AsyncIterator
@@ -38,7 +38,7 @@ async def test_a_scan_shows_every_key_once_and_in_order(seed: int) -> None:
     )
 
 
-async def test_pages_are_an_iterator_like_any_other() -> None:
+async def test_paged_supports_async_iterator_protocol() -> None:
     async def pages() -> AsyncIterator[list[int]]:
         yield [1, 2]
         yield [3, 4]

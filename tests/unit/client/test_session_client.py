@@ -1,4 +1,4 @@
-"""The bookkeeping of a session against the plainest possible model of it."""
+"""Tests for client session bookkeeping, compared with a simple model."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,12 +7,12 @@ from kvorum._core.session import ClientSession
 
 
 def session(window: int = 4) -> ClientSession:
-    """A session of ten seconds, opened at 100."""
+    """Return a session with a 10-second idle time, opened at time 100."""
     return ClientSession(77, idle_ms=10_000, window=window, now=100.0)
 
 
 @given(st.lists(st.one_of(st.just("take"), st.integers(0, 30)), max_size=200))
-def test_acknowledged_below_is_the_lowest_sequence_that_waits(steps: list[str | int]) -> None:
+def test_acknowledged_below_is_lowest_pending_sequence(steps: list[str | int]) -> None:
     ours, taken = session(), 0
     waiting: list[int] = []
     for step in steps:
@@ -28,7 +28,7 @@ def test_acknowledged_below_is_the_lowest_sequence_that_waits(steps: list[str | 
         assert ours.acknowledged_below == min(waiting, default=taken + 1)
 
 
-def test_a_full_window_opens_with_the_oldest_answer_only() -> None:
+def test_full_window_opens_only_when_oldest_call_finishes() -> None:
     ours = session(window=2)
     first, second = ours.take(), ours.take()
     assert not ours.has_room()
@@ -38,7 +38,7 @@ def test_a_full_window_opens_with_the_oldest_answer_only() -> None:
     assert ours.has_room()
 
 
-def test_a_session_is_used_until_half_its_idle_time_after_the_last_answered_sending() -> None:
+def test_session_is_usable_for_half_idle_time_after_last_confirmed_send() -> None:
     ours = session()
     assert ours.usable(104.9)
     assert not ours.usable(105.0)
