@@ -157,6 +157,8 @@ class LockLost(LeaseLost):
 class Locked(KvorumError):
     """Another client held the lock, or a transaction locked the key, until the timeout."""
 
+    _has_yielded = False
+
 
 class TransactionAborted(KvorumError):
     """A transaction expired before it was decided. Nothing was written."""
@@ -227,4 +229,6 @@ def from_wire(error: wire.Error) -> KvorumError:
         return Conflict(message, None)
     exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
     exception._code = error.code
+    if error.has_yielded and isinstance(exception, Locked):
+        exception._has_yielded = True
     return exception

@@ -937,16 +937,18 @@ class Validate(_message.Message):
     def __init__(self, part: _Optional[_Union[TransactionPart, _Mapping]] = ...) -> None: ...
 
 class Reserve(_message.Message):
-    __slots__ = ("ticket", "part", "hold_ms", "activate")
+    __slots__ = ("ticket", "part", "hold_ms", "activate", "is_renewal")
     TICKET_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
     HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
+    IS_RENEWAL_FIELD_NUMBER: _ClassVar[int]
     ticket: bytes
     part: TransactionPart
     hold_ms: int
     activate: bool
-    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: bool = ...) -> None: ...
+    is_renewal: bool
+    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: bool = ..., is_renewal: bool = ...) -> None: ...
 
 class TransactionsQuery(_message.Message):
     __slots__ = ()
@@ -1221,17 +1223,19 @@ class UsersResult(_message.Message):
     def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., revoked_certificates: _Optional[_Iterable[_Union[RevokedCertificate, _Mapping]]] = ...) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "message", "leader", "oldest_revision", "retry_after_ms", "log_time")
+    __slots__ = ("code", "message", "leader", "oldest_revision", "retry_after_ms", "log_time", "has_yielded")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     OLDEST_REVISION_FIELD_NUMBER: _ClassVar[int]
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    HAS_YIELDED_FIELD_NUMBER: _ClassVar[int]
     code: ErrorCode
     message: str
     leader: str
     oldest_revision: int
     retry_after_ms: int
     log_time: int
-    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[str] = ..., oldest_revision: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
+    has_yielded: bool
+    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[str] = ..., oldest_revision: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., log_time: _Optional[int] = ..., has_yielded: bool = ...) -> None: ...

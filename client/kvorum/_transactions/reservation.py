@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
-from kvorum_proto.command_pb2 import Query, TransactionPart
+from kvorum_proto.command_pb2 import KeyRead, Query, RangeRead, TransactionPart
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, TICKET_BYTES
 
 HOLD_SECONDS_MIN = 0.5
@@ -25,6 +25,7 @@ class Reservation:
         self._caller = caller
         self._parts = _keys_only(parts)
         self._requested: set[int] = set()
+        self._granted: set[int] = set()
         self._renewed_at = asyncio.get_running_loop().time()
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
         """A transaction uses the reservation by starting its number with this."""
@@ -32,6 +33,11 @@ class Reservation:
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
         """Return whether `parts` has exactly the keys of this reservation."""
         return self._parts == _keys_only(parts)
+
+    def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
+        """Return whether `parts` reads something, and exactly what this reservation reads."""
+        reads = _reads_of(_keys_only(parts))
+        return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
         """Wait until every group has granted the reservation, and return whether that happened.
@@ -48,8 +54,6 @@ class Reservation:
                 return False
         if not await self._wait(last, earlier, hold_seconds, deadline, activate=True):
             return False
-        # A place that was lost meanwhile is now out of order, so this step must not wait long.
-        deadline = min(deadline, asyncio.get_running_loop().time() + 2 * hold_seconds)
         waits = (self._wait(one, [last], hold_seconds, deadline, activate=True) for one in earlier)
         return all(await asyncio.gather(*waits))
 
@@ -70,6 +74,7 @@ class Reservation:
                 continue  # the leader has already delayed its response; the place is kept
             except KvorumError:
                 return False
+            self._granted.add(group)
             return True
         return False
 
@@ -98,6 +103,7 @@ class Reservation:
         query = Query(consistency=Query.OPTIMISTIC)
         query.reserve.ticket, query.reserve.activate = self.ticket, activate
         if hold_seconds:
+            query.reserve.is_renewal = group in self._granted
             query.reserve.hold_ms = int(hold_seconds * 1000)
             query.reserve.part.CopyFrom(self._parts[group])
         return query
@@ -110,6 +116,10 @@ def hold_seconds_for(expected_seconds: float) -> float:
     [0.5, 2.0, 10.0]
     """
     return min(max(expected_seconds, HOLD_SECONDS_MIN), HOLD_SECONDS_MAX)
+
+
+def _reads_of(parts: Mapping[int, TransactionPart]) -> list[KeyRead | RangeRead]:
+    return [read for part in parts.values() for read in (*part.reads, *part.scans)]
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:

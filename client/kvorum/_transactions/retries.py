@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 
+from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
@@ -15,6 +16,9 @@ RANDOM_RETRIES = 2
 RANDOM_RETRIES_OF_READS = 10
 """The same for a transaction that cannot repeat its reads. Waiting in the queue would make them
 stale, so it first relies on the turn that the leader keeps free for such clients."""
+
+MISMATCHES_MAX = 8
+"""Failed attempts with other written keys after which a transaction queues again."""
 
 OVERRUNS_MAX = 2
 """Attempts that may outlast their reservation before the transaction stops reserving. Such a
@@ -30,6 +34,7 @@ class Retries:
         self._may_reserve = may_reserve
         self._failures = 0
         self._overruns = 0
+        self._mismatches = 0
         self._started_at = asyncio.get_running_loop().time()
         self._reservation: Reservation | None = None
         self._hold_seconds = 0.0
@@ -45,7 +50,7 @@ class Retries:
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
-    async def wait(self, parts: Mapping[int, TransactionPart]) -> bool:
+    async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
         """Wait for the next attempt, and return whether there is time for it.
 
         `parts` is what the failed attempt has read and written, if it got as far as the commit.
@@ -53,6 +58,9 @@ class Retries:
         loop = asyncio.get_running_loop()
         elapsed = loop.time() - self._started_at
         self._failures += 1
+        if self._may_reserve and isinstance(error, Locked) and error._has_yielded:
+            # Others are queued already. More random attempts would only get in their way.
+            self._failures = max(self._failures, RANDOM_RETRIES + 1)
         self._overruns += self._reservation is not None and elapsed > self._hold_seconds
         if not await self._reserve(parts, elapsed):
             self.close()
@@ -64,13 +72,24 @@ class Retries:
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False
-        # A reservation for the same keys keeps its position. One for other keys starts again,
-        # because positions acquired at different times could form a cycle.
-        if self._reservation is None or not self._reservation.is_for(parts):
+        if not self._keeps_place(parts):
+            # Places that were taken at different times could form a cycle, so all are given up.
             self.close()
-            self._reservation = Reservation(self._caller, parts)
+            self._reservation, self._mismatches = Reservation(self._caller, parts), 0
+        assert self._reservation is not None
         self._hold_seconds = hold_seconds_for(2 * elapsed)
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
+
+    def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
+        """Return whether the current reservation is still useful for an attempt like `parts`."""
+        if self._reservation is None:
+            return False
+        if self._reservation.is_for(parts):
+            return True
+        # The written keys may depend on the values read, such as "order/<counter>". Competitors
+        # that are about to yield can lock those for a moment.
+        self._mismatches += 1
+        return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
         """Release the reservation, if there is one."""

@@ -365,7 +365,7 @@ class Transaction:
                 if (
                     not isinstance(error, Locked)
                     or must_read_again
-                    or not await retries.wait(parts)
+                    or not await retries.wait(parts, error)
                 ):
                     raise
 
@@ -529,7 +529,7 @@ class TransactionMethods(KeyValue):
                 except (Conflict, Locked, TransactionAborted) as error:
                     last_error, attempted = error, t._attempted
                     late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
-                    if not may_repeat or not await retries.wait(attempted):
+                    if not may_repeat or not await retries.wait(attempted, error):
                         raise
                     attempts += 1
                 except DeadlineExceeded as error:

@@ -203,6 +203,8 @@ class LockQueue:
         if entry is None or entry.until < log_time:
             if entry is not None:
                 self._remove(entry)
+            if request.is_renewal:
+                raise Refusal(ErrorCode.CONFLICT, "the reservation has expired or was lost")
             entry = self._add(ticket, footprint_of_part(request.part), log_time)
             if entry is None:
                 raise Refusal(ErrorCode.LIMIT_EXCEEDED, "the lock queue of the group is full")

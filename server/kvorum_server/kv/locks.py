@@ -166,6 +166,13 @@ def locked() -> Refusal:
     return Refusal(ErrorCode.LOCKED, "a transaction that is about to end has a lock; try again")
 
 
+def yielded() -> Refusal:
+    """Return the rejection of a command that must yield to an earlier request."""
+    refusal = Refusal(ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again")
+    refusal.error.has_yielded = True
+    return refusal
+
+
 def key_of(operation: Operation) -> bytes:
     """Return the key of a transaction's write operation."""
     key: bytes = getattr(operation, operation.WhichOneof("operation") or "").key

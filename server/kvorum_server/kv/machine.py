@@ -42,7 +42,7 @@ from kvorum_server.kv.compaction import Cleaner, Retention
 from kvorum_server.kv.footprint import PLAIN_WRITES
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS, LeaseTable, timestamp_command
-from kvorum_server.kv.locks import LockTable, locked
+from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
 from kvorum_server.kv.put_answers import PutAnswers
@@ -316,7 +316,7 @@ class KvMachine:
         try:
             # A prepare or decide yields inside its handler, after it is known not to be a retry.
             if must_yield and arm in PLAIN_WRITES:
-                raise locked()
+                raise yielded()
             result = handler(getattr(submission, arm))
         except Refusal as refusal:
             self._refused_range |= refusal.error.code == ErrorCode.RANGE_TOO_LARGE

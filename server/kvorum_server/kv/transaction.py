@@ -39,7 +39,7 @@ from kvorum_server.kv.decisions import Decisions
 from kvorum_server.kv.intents import Intents
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.lock_queue import LockQueue
-from kvorum_server.kv.locks import LockTable, locked
+from kvorum_server.kv.locks import LockTable, yielded
 from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.refusal import Refusal
@@ -161,7 +161,7 @@ class Transactions:
         Raises LOCKED if the part must yield to a waiting request or to an expired lease.
         """
         if self.must_yield:
-            raise locked()
+            raise yielded()
         intents = self.intents.make(part, budget)
         if self.level >= RESERVATION_LEVEL:
             self.intents.check_leases(part)

@@ -42,7 +42,7 @@ def overtake_waiting_requests(patch):
 
 def retry_without_priority(patch):
     """A transaction that has failed many times competes with new ones on equal terms."""
-    patch.setattr(retries, "RANDOM_RETRIES", 1_000_000)
+    patch.setattr(retries, "OVERRUNS_MAX", 0)
 
 
 def lock_for_a_fixed_time(patch):

@@ -154,3 +154,21 @@ def test_client_reserves_keys_only_from_level_5(level, is_granted):
             assert (process.loop.time() - started_at > 0.4) is is_granted
 
     run_processes(program, **{**LAN, "config": Config(initial_level=level)})
+
+
+def test_transactions_that_write_a_key_named_after_a_counter_all_commit():
+    async def order(t):
+        await add_one(t)
+        t.put(b"order/" + (await t.get("hot")).value, "placed")
+
+    async def program(process):
+        async with process.client() as kv:
+
+            async def client():
+                for _ in range(3):
+                    await kv.run_transaction(order)
+
+            await asyncio.gather(*(client() for _ in range(16)))
+            assert await kv.count(prefix="order/") == 48
+
+    run_processes(program, **LAN, partitions=4, delay_min=5000)

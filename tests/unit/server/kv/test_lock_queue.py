@@ -36,9 +36,9 @@ class Partition(Harness):
     def code(self, submission):
         return self.submit(submission).error.code
 
-    def reserve(self, name, part, hold_ms=500, last_index=0, activate=True):
+    def reserve(self, name, part, hold_ms=500, last_index=0, activate=True, is_renewal=False):
         request = wire.Reserve(ticket=ticket_of(number(name)), part=part, hold_ms=hold_ms)
-        request.activate = activate
+        request.activate, request.is_renewal = activate, is_renewal
         return self.machine.read(wire.Query(reserve=request), self.stamp, last_index).error.code
 
     def reads(self, key):
@@ -249,3 +249,11 @@ def test_client_that_cannot_reserve_keeps_its_turn_until_it_commits(partition):
     assert partition.code(commit("newcomer", partition.updates(b"k"))) == LOCKED
     assert not partition.code(commit("old 3", partition.updates(b"k"), may_reserve=False))
     assert not partition.reserve("b", stale)
+
+
+def test_renewal_of_lost_reservation_is_rejected(partition):
+    part = partition.updates(b"k")
+    partition.reserve("a", part)
+    assert not partition.reserve("a", part, is_renewal=True)
+    partition.restart()
+    assert partition.reserve("a", part, is_renewal=True) == CONFLICT
