@@ -199,3 +199,24 @@ async def test_auth_enable_rejects_lockouts_and_changes_nothing(
         assert (await enable(password("team", right), "team"))[0] == 0
     async with cluster.client_of("team") as team:
         assert (await team.accounts()).enabled
+
+
+async def test_auth_enable_with_a_stopped_member_creates_no_administrator(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with guarded_cluster(tmp_path, 3) as cluster, cluster.certified("root") as root:
+        await root.disable_auth()
+        before = await root.accounts()
+        cluster.nodes[2].end()
+
+        async def is_noticed() -> bool:
+            nodes = (await root.cluster_status()).nodes
+            return not any(m.connected for one in nodes for m in one.members if m.name == "n3")
+
+        await eventually(is_noticed, "n3 is disconnected")
+        files = cluster.authority.user("boss")
+        words = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca, "--timeout", "20"]
+        words += ["--tls-certificate", files.certificate, "--tls-key", files.key]
+        assert await asyncio.to_thread(run, [*words, "auth", "enable", "--admin", "boss"]) == 5
+        assert "n3 cannot be reached" in capsys.readouterr().err
+        assert await root.accounts() == before

@@ -401,6 +401,24 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
             f"you are {name!r} here, who is {'not an administrator' if is_user else 'no user'}, "
             f"and would be locked out; run 'kvorum auth enable --admin {name}'",
         )
+    if admin is not None:
+        await _check_nodes(client)
+
+
+async def _check_nodes(client: AsyncClient) -> None:
+    """Raise Stop if the cluster would reject enabling auth after the administrator was created."""
+    nodes = (await client.cluster_status()).nodes
+    for node in nodes:
+        if node.accepts_plaintext:
+            raise Stop(
+                Exit.REFUSED,
+                f"{node.name} still accepts connections without TLS: start it with a certificate "
+                "and without --tls-plain",
+            )
+    members = [member for node in nodes for member in node.members if not member.expected]
+    running = {node.name for node in nodes} | {one.name for one in members if one.connected}
+    if missing := sorted({one.name for one in members} - running):
+        raise Stop(Exit.REFUSED, f"{missing[0]} cannot be reached: start it, or remove it")
 
 
 def _administrators(accounts: Accounts) -> list[str]:
