@@ -108,12 +108,21 @@ class CatalogMachine:
             self._write({}, dict(self._rows(roster)))
             if bootstrap.HasField("users"):
                 self._write_users(AccountTable(), AccountTable.from_backup(bootstrap.users))
-        self._must_replace_key = False
-        """Whether a password version did not rise since the last key. It is not stored."""
         self.effort = 0
         self.hash_due = False
         """Whether the last applied entry requests a hash of the state."""
         self._meta, self._level, self.roster, self.accounts = self._load()
+        self._restored_versions = {
+            one.number: one.password_version for one in bootstrap.users.users
+        }
+        # The flag is not stored. A new key is a change of the accounts, so none has followed a
+        # password change that is still the last change.
+        self._must_replace_key = any(
+            one.password_version == self.accounts.version <= self._restored_versions[one.number]
+            for one in self.accounts.users.values()
+            if one.number in self._restored_versions
+        )
+        """Whether the tokens of a replaced password are valid, or could become valid again."""
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
         """Return no positions, because the catalog has no locks."""
@@ -270,8 +279,9 @@ class CatalogMachine:
             self._must_replace_key = False
         elif submission.HasField("set_password"):
             # Below feature level 5, the version in a restored cluster can fall and later repeat.
-            name = submission.set_password.name
-            if self.accounts.users[name].password_version <= before.users[name].password_version:
+            user = self.accounts.users[submission.set_password.name]
+            is_reused = user.password_version == self._restored_versions.get(user.number)
+            if is_reused or user.password_version <= before.users[user.name].password_version:
                 self._must_replace_key = True
         return None
 

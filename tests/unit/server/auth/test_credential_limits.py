@@ -7,17 +7,22 @@ import grpc
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.kv_pb2 import ClientHello, ServerHello, WatchFrame
 from kvorum_proto.passwords import hash_password
+from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.clients.logins import LoginRefused
 from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.storage.memory import MemoryEngine
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.transport.remote_caller import RemoteCaller
-from kvorum_server.types import CATALOG_GROUP
+from kvorum_server.types import CATALOG_GROUP, Entry, EntryKind
 from tests.unit.server.clients.test_logins import FAR, Node
 from tests.unit.server.multigroup.test_access import ANN, BOB, GUARDED, Guarded
 
@@ -136,3 +141,19 @@ def test_password_version_that_falls_at_level_4_replaces_the_key() -> None:
         guarded.change(set_password=wire.SetPassword(name="bob"))
         guarded.machine.tick(10)
         assert (catalog.accounts.state.token_key != key) == is_replaced
+
+
+def test_key_replacement_that_is_pending_at_level_4_survives_a_restart() -> None:
+    users = BackupUsers(users=[wire.User(name="dan", number=1, password_version=50)], last_number=1)
+    bootstrap, overlay = Bootstrap(users=users, level=4), Overlay(MemoryEngine())
+    new_key = wire.Submission(set_token_key=wire.SetTokenKey(key=b"k" * 32))
+    level = wire.Submission(raise_level=wire.RaiseLevel(level=4))
+
+    def start() -> CatalogMachine:
+        return CatalogMachine(space=1, overlay=overlay, config=Config(), bootstrap=bootstrap)
+
+    pending = []
+    for index, command in enumerate((level, new_key, CHANGE, new_key), 1):
+        start().apply(Entry(index, 1, EntryKind.COMMANDS, 0, 4, b""), [command])
+        pending.append(start().needs_token_key)
+    assert pending[1:] == [False, True, False]
