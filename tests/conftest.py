@@ -1,13 +1,13 @@
-"""What holds for all tests, on whatever machine and whoever has started them.
+"""Setup that makes all tests independent of the machine and of how they were started.
 
-A slow machine is no finding: only its timeout judges a test's time.
+Hypothesis deadlines are disabled, so that only a test's timeout limits its duration.
 
-A shell, and with it many a build server, starts what runs in the background with SIGINT and
-SIGQUIT ignored; ``nohup`` does it with SIGHUP. Processes hand that on to their children, where no
-shell can trap them any more: tests of Ctrl-C would fail, or wait for ever, for no reason of ours.
+Shells and many CI servers start background jobs with SIGINT and SIGQUIT ignored, and ``nohup``
+ignores SIGHUP. Child processes inherit that and cannot trap these signals in a shell, so signal
+tests would fail or hang. This module restores the signals.
 
-A disk that is full is a real one: a small tmpfs, filled to its last byte, so that the errors are
-those of the kernel. ``/dev/full`` would do for a stream, but a machine may lack it.
+The full disk is a real, completely filled tmpfs, so that errors come from the kernel. ``/dev/full``
+would work for streams, but some machines lack it.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ settings.load_profile("kvorum")
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """Tests marked ``uvloop`` run on the event loop that nodes have."""
+    """Run tests marked ``uvloop`` on uvloop, the event loop that nodes use."""
     if item.get_closest_marker("uvloop"):
         return {"uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.new_event_loop}
@@ -68,12 +68,12 @@ def _is_slow(item: pytest.Item) -> bool:
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
-    signal.signal(signal.SIGHUP, lambda _number, _frame: None)  # children begin without handlers
+    signal.signal(signal.SIGHUP, lambda _number, _frame: None)  # reset to the default in children
 
 
 @pytest.fixture
 def full_disk(tmp_path: Path) -> Iterator[Path]:
-    """The directory of a full disk, in which empty files can be made and nothing be written."""
+    """Yield a directory on a full disk, where files can be created but not written."""
     need_mounts()
     disk = Disk(tmp_path / "disk", f"{NAME_PREFIX}-{os.getpid()}", SMALL_BYTES)
     disk.mount()

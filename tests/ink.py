@@ -1,14 +1,14 @@
-"""Lines and words of an SVG, as all our pictures draw them.
+"""SVG lines and text, shared by all generated pictures.
 
-A picture brings a style for ``text``, for its classes ``pale`` and ``light``, and for whatever else
-it has. Coordinates are pixels.
+Each picture must define styles for ``text`` and its classes ``pale`` and ``light``. Coordinates are
+in pixels.
 """
 
 from xml.sax.saxutils import escape
 
 
 def line(x1: float, y1: float, x2: float, y2: float, colour: str, width: float = 1) -> str:
-    """A straight line."""
+    """Return an SVG line element."""
     place = f'x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}"'
     return f'<line {place} stroke="{colour}" stroke-width="{width:g}"/>'
 
@@ -24,7 +24,7 @@ def text(
     pale: bool = False,
     light: bool = False,
 ) -> str:
-    """Words that begin, end or have their middle at a place; nothing for none.
+    """Return an SVG text element anchored at (`x`, `y`), or "" if `words` is empty.
 
     >>> text(5, 9, "a < b", anchor="end")
     '<text x="5.0" y="9.0" text-anchor="end">a &lt; b</text>'

@@ -1,12 +1,12 @@
-"""``python -m tests.chaos``: hostile hours for real nodes in real networks.
+"""``python -m tests.chaos``: fault injection on real nodes in real networks.
 
     python -m tests.chaos --minutes 10 --nodes 5 --seed 7 --report DIRECTORY
     python -m tests.chaos failover --kind stop --times 20
 
-The first form strikes at a cluster with faults of every kind while clients work, judges what the
-clients saw, and leaves a report; its exit code is 1 when anything is wrong. The same seed strikes
-with the same faults at the same times. The second form measures how long nobody can write after
-the leader has died in a given way. Both need root: every node lives in a network namespace.
+The first form injects faults of every kind while clients run, checks the client histories and
+writes a report. It exits with 1 if it finds a violation. The same seed gives the same faults at the
+same times. The second form measures the write outage after a given kind of leader failure. Both
+require root, because every node runs in a network namespace.
 """
 
 import argparse
@@ -32,21 +32,21 @@ from tests.chaos.network import Network, enter, missing, network
 
 CLIENT_HOSTS = ("c1", "c2")
 CONTROL_HOST = "control"
-"""Where this process itself lives: no fault of a run touches it."""
+"""The host of this process, which no fault affects."""
 TELL_SECONDS = 10.0
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Does what the command line says; the exit code."""
+    """Run the command and return the exit code."""
     options = _parser().parse_args(arguments)
     if reason := missing():
         print(f"tests.chaos: {reason}", file=sys.stderr)
         return 2
-    # Whoever ends this process, by Ctrl-C or otherwise, leaves no namespaces behind. A shell that
-    # starts it in the background makes it deaf to the first.
+    # Raise KeyboardInterrupt on both signals, so that the namespaces are removed. A shell starts
+    # background jobs with SIGINT ignored, so its handler must be restored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
-    # One host more than nodes: where members can move to.
+    # The extra host is the spare for membership changes.
     hosts = (*node_names(options.nodes + 1), *CLIENT_HOSTS, CONTROL_HOST)
     with network(hosts, options.seed) as made:
         enter(made.topology.namespace(CONTROL_HOST))
@@ -56,7 +56,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def settings_of(options: argparse.Namespace) -> Settings:
-    """The nodes that the command line asks for."""
+    """Return the node settings from the parsed options."""
     return Settings(
         nodes=options.nodes,
         consensus=options.consensus,
@@ -66,7 +66,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
 
 
 def failover(options: argparse.Namespace, made: Network) -> int:
-    """Measures outages and shows them."""
+    """Measure failover outages and print them."""
     settings = settings_of(options)
     with tempfile.TemporaryDirectory(prefix="kvorum-chaos-") as name:
         work = outages_of(options.kind, made, settings, options.times, progress(), Path(name))
@@ -75,7 +75,7 @@ def failover(options: argparse.Namespace, made: Network) -> int:
 
 
 def campaign(options: argparse.Namespace, made: Network) -> int:
-    """Strikes, judges, reports."""
+    """Inject faults, check the results and write the report."""
     seconds = options.seconds or options.minutes * 60
     directory = options.report or Path(f"chaos-report-{options.seed}")
     if not cleared(directory):
@@ -97,7 +97,7 @@ def campaign(options: argparse.Namespace, made: Network) -> int:
 
 
 def progress() -> Callable[[str], None]:
-    """Shows how far we are: on one line of a terminal, else on a new one now and then."""
+    """Return a progress printer that updates one terminal line, or else prints periodically."""
     shown_at = 0.0
 
     def tell(line: str) -> None:
@@ -112,7 +112,7 @@ def progress() -> Callable[[str], None]:
 
 
 def cleared(directory: Path) -> bool:
-    """Makes a directory for a report, empty; an older report in it goes, anything else does not."""
+    """Prepare an empty report directory. Return False if it holds anything but an old report."""
     if directory.exists() and any(directory.iterdir()):
         if not (directory / report.REPORT).exists():
             return False
@@ -122,14 +122,14 @@ def cleared(directory: Path) -> bool:
 
 
 def remove_mount_points(directory: Path, names: Sequence[str]) -> None:
-    """Removes what is empty now that the disks are gone."""
+    """Remove the empty mount points of the unmounted disks."""
     for name in names:
         with contextlib.suppress(OSError):
             (directory / name).rmdir()
 
 
 def show_outages(kind: str, outages_ms: Sequence[float]) -> None:
-    """The outages, their median and the worst."""
+    """Print the outages with their median and maximum."""
     found = sorted(outages_ms)
     print(f"\nms without an acknowledged write: {'  '.join(f'{one:.0f}' for one in found)}")
     print(f"{kind}: median {median(found):.0f} ms, worst {found[-1]:.0f} ms of {len(found)}")

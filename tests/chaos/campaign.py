@@ -1,9 +1,9 @@
-"""One chaos run from beginning to end: a cluster, clients, a schedule of faults, the evidence.
+"""One complete chaos run: a cluster, clients, a fault schedule and the collected evidence.
 
-The phases: nodes and clients start; faults strike while the clients work; everything is undone, and
-every process of clients must get a write and a read through within RECOVERY_SECONDS_MAX; the
-clients end; all that they ever wrote is read once more. Then the evidence is judged. A run ends
-early when a node has ended although nobody told it to: what comes after would prove little.
+Nodes and clients start, and faults are injected while the clients run. After all faults are undone,
+every client process must complete a write and a read within RECOVERY_SECONDS_MAX. The clients then
+stop, all keys are read once more, and the evidence is checked. A run ends early if a node exits
+unexpectedly, because later results would mean little.
 """
 
 import asyncio
@@ -28,13 +28,13 @@ RECOVERY_SECONDS_MAX = 30.0
 RESIDENT_BYTES_MAX = 1 << 30
 INSPECTION_SECONDS = 0.25
 WORKERS = 5
-"""Of each process of clients."""
+"""Workers per client process."""
 FINAL_CLIENT = 9999
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """What a run is: the schedule follows from ``seed``."""
+    """The parameters of a run. ``schedule`` is derived from ``seed``."""
 
     seed: int
     seconds: float
@@ -44,7 +44,7 @@ class Run:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """All that a run leaves; times are monotonic nanoseconds."""
+    """The results of a run. Times are monotonic nanoseconds."""
 
     run: Run
     begin_ns: int
@@ -61,17 +61,17 @@ class Evidence:
 
     @property
     def recovery_seconds(self) -> float:
-        """From the end of the last fault until all clients could read and write."""
+        """The time from the end of the last fault until all clients could read and write."""
         return (self.recovered_ns - self.healed_ns) / 1e9
 
     @property
     def passed(self) -> bool:
-        """Whether nothing at all is wrong."""
+        """Whether the run had no violations."""
         return not self.violations
 
 
 class Unwell(Exception):
-    """The run cannot go on; the text says why."""
+    """The run cannot continue. The message gives the reason."""
 
 
 async def conduct(
@@ -81,7 +81,7 @@ async def conduct(
     run: Run,
     tell: Callable[[str], None],
 ) -> Evidence:
-    """Does a run. Its verdict is in the evidence; nothing is raised for what the nodes do wrong."""
+    """Perform a run. Node misbehavior is reported in the evidence, not raised."""
     async with running_nodes(network, directory, run.settings) as nodes:
         conductor = Conductor(network, nodes, client_hosts)
         violations: list[str] = []
@@ -131,7 +131,7 @@ async def conduct(
 async def working_clients(
     network: Network, hosts: Sequence[str], nodes: Nodes, directory: Path, seed: int
 ) -> AsyncIterator[list[ClientProcess]]:
-    """A process of clients on each host; none is left at the end."""
+    """Run a client process on each host for the duration of the block."""
     clients: list[ClientProcess] = []
     try:
         for number, host in enumerate(hosts):
@@ -152,7 +152,7 @@ async def _watched(
     work: Coroutine[None, None, None],
     tell: Callable[[str], None],
 ) -> None:
-    """Does ``work`` and keeps an eye on everything meanwhile. Raises Unwell when a node ends."""
+    """Run `work` while monitoring all processes. Raise Unwell if a node or client exits."""
     task = asyncio.create_task(work)
     began = time.monotonic()
     try:
@@ -169,7 +169,7 @@ async def _watched(
 
 
 def progress_line(seconds: float, leader: str | None, clients: Sequence[ClientProcess]) -> str:
-    """How far a run is, in one line."""
+    """Return a one-line progress summary."""
     acknowledged = sum(client.progress.acknowledged for client in clients)
     unknown = sum(client.progress.unknown for client in clients)
     failed = sum(client.progress.failed for client in clients)
@@ -180,9 +180,9 @@ def progress_line(seconds: float, leader: str | None, clients: Sequence[ClientPr
 
 
 async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
-    """Returns once every process of clients has got a write and a read through that began now.
+    """Wait until every client process completes a write and a read begun after `healed_ns`.
 
-    Raises Unwell when that takes too long.
+    Raise Unwell on timeout.
     """
 
     def is_back(progress: Progress) -> bool:
@@ -207,9 +207,9 @@ async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
 async def _final_reads(
     nodes: Nodes, records: Sequence[Record]
 ) -> tuple[list[Record], dict[bytes, bytes]]:
-    """What every generation and the ledger hold when all is over, linearizable reads as before.
+    """Read every generation and the ledger with linearizable reads at the end of the run.
 
-    Raises Unwell when nobody can read.
+    Raise Unwell if a read fails.
     """
     generations = {generation_of(record.operation) for record in records} - {None}
     final: list[Record] = []

@@ -1,17 +1,14 @@
-"""Is everything that the clients saw explained, and did every node do its duty?
+"""Consistency checks for the client histories of a chaos run.
 
-The history is judged generation by generation (see ``workload``): every operation touches the keys
-of one generation only, so a generation is one object, and linearizability is a property of each
-object by itself (Herlihy and Wing, 1990, theorem 1). The final state of every generation, read when
-all faults were over, is part of its history. Revisions, which not every call of the SDK shows, are
-left out of that search and judged by themselves, which is quick and says more plainly what is
-wrong:
+The history is checked per generation (see ``workload``). Each operation touches only one
+generation's keys, so a generation is one object, and linearizability can be checked per object
+(Herlihy and Wing, 1990, theorem 1). The final state of each generation, read after all faults, is
+part of its history. Not every SDK call returns a revision, so the search ignores revisions.
+Separate checks, which are fast and give clearer errors, verify that:
 
-* no two writes have one revision, and a write that began after another was acknowledged has the
-  greater one;
-* a read shows nothing older than the latest write to its key that was acknowledged before the read
-  began: this is what *stale* means;
-* every value acknowledged in the ledger is there at the end.
+* no two writes share a revision, and later writes have higher revisions;
+* no read is *stale*, that is, older than a write acknowledged before the read began;
+* every acknowledged ledger value is present at the end.
 """
 
 from collections import defaultdict
@@ -31,7 +28,7 @@ REVISION_MISTAKES_MAX = 5
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """What the histories say. ``undecided``: generations whose search was given up."""
+    """The result of the checks. ``undecided`` counts generations whose search hit its limit."""
 
     operations: int
     generations: int
@@ -45,9 +42,9 @@ class Judgement:
 def judge(
     records: Sequence[Record], final: Sequence[Record], ledger: Mapping[bytes, bytes] | None
 ) -> Judgement:
-    """Judges all records of a run; ``final`` are the last reads, ``ledger`` what it holds then.
+    """Check all `records` of a run, with the `final` reads and the final `ledger` contents.
 
-    None: nobody could read it, and nothing is known of it.
+    If `ledger` is None because it could not be read, the ledger check is skipped.
     """
     verdicts = {
         generation: search(calls, Model.unnumbered(), STEPS_MAX)
@@ -72,12 +69,12 @@ def judge(
 
 
 def complaint(generation: int, verdict: Verdict) -> str:
-    """Why a generation is not linearizable."""
+    """Return a message that explains why `generation` is not linearizable."""
     return f"generation {generation} is not linearizable: {verdict.explanation}"
 
 
 def histories(records: Iterable[Record]) -> dict[int, list[Call]]:
-    """The calls of each generation, without revisions."""
+    """Return the calls of each generation, without revisions."""
     found: dict[int, list[Call]] = defaultdict(list)
     for record in records:
         call, generation = record.call, generation_of(record.operation)
@@ -91,7 +88,7 @@ def histories(records: Iterable[Record]) -> dict[int, list[Call]]:
 
 
 def acknowledged_in_ledger(records: Iterable[Record]) -> Iterator[Put]:
-    """Every write to the ledger that was acknowledged."""
+    """Yield every acknowledged write to the ledger."""
     for record in records:
         operation = record.operation
         if isinstance(operation, Put) and operation.key.startswith(LEDGER) and record.outcome:
@@ -99,7 +96,7 @@ def acknowledged_in_ledger(records: Iterable[Record]) -> Iterator[Put]:
 
 
 def lost_writes(records: Iterable[Record], ledger: Mapping[bytes, bytes]) -> Iterator[str]:
-    """Acknowledged writes that the ledger does not hold at the end."""
+    """Yield a message for each acknowledged write that is missing from the final ledger."""
     for put in acknowledged_in_ledger(records):
         if ledger.get(put.key) != put.value:
             yield f"{put.key!r} was acknowledged as {put.value!r} and is {ledger.get(put.key)!r}"
@@ -109,7 +106,7 @@ def lost_writes(records: Iterable[Record], ledger: Mapping[bytes, bytes]) -> Ite
 
 
 def revision_of(record: Record) -> int:
-    """The revision that an acknowledged write made; 0 when it made none or does not say."""
+    """Return the revision of an acknowledged write, or 0 if there is none or it is unknown."""
     match record.outcome:
         case Written(revision):
             return revision
@@ -119,7 +116,7 @@ def revision_of(record: Record) -> int:
 
 
 def revision_mistakes(records: Iterable[Record]) -> Iterator[str]:
-    """Revisions given twice, or in another order than the writes they belong to."""
+    """Yield a message for each revision that is duplicated or out of real-time order."""
     writes = [(revision_of(record), record) for record in records if revision_of(record)]
     by_revision = sorted(writes, key=lambda pair: pair[0])
     for (one, first), (two, second) in pairwise(by_revision):
@@ -136,9 +133,9 @@ def revision_mistakes(records: Iterable[Record]) -> Iterator[str]:
 
 
 def stale_reads(records: Iterable[Record]) -> Iterator[str]:
-    """Reads that show an item older than one acknowledged as written or read before they began.
+    """Yield a message for each read of an item older than one written or read before it began.
 
-    Deleted keys are left to the search: their absence has no revision.
+    An absent key has no revision, so deletes are left to the linearizability search.
     """
     seen: dict[bytes, list[tuple[int, int]]] = defaultdict(list)
     reads: list[tuple[Record, Item]] = []

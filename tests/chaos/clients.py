@@ -1,11 +1,10 @@
-"""One process of clients in a namespace of its own: it works, and writes down what it sees.
+"""A client process that runs the workload in its own namespace and records the results.
 
 ``python -m tests.chaos.clients ENDPOINTS FILE FIRST WORKERS SEED`` runs WORKERS workers, numbered
-from FIRST, which share one ``AsyncClient`` as the tasks of a service would. Every operation becomes
-a record in FILE. What ends with UnknownOutcome is kept as unknown; any other error of the SDK says
-that nothing was applied, and the checker finds out if that is not true. Several times a second a
-line on standard output tells how far the process is; at the end of its input it ends, with what is
-on its way still recorded.
+from FIRST, that share one ``AsyncClient`` like the tasks of a service. Every operation is recorded
+in FILE. UnknownOutcome is recorded as unknown. Any other SDK error means that nothing was applied,
+which the checker verifies. The process prints its progress several times per second. At the end of
+standard input, it records the operations in flight and exits.
 """
 
 import asyncio
@@ -46,9 +45,10 @@ REPORT_SECONDS = 0.1
 
 @dataclass(slots=True)
 class Progress:
-    """What a process of clients has done so far.
+    """The operation counts of a client process.
 
-    ``written_at_ns`` and ``read_at_ns``: when the latest write and read that succeeded had begun.
+    ``written_at_ns`` and ``read_at_ns`` are the start times of the latest successful write and
+    read.
     """
 
     acknowledged: int = 0
@@ -58,7 +58,7 @@ class Progress:
     read_at_ns: int = 0
 
     def count(self, record: Record) -> None:
-        """Adds one operation."""
+        """Count one operation."""
         if record.unknown:
             self.unknown += 1
         elif record.error:
@@ -71,15 +71,15 @@ class Progress:
                 self.written_at_ns = max(self.written_at_ns, record.begin_ns)
 
     def line(self) -> str:
-        """The figures as a line of JSON."""
+        """Return the counts as a line of JSON."""
         return json.dumps(asdict(self))
 
 
-# --- The model's operations on the SDK ---
+# --- Model operations through the SDK ---
 
 
 async def perform(kv: kvorum.AsyncClient, operation: Operation) -> Outcome:
-    """Carries out an operation; raises what the SDK raises. Revisions are left out."""
+    """Run `operation` and return its outcome, with 0 for unreported revisions."""
     match operation:
         case Put(key, value):
             return Written((await kv.put(key, value)).revision)
@@ -155,7 +155,7 @@ def _item(item: kvorum.Item) -> Item:
     return Item(item.key, item.value, item.create_revision, item.mod_revision, item.version)
 
 
-# --- Working ---
+# --- Workers ---
 
 
 async def work(
@@ -165,7 +165,7 @@ async def work(
     progress: Progress,
     stop: asyncio.Event,
 ) -> None:
-    """One operation after the other until told to stop."""
+    """Run operations one at a time until `stop` is set."""
     while not stop.is_set():
         operation = workload.choose(time.monotonic_ns())
         record = await attempt(kv, workload.client, operation)
@@ -178,7 +178,7 @@ async def work(
 
 
 async def attempt(kv: kvorum.AsyncClient, client: int, operation: Operation) -> Record:
-    """One operation, and what came of it."""
+    """Run `operation` and return its record."""
     begin = time.monotonic_ns()
     try:
         outcome = await perform(kv, operation)
@@ -190,7 +190,7 @@ async def attempt(kv: kvorum.AsyncClient, client: int, operation: Operation) -> 
 
 
 def _learn(workload: Workload, outcome: Outcome | None) -> None:
-    """Remembers what was seen, so that some compare-and-sets succeed."""
+    """Remember the values that were read, so that some compare-and-sets succeed."""
     seen = outcome.outcomes if isinstance(outcome, Decided) else (outcome,)
     for part in seen:
         if isinstance(part, Found):
@@ -198,7 +198,7 @@ def _learn(workload: Workload, outcome: Outcome | None) -> None:
 
 
 async def serve(endpoints: str, path: Path, first: int, workers: int, seed: int) -> None:
-    """Works until standard input ends."""
+    """Run the workers until standard input is closed."""
     stop, progress = asyncio.Event(), Progress()
     async with kvorum.AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) as kv:
         with path.open("w") as file:

@@ -1,8 +1,8 @@
-"""Nodes and clients of a chaos run, each in a namespace of its own, and what is known of them.
+"""The node and client processes of a chaos run, each in its own network namespace.
 
-The nodes are those of the integration tests, on other places and with JSON logs. What is added here
-is bookkeeping: which nodes are down on purpose, so that one that ended by itself is found out; how
-much memory they take; who leads, as their logs tell; and small disks under their data, if wanted.
+The nodes are those of the integration tests, with other addresses and JSON logs. This module also
+tracks which nodes were stopped on purpose (to detect unexpected exits), their memory use, the
+leader according to their logs, and their optional small disks.
 """
 
 import asyncio
@@ -30,8 +30,9 @@ CLIENT_PROCESS_LINES_MAX = 1 << 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """How the nodes of a run are set up. ``disk_bytes`` 0: on the disk of the machine;
-    ``write_quorum`` 0: more than half.
+    """The node settings of a run.
+
+    ``disk_bytes`` 0 uses the machine's disk. ``write_quorum`` 0 means a majority.
     """
 
     nodes: int = 3
@@ -42,7 +43,7 @@ class Settings:
     options: tuple[str, ...] = ()
 
     def arguments(self) -> list[str]:
-        """The nodes' options."""
+        """Return the server options."""
         reserve = ["--disk-reserve-bytes", str(self.reserve_bytes)] if self.disk_bytes else []
         return [
             *("--replicas", str(self.nodes)),
@@ -53,7 +54,7 @@ class Settings:
         ]
 
     def agreement(self) -> list[str]:
-        """How they agree, in the words of nodes and of this harness alike."""
+        """Return the consensus options, which the server and this harness both accept."""
         quorum = ["--write-quorum", str(self.write_quorum)] if self.write_quorum else []
         return ["--consensus", self.consensus, *quorum]
 
@@ -67,7 +68,7 @@ def node_names(count: int) -> list[str]:
 
 
 class Nodes:
-    """The nodes of a run, to be struck by name."""
+    """The nodes of a run, addressed by name."""
 
     def __init__(self, network: Network, directory: Path, settings: Settings) -> None:
         *names, self.spare = node_names(settings.nodes + 1)
@@ -92,36 +93,36 @@ class Nodes:
         self._down_by_order: set[str] = set()
 
     def start(self) -> None:
-        """Mounts the disks and starts all nodes."""
+        """Mount the disks and start all nodes."""
         for disk in self.disks.values():
             disk.mount()
         self.cluster.start()
 
     def end(self) -> None:
-        """Ends all nodes and unmounts the disks, as far as they are there."""
+        """Kill all nodes and unmount any mounted disks."""
         self.cluster.end()
         for disk in self.disks.values():
             disk.unmount()
 
     @property
     def names(self) -> list[str]:
-        """All members; not the spare."""
+        """The names of all members, without the spare."""
         return [name for name in sorted(self.logs) if name != self.spare]
 
     def place(self, name: str) -> Place:
-        """Where a node runs, or would run."""
+        """Return the address and launcher for the node `name`."""
         return self._network.place(name)
 
     def leader(self) -> str | None:
-        """Who leads, as far as the logs tell."""
+        """Return the leader according to the logs, or None."""
         for log in self.logs.values():
             log.read()
         return leader_of(list(self.logs.values()))
 
-    # --- Blows ---
+    # --- Faults ---
 
     def kill(self, name: str) -> None:
-        """kill -9; nobody may start it before :meth:`revive`."""
+        """Kill a node with SIGKILL. It must stay down until :meth:`revive`."""
         self._down_by_order.add(name)
         node = self.by_name[name]
         if node.running:
@@ -129,7 +130,7 @@ class Nodes:
         self.logs[name].ended(time.monotonic_ns())
 
     async def terminate(self, name: str) -> None:
-        """SIGTERM, and waits for the end, which must be a good one; nothing if it has ended."""
+        """Stop a running node with SIGTERM, and record a violation unless it exits cleanly."""
         node = self.by_name[name]
         if name in self._down_by_order or not node.running:
             return
@@ -147,19 +148,19 @@ class Nodes:
         self.logs[name].ended(time.monotonic_ns())
 
     def revive(self, name: str) -> None:
-        """Starts a node that was killed or stopped."""
+        """Restart a node that was killed or terminated."""
         assert name in self._down_by_order, f"{name} was not taken down"
         if not self.by_name[name].running:
             self.by_name[name].start()
         self._down_by_order.discard(name)
 
     def pause(self, name: str, number: signal.Signals) -> None:
-        """SIGSTOP or SIGCONT."""
+        """Send SIGSTOP or SIGCONT to a node, if it is running."""
         if self.by_name[name].running:
             self.by_name[name].signal(number)
 
     async def served(self, name: str) -> None:
-        """Waits until a node that was started serves."""
+        """Wait until a started node is serving."""
 
         async def serves() -> bool:
             self.logs[name].read()
@@ -167,14 +168,14 @@ class Nodes:
 
         await eventually(serves, f"{name} serves")
 
-    # --- Members that come and go ---
+    # --- Membership changes ---
 
     def expect_end(self, name: str) -> None:
-        """A node is going to be told that it is no member any more, and to end by itself."""
+        """Record that a node is about to be removed and will exit on its own."""
         self._down_by_order.add(name)
 
     def lose_disk(self, name: str) -> None:
-        """Takes the data of a node that is down away, for good."""
+        """Permanently delete the data of a stopped node."""
         assert not self.by_name[name].running, f"{name} still uses its disk"
         if name in self.disks:
             self.disks[name].unmount()
@@ -183,7 +184,7 @@ class Nodes:
             shutil.rmtree(self._directory / name, ignore_errors=True)
 
     def start_joining(self, name: str) -> None:
-        """Starts an empty node that asks the others to let it in."""
+        """Start an empty node that joins the other members."""
         others = ",".join(node.address for node in self.cluster.nodes if node.name != name)
         arguments = ["--join", others, *self._settings.arguments()]
         node = NodeProcess(name, self.place(name), self._directory, arguments)
@@ -193,15 +194,15 @@ class Nodes:
         self._down_by_order.discard(name)
 
     def retire(self, name: str) -> None:
-        """Ends a node that has left, and clears its place for the next one."""
+        """Kill a removed node and clear its host for reuse."""
         self.kill(name)
         self.cluster.nodes[:] = [node for node in self.cluster.nodes if node.name != name]
         self.lose_disk(name)
 
-    # --- Watching ---
+    # --- Monitoring ---
 
     def inspect(self) -> None:
-        """Notes memory, and nodes that ended although nobody told them to."""
+        """Record memory use and unexpected exits."""
         for name, node in self.by_name.items():
             if name in self._down_by_order:
                 continue
@@ -217,14 +218,14 @@ class Nodes:
             self.resident_bytes_max[name] = max(resident, self.resident_bytes_max.get(name, 0))
 
     def complaints(self) -> list[str]:
-        """What the nodes said that they should not have had to say."""
+        """Return the errors and unexpected output in the nodes' logs."""
         for log in self.logs.values():
             log.read()
         return [f"{log.node}: {line}" for log in self.logs.values() for line in log.complaints]
 
 
 def resident_bytes(node: NodeProcess) -> int:
-    """The memory of a node that is in RAM; 0 when it has just ended."""
+    """Return the resident memory of `node`, or 0 if it has just exited."""
     try:
         return int(Path(f"/proc/{node.pid}/statm").read_text().split()[1]) * PAGE_BYTES
     except (OSError, IndexError):
@@ -232,7 +233,7 @@ def resident_bytes(node: NodeProcess) -> int:
 
 
 class ClientProcess:
-    """A process of clients in a namespace; ``progress`` is what it said last."""
+    """A client process in a namespace. ``progress`` is its latest report."""
 
     def __init__(self, process: asyncio.subprocess.Process, host: str, history: Path) -> None:
         self.host = host
@@ -250,11 +251,11 @@ class ClientProcess:
 
     @property
     def running(self) -> bool:
-        """Whether the process lives."""
+        """Whether the process is running."""
         return self._process.returncode is None
 
     async def end(self) -> None:
-        """Lets the process finish what is on its way. Raises when it ended badly."""
+        """Let the process finish its operations and exit. Raise RuntimeError if it failed."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         code = await asyncio.wait_for(self._process.wait(), PATIENCE_SECONDS)
@@ -263,7 +264,7 @@ class ClientProcess:
             raise RuntimeError(f"the clients on {self.host} ended with code {code}; see above")
 
     async def kill(self) -> None:
-        """Ends the process if it still runs."""
+        """Kill the process if it is still running."""
         self._listener.cancel()
         if self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
@@ -274,7 +275,7 @@ class ClientProcess:
 async def start_clients(
     network: Network, host: str, endpoints: str, history: Path, numbers: Sequence[int]
 ) -> ClientProcess:
-    """Starts clients on a host; ``numbers``: the first client, how many, the seed."""
+    """Start a client process. `numbers` are the first client number, the count and the seed."""
     command = [*launcher(network.topology.namespace(host)), sys.executable]
     command += ["-m", "tests.chaos.clients", endpoints, str(history), *map(str, numbers)]
     process = await asyncio.create_subprocess_exec(
@@ -291,7 +292,7 @@ async def start_clients(
 async def running_nodes(
     network: Network, directory: Path, settings: Settings
 ) -> AsyncIterator[Nodes]:
-    """Nodes that take writes; gone at the end, whatever happens."""
+    """Run nodes for the duration of the block, which starts once they accept writes."""
     nodes = Nodes(network, directory, settings)
     try:
         nodes.start()

@@ -1,9 +1,8 @@
-"""Carries out a schedule: finds victims, strikes, undoes, and notes what happened when.
+"""Execute a fault schedule: choose targets, inject and undo faults, and record the times.
 
-All weather that holds at a time is one value, made from the faults that last; whenever one begins
-or ends the network gets the new whole. A strike that finds no victim (nobody leads just now) takes
-a node by its choice number instead; so every strike of the schedule happens. At the end everything
-is undone, whatever happened before.
+The active network faults are combined into one ``Weather`` value, which is applied again whenever a
+fault begins or ends. If there is no leader, a strike's choice number selects its target, so every
+scheduled strike happens. All faults are undone at the end, even after an error.
 """
 
 import asyncio
@@ -36,7 +35,7 @@ from tests.chaos.topology import Weather
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """A strike that was carried out: on whom, from when until when, monotonic nanoseconds."""
+    """An executed strike, with its targets and its start and end in monotonic nanoseconds."""
 
     strike: Strike
     victims: tuple[str, ...]
@@ -50,7 +49,7 @@ class Blow:
 
 @dataclass(slots=True)
 class Conductor:
-    """Strikes at the nodes of one network."""
+    """Injects faults into the nodes of one network."""
 
     network: Network
     nodes: Nodes
@@ -58,10 +57,10 @@ class Conductor:
     blows: list[Blow] = field(default_factory=list)
     _weathers: dict[int, Weather] = field(default_factory=dict)
     _hands: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while processes or disks are struck, which a slow restart may make late."""
+    """Serializes process and disk faults, which could otherwise overlap after a slow restart."""
 
     async def carry_out(self, schedule: Sequence[Strike]) -> None:
-        """Carries out a schedule that begins now; returns when everything is undone."""
+        """Execute `schedule`, starting now, and return when all faults are undone."""
         begin = time.monotonic()
         async with asyncio.TaskGroup() as group:
             for number, strike in enumerate(schedule):
@@ -108,7 +107,7 @@ class Conductor:
                 case Swap():
                     await moves.swap(self.nodes, name)
                 case FullDisk(brim) if name in self.nodes.disks:
-                    # Who starts on a full disk refuses to; here it fills up under a running node.
+                    # This fault fills the disk of a running node, so wait for startup.
                     await self.nodes.served(name)
                     leave_bytes = 0 if brim else 1 << 20
                     await asyncio.to_thread(self.nodes.disks[name].fill, leave_bytes)

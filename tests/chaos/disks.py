@@ -1,8 +1,7 @@
-"""Small disks for nodes, which can be filled up and freed: a tmpfs mounted as data directory.
+"""Small tmpfs data directories that tests can fill and free.
 
-A tmpfs gives real errors: when it is full a write fails with ENOSPC in the node's own process, in
-whatever part of it happens to write. The file that fills a disk is called ``ballast``; it lies
-beside the node's own files, as if somebody had copied something large to the wrong place.
+A full tmpfs causes real ENOSPC errors wherever the node happens to write. The disk is filled by a
+file named ``ballast`` next to the node's own files.
 """
 
 import contextlib
@@ -16,7 +15,7 @@ BLOCK_BYTES = 1 << 20
 
 
 class Disk:
-    """One mounted tmpfs. ``name`` stands in the table of mounts and says whose it is."""
+    """One tmpfs. ``name`` appears in the mount table and identifies the owner."""
 
     def __init__(self, directory: Path, name: str, size_bytes: int) -> None:
         self.directory = directory
@@ -24,24 +23,24 @@ class Disk:
         self._size_bytes = size_bytes
 
     def mount(self) -> None:
-        """Makes the directory if need be, and the disk."""
+        """Create the directory if necessary and mount the disk."""
         self.directory.mkdir(parents=True, exist_ok=True)
         size = f"size={self._size_bytes}"
         command = ["mount", "-t", "tmpfs", "-o", size, self._name, str(self.directory)]
         subprocess.run(command, check=True, capture_output=True)
 
     def unmount(self) -> None:
-        """Takes the disk away, with all that is on it."""
+        """Unmount the disk, discarding its contents."""
         command = ["umount", "--lazy", str(self.directory)]
         subprocess.run(command, check=False, capture_output=True)
 
     @property
     def free_bytes(self) -> int:
-        """What is left."""
+        """The free space."""
         return shutil.disk_usage(self.directory).free
 
     def fill(self, leave_bytes: int) -> None:
-        """Takes all space but so much; 0: to the last byte."""
+        """Fill the disk until only `leave_bytes` are free."""
         with (self.directory / BALLAST).open("ab", buffering=0) as file:
             while (room := self.free_bytes - leave_bytes) > 0:
                 with contextlib.suppress(OSError):
@@ -50,6 +49,6 @@ class Disk:
                 return
 
     def free(self) -> None:
-        """Gives the space back."""
+        """Delete the ballast file."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.directory / BALLAST)

@@ -1,10 +1,10 @@
-"""How long nobody can write after the leader was killed, stopped, or cut off by the network.
+"""Measure the write outage after the leader is killed, stopped or partitioned.
 
-The measurement is that of ``bench/failover.py``, on nodes in namespaces. Three kinds of
-death, because they look different from outside. A killed process leaves closed connections: its
-peers know at once. A stopped process and one behind a dead cable leave silence, and only a timeout
-can tell: the followers elect after an election timeout, and the client has to stop waiting for the
-old leader by itself. The cable is cut to everybody, peers and clients.
+This runs the measurement of ``bench/failover.py`` on nodes in namespaces. The three failures look
+different to other processes. A killed process closes its connections, so peers notice immediately.
+A stopped or partitioned process is only detected by timeouts: followers wait for the election
+timeout, and the client must give up on the old leader by itself. The partition cuts off both peers
+and clients.
 """
 
 import signal
@@ -22,7 +22,7 @@ KINDS = ("kill", "stop", "partition")
 
 
 class Stop:
-    """SIGSTOP, then SIGCONT."""
+    """Pauses a node with SIGSTOP and resumes it with SIGCONT."""
 
     def strike(self, victim: Victim) -> None:
         victim.signal(signal.SIGSTOP)
@@ -32,7 +32,7 @@ class Stop:
 
 
 class CutOff:
-    """Nothing reaches the node and nothing leaves it."""
+    """Drops all packets to and from a node."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
@@ -47,7 +47,7 @@ class CutOff:
 
 
 def blow_of(kind: str, network: Network) -> Blow:
-    """The blow of a kind that is named on the command line."""
+    """Return the fault for a ``--kind`` value."""
     match kind:
         case "kill":
             return Kill()
@@ -66,7 +66,7 @@ async def outages_of(
     tell: Callable[[str], None],
     to: Path,
 ) -> list[Outage]:
-    """The outages after that many blows of one kind, on a new cluster."""
+    """Inject the fault `kind` into a new cluster `times` times, and return the outages."""
     places = [network.place(name) for name in node_names(settings.nodes)]
     options = ["--replicas", str(settings.nodes), *settings.agreement()]
     cluster = Cluster(to, settings.nodes, options=options, places=places)

@@ -1,19 +1,16 @@
-"""What can be done to a cluster, as values, and what each does to the network. Nothing runs here.
+"""Faults as plain values, and their effect on the network. This module does no I/O.
 
-A fault names its victim by role, since nobody knows beforehand who will lead: the conductor finds
-the victim when the time has come. Each fault lasts for a while and is then undone: lines are
-mended, processes continued or started again, disks emptied.
+A fault names its target by role, because the leader is not known in advance; the conductor chooses
+the node at injection time. Each fault is undone after its duration.
 
-============  =====================================================================
-Partition     directions between hosts cut, in one of several shapes
-BadLines      delay, jitter, loss, doubled packets, or a low rate
-Kill          kill -9, of one node or all; started again at the end
-Pause         SIGSTOP, SIGCONT at the end: a node that hangs, then goes on as if nothing had been
-Restart       SIGTERM, and started again as soon as it has gone
-FullDisk      the victim's disk filled up, below its reserve or to the last byte; freed at the end
-Replace       the victim is killed and its disk lost; an empty node of its name takes its place
-Swap          a spare node takes the place of the victim, which leaves and is the next spare
-============  =====================================================================
+* Partition: drops traffic between hosts, in one of several shapes.
+* BadLines: adds delay, jitter, loss or duplicates, or limits the rate.
+* Kill: sends SIGKILL to one or all nodes, which are restarted at the end.
+* Pause: sends SIGSTOP, and SIGCONT at the end.
+* Restart: sends SIGTERM and restarts the node after it has exited.
+* FullDisk: fills the disk below the reserve or completely, and frees it at the end.
+* Replace: kills the node, deletes its data and joins an empty node with the same name.
+* Swap: replaces the node with the spare; the old host becomes the next spare.
 """
 
 import enum
@@ -26,7 +23,7 @@ from tests.chaos.topology import Direction, Weather, apart, between, everywhere
 
 
 class Victim(enum.Enum):
-    """Whom a fault hits."""
+    """The target of a fault."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -34,7 +31,7 @@ class Victim(enum.Enum):
 
 
 class Shape(enum.Enum):
-    """Which directions a partition cuts, seen from its victim."""
+    """The directions that a partition cuts, relative to its target."""
 
     ISOLATED = "is cut off"
     MINORITY = "is in the minority"
@@ -47,7 +44,7 @@ class Shape(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """Directions cut."""
+    """A network partition."""
 
     shape: Shape
 
@@ -57,7 +54,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class BadLines:
-    """All lines to and from the victim are bad; with ``Victim.ALL`` those between any nodes."""
+    """Degraded links to and from the target, or between all nodes with ``Victim.ALL``."""
 
     quality: Quality
 
@@ -67,7 +64,7 @@ class BadLines:
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """kill -9."""
+    """A crash by SIGKILL."""
 
     def __str__(self) -> str:
         return "kill -9"
@@ -75,7 +72,7 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """SIGSTOP."""
+    """A pause by SIGSTOP."""
 
     def __str__(self) -> str:
         return "SIGSTOP"
@@ -83,7 +80,7 @@ class Pause:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """SIGTERM and a new start."""
+    """A graceful restart by SIGTERM."""
 
     def __str__(self) -> str:
         return "restart"
@@ -91,7 +88,7 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class FullDisk:
-    """``brim``: not a byte is left; else less than the node's reserve."""
+    """A full disk: completely if ``brim``, otherwise with less than the node's reserve free."""
 
     brim: bool
 
@@ -101,7 +98,7 @@ class FullDisk:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """A lost disk."""
+    """A replacement after the loss of a disk."""
 
     def __str__(self) -> str:
         return "loses its disk, is replaced"
@@ -109,7 +106,7 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Swap:
-    """Another machine."""
+    """A replacement by the spare host."""
 
     def __str__(self) -> str:
         return "is swapped for the spare"
@@ -120,9 +117,9 @@ Fault = Partition | BadLines | Kill | Pause | Restart | FullDisk | Replace | Swa
 
 @dataclass(frozen=True, slots=True)
 class Strike:
-    """A fault at its time: seconds since the load began, and how long it lasts.
+    """A scheduled fault, with its start (in seconds since the load began) and duration.
 
-    ``choice`` decides between equal victims and halves.
+    ``choice`` selects among equivalent targets and partition sides.
     """
 
     at_seconds: float
@@ -138,7 +135,7 @@ class Strike:
 def weather_of(
     fault: Fault, victims: Sequence[str], nodes: Sequence[str], clients: Sequence[str], choice: int
 ) -> Weather:
-    """What a fault does to the network."""
+    """Return the network conditions that `fault` causes."""
     match fault:
         case Partition(shape):
             return Weather(cuts=cuts_of(shape, victims[0], nodes, clients, choice))
@@ -155,7 +152,7 @@ def weather_of(
 def cuts_of(
     shape: Shape, victim: str, nodes: Sequence[str], clients: Sequence[str], choice: int
 ) -> frozenset[Direction]:
-    """The directions that a partition cuts.
+    """Return the directions that a partition cuts.
 
     >>> nodes = ["n1", "n2", "n3"]
     >>> sorted(cuts_of(Shape.DEAF, "n1", nodes, [], 0))

@@ -1,10 +1,10 @@
-"""Members that come and go while everything else happens: the operator's part in a chaos run.
+"""Membership changes during a chaos run.
 
-There is one more host than members; it is the *spare*. Two things happen to a member: its disk is
-lost and an empty node of the same name and address takes its place; or the spare takes its place,
-the member leaves by itself, and its host is the next spare. After some of each none of the first
-members is left. Every change is asked for as an operator would, with the SDK, until the cluster has
-noted it, and is over when every group has the members that it shall have.
+There is one more host than there are members: the *spare*. Either a member loses its disk and an
+empty node with the same name and address replaces it, or the spare replaces a member, whose host
+becomes the next spare. After enough changes, no original member remains. Each change is requested
+through the SDK and retried until the cluster accepts it. It is complete when every group has its
+intended members.
 """
 
 import asyncio
@@ -18,14 +18,14 @@ POLL_SECONDS = 0.1
 
 
 async def replace(nodes: Nodes, name: str) -> None:
-    """A member loses its disk, and comes back empty."""
+    """Delete a member's data and rejoin it as an empty node."""
     nodes.kill(name)
     nodes.lose_disk(name)
     await _change(nodes, name, name)
 
 
 async def swap(nodes: Nodes, name: str) -> None:
-    """The spare takes the place of a member, which becomes the spare."""
+    """Replace a member with the spare, and make its host the new spare."""
     spare = nodes.spare
     nodes.expect_end(name)
     if not await _change(nodes, name, spare):
@@ -41,7 +41,7 @@ async def swap(nodes: Nodes, name: str) -> None:
 
 
 async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
-    """Asks the cluster, starts the new node, and returns once all groups have followed."""
+    """Request the replacement, start the new node, and return whether all groups settled."""
     try:
         async with asyncio.timeout(SETTLE_SECONDS_MAX), nodes.cluster.client() as kv:
             address = nodes.place(new_name).address
@@ -66,7 +66,7 @@ async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
 
 
 async def _settled(nodes: Nodes, name: str) -> bool:
-    """Whether every group has the members that it shall have, and nobody is awaited."""
+    """Return whether every group has its intended members and no node is expected to join."""
     async with nodes.cluster.client(timeout=2.0) as kv:
         try:
             membership = await kv.membership()

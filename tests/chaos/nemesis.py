@@ -1,9 +1,8 @@
-"""Which faults strike when: a schedule made from a seed, before anything runs.
+"""Generate the fault schedule from a seed, before the run starts.
 
-The kinds of fault come like cards from a shuffled deck, so that a run of a few minutes has met all
-of them and a long one meets them in ever new orders. After most faults the cluster gets a moment of
-peace, in which it must come back; sometimes the next fault does not wait for the end of the last
-one. Two faults that stop processes or fill disks never overlap: undoing one would undo the other.
+Fault kinds are drawn from a shuffled deck, so a run of a few minutes covers all of them and a long
+run covers many orders. Most faults are followed by a quiet period for recovery, but some overlap.
+Process and disk faults never overlap each other, because undoing one would undo the other.
 """
 
 import random
@@ -33,7 +32,7 @@ OVERLAP_CHANCE = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """One kind of fault: how it is drawn, whom it may hit, how long it lasts."""
+    """One kind of fault: its generator, its possible targets and its range of durations."""
 
     name: str
     draw: Callable[[random.Random], Fault]
@@ -87,7 +86,7 @@ DECK = (
 
 
 def plan(seed: int, seconds: float, deck: Sequence[Card] = DECK) -> tuple[Strike, ...]:
-    """The strikes of a run; all are over ``seconds`` after the load began.
+    """Return the strikes of a run, all of which end within `seconds`.
 
     >>> plan(7, 60) == plan(7, 60)
     True
@@ -116,12 +115,12 @@ def _cards(generator: random.Random, deck: Sequence[Card]) -> Iterator[Card]:
 
 
 def _after(strike: Strike, at: float, generator: random.Random) -> float:
-    """When the next one comes."""
+    """Return the start time of the strike that follows `strike`."""
     if is_weather(strike.fault) and generator.random() < OVERLAP_CHANCE:
         return at + strike.lasts_seconds * generator.uniform(0.3, 0.9)
     return at + strike.lasts_seconds + generator.uniform(*PEACE_SECONDS)
 
 
 def is_weather(fault: Fault) -> bool:
-    """Whether a fault touches the network only, and may overlap with any other."""
+    """Return whether `fault` affects only the network, and so may overlap with others."""
     return isinstance(fault, Partition | BadLines)

@@ -1,10 +1,9 @@
-"""A network of namespaces on this machine: made, disturbed and taken away again.
+"""Create, disturb and remove a network of namespaces on this machine.
 
-What exactly is done is decided in ``topology``; here it is carried out, by ``ip`` and by the slow
-path. A network is a context: it is gone afterwards, also after a failure or Ctrl-C. What cannot
-clean up, because it was killed with -9, leaves names that carry its process id; :func:`sweep`, at
-the start of every run, removes everything whose process is no longer there, processes that were
-started in such a namespace included.
+``topology`` generates the commands, and this module runs them with ``ip`` and the slow path. A
+network is removed when its context exits, even after a failure or Ctrl-C. A run killed with SIGKILL
+leaves names that contain its process ID. At the start of every run, :func:`sweep` removes the
+leftovers of dead runs, including processes in their namespaces.
 """
 
 import contextlib
@@ -30,7 +29,7 @@ PORT = 7400
 
 
 def missing() -> str:
-    """Why this machine cannot have such a network; empty when it can."""
+    """Return why this machine cannot create the network, or an empty string if it can."""
     if sys.platform != "linux":
         return "network namespaces are a thing of Linux"
     if os.geteuid() != 0:
@@ -48,7 +47,7 @@ def missing() -> str:
 
 
 class NetworkError(RuntimeError):
-    """A command that should have changed the network has failed; the text says which and why."""
+    """A network configuration command failed."""
 
 
 def command(
@@ -63,14 +62,14 @@ def command(
 
 
 def batch(lines: Sequence[str], namespace: str = "") -> None:
-    """Has ``ip`` carry out many lines, in a namespace if one is named."""
+    """Run `lines` with ``ip -batch``, in `namespace` if given."""
     if lines:
         inside = ["-netns", namespace] if namespace else []
         command(["ip", *inside, "-batch", "-"], "\n".join(lines) + "\n")
 
 
 class Network:
-    """The namespaces of one run, with the weather in them."""
+    """The namespaces of one run and their current network conditions."""
 
     def __init__(self, topology: Topology, seed: int) -> None:
         self.topology = topology
@@ -79,7 +78,7 @@ class Network:
         self._slow_path: subprocess.Popen[str] | None = None
 
     def make(self) -> None:
-        """Namespaces, cables, routes, and the slow path."""
+        """Create the namespaces, links and routes, and start the slow path."""
         topology = self.topology
         for namespace in topology.namespaces():
             command(["ip", "netns", "add", namespace])
@@ -111,7 +110,7 @@ class Network:
             raise NetworkError(f"the slow path said {line!r} instead of {word!r}")
 
     def set(self, weather: Weather) -> None:
-        """Makes this the weather."""
+        """Apply the network conditions `weather`."""
         assert self._slow_path is not None
         assert self._slow_path.stdin is not None
         address = self.topology.address
@@ -126,12 +125,12 @@ class Network:
         self.weather = weather
 
     def place(self, host: str) -> Place:
-        """Where a node of this host runs."""
+        """Return the address and launcher for a node on `host`."""
         namespace = self.topology.namespace(host)
         return Place(f"{self.topology.address(host)}:{PORT}", launcher(namespace))
 
     def remove(self) -> None:
-        """Takes everything away, as far as it was made."""
+        """Remove whatever has been created."""
         if self._slow_path is not None:
             self._slow_path.kill()
             self._slow_path.communicate()
@@ -141,18 +140,18 @@ class Network:
 
 
 def launcher(namespace: str) -> tuple[str, ...]:
-    """What to put in front of a command to run it in a namespace; the process id stays one."""
+    """Return the prefix that runs a command in `namespace` without changing its process ID."""
     return ("ip", "netns", "exec", namespace)
 
 
 def environment() -> dict[str, str]:
-    """Lets a process of ours import what this one can import."""
+    """Return an environment in which a child has this process's import path."""
     return {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
 
 
 @contextlib.contextmanager
 def network(hosts: Sequence[str], seed: int = 0) -> Iterator[Network]:
-    """A network of this process; nothing of it is left afterwards."""
+    """Create a network for the duration of the block."""
     made = Network(Topology(os.getpid(), tuple(hosts)), seed)
     sweep()
     try:
@@ -163,18 +162,18 @@ def network(hosts: Sequence[str], seed: int = 0) -> Iterator[Network]:
 
 
 def enter(namespace: str) -> None:
-    """Moves this process into a namespace; threads that exist already stay behind, so first."""
+    """Move into `namespace`. Call this before starting threads, as existing ones do not move."""
     libc = ctypes.CDLL(None, use_errno=True)
     with (NAMESPACES / namespace).open("rb") as handle:
         if libc.setns(handle.fileno(), CLONE_NEWNET):
             raise NetworkError(f"setns to {namespace}: {os.strerror(ctypes.get_errno())}")
 
 
-# --- What dead runs have left ---
+# --- Leftovers of dead runs ---
 
 
 def sweep() -> list[str]:
-    """Removes what runs that live no more have left; their names."""
+    """Remove the namespaces and mounts of dead runs, and return their names."""
     namespaces = sorted(NAMESPACES.iterdir()) if NAMESPACES.exists() else []
     left = [path.name for path in namespaces if is_abandoned(path.name)]
     for namespace in left:
@@ -188,7 +187,7 @@ def sweep() -> list[str]:
 
 
 def is_abandoned(name: str) -> bool:
-    """Whether a name is one of ours, of a run whose process is gone.
+    """Return whether `name` belongs to a chaos run whose process has exited.
 
     >>> is_abandoned(f"{NAME_PREFIX}-{os.getpid()}-n1"), is_abandoned("docker0")
     (False, False)

@@ -1,12 +1,11 @@
-"""What the nodes' own logs tell of a run: who led when, and whether anything broke.
+"""Extract leadership periods and errors from the nodes' logs.
 
-Nodes log as JSON, one event a line. A line that is not JSON is something that a node did not mean
-to say, a traceback or the last words of a process, and an event of level error is no better; both
-are kept for the verdict. Only what follows the word "stopped" is not: gRPC may complain about calls
-that it cancels when the event loop ends, and the exit code is judged elsewhere.
+Nodes log one JSON event per line. Error events and lines that are not JSON, such as tracebacks,
+count as violations. Non-JSON lines after the "stopped" event are ignored, because gRPC may report
+calls that it cancels at shutdown; the exit code is checked elsewhere.
 
-Leadership is read here and not by asking, because a node that is cut off or stopped cannot be
-asked, and because an answer would come late.
+Leadership is read from the logs because a partitioned or paused node cannot be queried, and a
+response would arrive late.
 """
 
 import json
@@ -18,7 +17,7 @@ from pathlib import Path
 
 @dataclass(slots=True)
 class Reign:
-    """A node led from ``begin_ns`` (of the monotonic clock) on; ``end_ns`` None: it does still."""
+    """A leadership period in monotonic nanoseconds. ``end_ns`` is None while it lasts."""
 
     node: str
     term: int
@@ -28,9 +27,9 @@ class Reign:
 
 @dataclass(slots=True)
 class NodeLog:
-    """The log of one node, read bit by bit as it grows.
+    """The log of one node, read incrementally.
 
-    ``wall_offset_ns`` is what must be added to the wall clock to have the monotonic one.
+    Adding ``wall_offset_ns`` to a wall-clock time gives the monotonic time.
     """
 
     node: str
@@ -40,15 +39,15 @@ class NodeLog:
     reigns: list[Reign] = field(default_factory=list)
     complaints: list[str] = field(default_factory=list)
     starts: list[int] = field(default_factory=list)
-    """When the node began to serve."""
+    """The times at which the node began to serve."""
     serving: bool = False
-    """Whether the process has come so far as to serve; one that has not may die of a SIGTERM."""
+    """Whether the process is serving. Before that, SIGTERM may kill it without a clean exit."""
     _stopped: bool = False
     _position: int = 0
     _rest: str = ""
 
     def read(self) -> None:
-        """Takes in what is new."""
+        """Process the lines added since the last call."""
         if not self.path.exists():
             return
         with self.path.open("rb") as file:
@@ -86,13 +85,13 @@ class NodeLog:
             self.reigns.append(Reign(self.node, term, at_ns))
 
     def ended(self, at_ns: int) -> None:
-        """The process has ended."""
+        """Record that the process has exited."""
         self.read()
         self.serving = False
         self.deposed(at_ns)
 
     def deposed(self, at_ns: int) -> None:
-        """The node leads no more."""
+        """End the node's current leadership period, if any."""
         if self.reigns and self.reigns[-1].end_ns is None:
             self.reigns[-1].end_ns = max(at_ns, self.reigns[-1].begin_ns)
 
@@ -107,6 +106,6 @@ def _nanoseconds(timestamp: str) -> int:
 
 
 def leader_of(logs: Sequence[NodeLog]) -> str | None:
-    """Who leads now: the node of the latest term that has not stepped down, as far as it says."""
+    """Return the node with the highest term among those that still consider themselves leader."""
     reigning = [log.reigns[-1] for log in logs if log.reigns and log.reigns[-1].end_ns is None]
     return max(reigning, key=lambda reign: reign.term).node if reigning else None

@@ -1,9 +1,7 @@
-"""The one reason for which tests of this project do not run: what they need of the machine is
-root's alone.
+"""Helpers that skip tests which require root.
 
-Whoever calls :func:`need_namespaces` is skipped, with one clear line, where the process is not
-root, iproute2 is not installed, or the kernel refuses; whoever calls :func:`need_mounts`, where it
-is not root. Everywhere else the test runs.
+:func:`need_namespaces` skips if the process is not root, iproute2 is missing, or the kernel does
+not permit namespaces. :func:`need_mounts` skips if the process is not root.
 """
 
 import os
@@ -14,13 +12,13 @@ from tests.chaos.network import missing
 
 
 def need_namespaces() -> None:
-    """Skips the calling test where network namespaces cannot be had."""
+    """Skip the calling test if network namespaces are unavailable."""
     reason = missing()
     if reason:
         pytest.skip(f"real networks need root and namespaces: {reason}")
 
 
 def need_mounts() -> None:
-    """Skips the calling test where it cannot mount a small disk of its own."""
+    """Skip the calling test if it cannot mount a tmpfs."""
     if os.geteuid() != 0:
         pytest.skip("a disk of the test's own needs root")

@@ -1,11 +1,10 @@
-"""The timeline of a run as SVG, drawn like a score: staves of equal time below each other.
+"""Draw the timeline of a run as SVG, wrapped into rows (*staves*) of equal duration.
 
-A stave shows about half a minute, so that a long run stays legible; its lanes are,
-from above: the faults with their names; one line for each node, thick where it leads (with its
-term), broken where it is down; the operations a second, and below the same baseline, mirrored,
-those that failed or whose outcome is unknown. The scale of the operations is the same on all
-staves, so that heights can be compared. Colours follow those of Okabe and Ito (2008), which
-colour-blind people can tell apart; the text says everything that the colours say.
+A stave covers about half a minute, so that long runs stay legible. From top to bottom it shows the
+labeled faults; one line per node, thick with its term while it leads and dashed while it is down;
+and operations per second, with failed and unknown ones mirrored below the baseline. All staves use
+the same scale. The palette follows Okabe and Ito (2008) for colour-blind readers, and labels repeat
+all information that the colours carry.
 """
 
 import math
@@ -23,7 +22,7 @@ ROW_HEIGHT, LANE_HEIGHT, CHART_HEIGHT, TROUBLE_HEIGHT = 19, 18, 64, 20
 AXIS_HEIGHT, STAVE_GAP = 20, 30
 STAVE_SECONDS = 30.0
 LETTER_WIDTH, BOLD = 6.1, 1.15
-"""About that of the letters of a sans-serif of 11 px, and how much wider bold ones are."""
+"""The approximate letter width of an 11 px sans-serif font, and the factor for bold text."""
 
 INK, PALE, RULE, PAPER = "#1f2430", "#6b7280", "#e5e7eb", "#ffffff"
 FAMILY_COLOURS = {
@@ -41,7 +40,7 @@ GOOD, WRONG = "#00785a", "#b00020"
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """The words above the picture."""
+    """The text above the picture."""
 
     title: str
     facts: str
@@ -51,34 +50,34 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class Stave:
-    """A stretch of time and where it stands on the paper."""
+    """A time interval and its vertical position in the picture."""
 
     begin: float
     end: float
     length: float
     top: float
     rows: int
-    """Of faults."""
+    """The number of fault rows."""
     lanes: int
 
     @property
     def height(self) -> float:
-        """All lanes, and the room below."""
+        """The height of all lanes plus the gap below."""
         lanes = self.rows * ROW_HEIGHT + self.lanes * LANE_HEIGHT
         return lanes + 12 + CHART_HEIGHT + TROUBLE_HEIGHT + AXIS_HEIGHT + STAVE_GAP
 
     def x(self, seconds: float) -> float:
-        """The place of a moment."""
+        """Return the x coordinate of a time."""
         share = (min(max(seconds, self.begin), self.end) - self.begin) / self.length
         return LEFT + share * (WIDTH - LEFT - RIGHT)
 
     def shows(self, begin: float, end: float) -> bool:
-        """Whether anything from ``begin`` to ``end`` is on this stave."""
+        """Return whether the interval from `begin` to `end` overlaps this stave."""
         return begin < self.end and end >= self.begin
 
 
 def draw(timeline: Timeline, heading: Heading) -> str:
-    """The picture."""
+    """Return the SVG document."""
     staves = list(_staves(timeline))
     height = HEAD_HEIGHT + sum(stave.height for stave in staves)
     parts = [
@@ -112,7 +111,7 @@ def _staves(timeline: Timeline) -> Iterator[Stave]:
         yield stave
 
 
-# --- Head ---
+# --- Heading ---
 
 
 def _head(heading: Heading) -> Iterator[str]:
@@ -167,7 +166,7 @@ def _grid(stave: Stave, bottom: float) -> Iterator[str]:
 
 
 def _bar(bar: Bar, stave: Stave) -> Iterator[str]:
-    """A fault; its name inside if it fits, else beside it."""
+    """Draw a fault, with its label inside the bar if it fits and beside it otherwise."""
     left, right = stave.x(bar.begin), stave.x(bar.end)
     y, width = stave.top + bar.row * ROW_HEIGHT, max(right - left, 2.5)
     place = f'x="{left:.1f}" y="{y:.1f}" width="{width:.1f}" height="15" rx="3"'
@@ -219,7 +218,7 @@ def _span(span: Span, stave: Stave, top: float, colour: str) -> Iterator[str]:
 
 
 def _cross(left: float, right: float, middle: float) -> Iterator[str]:
-    """A node that dies and comes back: a dashed line between two posts."""
+    """Draw a node's downtime as a dashed line between two vertical marks."""
     colour = FAMILY_COLOURS["killed"]
     for x in (left, right):
         yield line(x, middle - 6, x, middle + 6, colour, 1.6)
@@ -237,7 +236,7 @@ def _chart(buckets: Sequence[Bucket], stave: Stave, baseline: float, peak: float
         left, right = (stave.x((number + step) * BUCKET_SECONDS) for step in (0, 1))
         y = baseline + 1.0
         for value, colour in ((bucket.failed, FAILED), (bucket.unknown, UNKNOWN)):
-            # One is visible, and a hundred fit.
+            # The square root keeps a count of 1 visible and lets a count of 100 fit.
             height = min(TROUBLE_HEIGHT / 2 - 1, 2 + value**0.5) if value else 0
             if height and right > left:
                 yield (

@@ -1,8 +1,7 @@
-"""A client that stays connected, in a pod, and does what it is told: a line for each request, a
-line for each answer.
+"""A long-lived client in a pod that reads one request per line and prints one response.
 
-``put`` is answered when a write went through; ``lead NAME`` when that node leads and a write went
-through; ``nodes`` with the members that each node is connected with.
+``put`` responds after a successful write. ``lead NAME`` responds once that node leads and a write
+has succeeded. ``nodes`` lists the members that each node is connected to.
 """
 
 import asyncio
@@ -15,8 +14,9 @@ POLL_SECONDS = 0.05
 
 
 async def connected(kv: AsyncClient, address: str) -> str:
-    """The members that a node is connected with, as one word; before its cluster has begun it
-    knows none.
+    """Return the members that a node is connected to, joined by "+".
+
+    Return "-" if there are none, as before bootstrap, and "?" if the node does not respond.
     """
     try:
         status = await kv.status(address, timeout=ANSWER_SECONDS)
@@ -26,7 +26,7 @@ async def connected(kv: AsyncClient, address: str) -> str:
 
 
 async def hand_over(kv: AsyncClient, name: str) -> None:
-    """Returns when this node leads the first partition."""
+    """Transfer leadership of the first partition to `name` and wait until it leads."""
     while True:
         status = await kv.cluster_status()
         if any(one.name == name and leads(one) for one in status.nodes):
@@ -36,12 +36,12 @@ async def hand_over(kv: AsyncClient, name: str) -> None:
 
 
 def leads(node: NodeStatus) -> bool:
-    """Whether a node leads the first partition, as it says itself."""
+    """Return whether `node` reports that it leads the first partition."""
     return any(one.group == 1 and one.role == "leader" for one in node.groups)
 
 
 async def serve(endpoints: str) -> None:
-    """Until the last line."""
+    """Handle requests until standard input is closed."""
     nodes = endpoints.split(",")
     async with AsyncClient(endpoints, timeout=25) as kv:
         while line := (await asyncio.to_thread(sys.stdin.readline)).split():

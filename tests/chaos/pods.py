@@ -1,11 +1,11 @@
-"""Pods of a StatefulSet: names that stay, addresses that do not, and a DNS server that knows them.
+"""Simulated StatefulSet pods with stable names, changing addresses and a DNS server.
 
-A pod is a network namespace with a cable to the bridge of a namespace that all share, where the DNS
-server is. One that dies says nothing: its cable is pulled before its processes end. A *grave* has
-the addresses of the dead: what is sent there vanishes, as on a network that routes to no machine.
-An address that nobody has would be told as unreachable.
+A pod is a network namespace linked to a bridge in a shared namespace, which also runs the DNS
+server. A pod dies silently, because its link goes down before its processes are killed. The *grave*
+namespace takes over the addresses of dead pods and drops their packets; an unassigned address would
+be reported as unreachable instead.
 
-All names begin with the prefix of ``topology``, so that ``network.sweep`` finds what is left over.
+All names start with the prefix from ``topology``, so that ``network.sweep`` finds leftovers.
 """
 
 import contextlib
@@ -23,17 +23,17 @@ DOMAIN = "test.svc.cluster.local"
 SERVICE = f"kvorum.{DOMAIN}"
 DNS_ADDRESS, MAC = "10.82.0.1", "02:00:00:00:00:01"
 WITH_RESOLVER = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-"""``ip netns exec`` gives each command mounts of its own, so nobody else sees this one."""
+"""``ip netns exec`` gives each command a private mount namespace, so this mount stays local."""
 
 
 class Pods:
-    """The bridge, what is on it, and the DNS server ``names``."""
+    """The bridge, the pods attached to it, and the DNS server ``names``."""
 
     def __init__(self, directory: Path) -> None:
         self._prefix = Topology(os.getpid(), ()).prefix
         self._numbers = itertools.count(1)
         self._namespaces: dict[str, str] = {}
-        """Of each pod that lives, by its name."""
+        """The namespace of each live pod, by pod name."""
         self.addresses: dict[str, str] = {}
         self._resolver = directory / "resolv.conf"
         self._bridge = f"{self._prefix}-bridge"
@@ -41,11 +41,11 @@ class Pods:
         self.names = DnsServer(DNS_ADDRESS, 53)
 
     def make(self) -> None:
-        """The bridge, the grave, and the DNS server, which a thread of the bridge begins."""
+        """Create the bridge and the grave, and start the DNS server in the bridge's namespace."""
         domains = f"search {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"
         self._resolver.write_text(f"nameserver {DNS_ADDRESS}\n{domains}")
         command(["ip", "netns", "add", self._bridge])
-        # A bridge that was given no address of its own changes it with its cables.
+        # Without a fixed MAC address, a bridge changes it as links are added and removed.
         lines = ("link set lo up", f"link add br0 address {MAC} type bridge", "link set br0 up")
         batch([*lines, f"address add {DNS_ADDRESS}/16 dev br0"], self._bridge)
         self._plug_in(self._grave, 0)
@@ -64,13 +64,13 @@ class Pods:
         cable = f"type veth peer name eth0 netns {namespace}"
         batch([f"link add pod{number} netns {self._bridge} {cable}"])
         batch([f"link set pod{number} master br0 up"], self._bridge)
-        # Others may remember who had an address before: whoever gets one says so.
+        # Announce new addresses by ARP, because peers may have cached the previous owner.
         tell = "echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify"
         command([*launcher(namespace), "sh", "-c", tell])
         batch(["link set lo up"], namespace)
 
     def start(self, pod: str, address: str = "") -> None:
-        """A pod begins at an address: one that nobody has had, or that of a pod which has died."""
+        """Start a pod at a new address, or at `address`, which a dead pod had."""
         number = next(self._numbers)
         namespace = f"{self._prefix}-{pod}-{number}"
         if address:
@@ -81,23 +81,23 @@ class Pods:
         self._namespaces[pod], self.addresses[pod] = namespace, address
 
     def kill(self, pod: str) -> None:
-        """A machine is gone: nobody hears of it, and what is sent to its address vanishes."""
+        """Remove a pod silently and drop all packets sent to its address."""
         namespace, address = self._namespaces.pop(pod), self.addresses.pop(pod)
         batch(["link set eth0 down"], namespace)
         remove_namespace(namespace)
         batch([f"address add {address}/32 dev eth0"], self._grave)
 
     def publish(self, pod: str) -> None:
-        """DNS knows the address that a pod has."""
+        """Publish the current address of `pod` in DNS."""
         self.names.rows[f"{pod}.{SERVICE}", "A"] = [self.addresses[pod]]
 
     def launcher(self, pod: str) -> tuple[str, ...]:
-        """What to put in front of a command to run it in a pod."""
+        """Return the prefix that runs a command in `pod`."""
         inside = launcher(self._namespaces[pod])
         return (*inside, "sh", "-c", WITH_RESOLVER, str(self._resolver))
 
     def remove(self) -> None:
-        """Takes everything away, as far as it was made."""
+        """Remove whatever has been created."""
         for namespace in (*self._namespaces.values(), self._grave, self._bridge):
             if (NAMESPACES / namespace).exists():
                 remove_namespace(namespace)
@@ -105,7 +105,7 @@ class Pods:
 
 @contextlib.contextmanager
 def pods(directory: Path) -> Iterator[Pods]:
-    """A network of this process; nothing of it is left afterwards."""
+    """Create a pod network for the duration of the block."""
     made = Pods(directory)
     sweep()
     with contextlib.ExitStack() as resources:

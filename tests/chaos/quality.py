@@ -1,12 +1,11 @@
-"""What a bad line does to a packet, as a pure function of a seeded generator and the time.
+"""A model of a degraded link, as a pure function of a seeded generator and the time.
 
-A :class:`Quality` says how bad a line from one host to another is; a :class:`Line` has one and
-remembers how busy it is. Asked about a packet it answers when copies of it arrive: never (lost),
-once, or twice. Jitter is drawn for each packet, so packets overtake each other, as they do on real
-lines with more than one path. A slow line has a queue of bounded length, and what does not fit is
-lost, which is how TCP notices that it sends too fast.
+A :class:`Quality` describes the link from one host to another. A :class:`Line` adds the link's
+queue and computes when a packet arrives: never, once or twice. Jitter is drawn per packet, so
+packets can be reordered, as on real multipath links. A rate-limited link has a bounded queue and
+drops the overflow, which triggers TCP congestion control.
 
-Left out: corrupted bytes (TCP's checksum turns nearly all of them into losses) and bursts of loss.
+Burst loss and corruption are not modeled. TCP's checksum turns nearly all corruption into loss.
 """
 
 import dataclasses
@@ -14,14 +13,14 @@ import random
 from dataclasses import dataclass
 
 QUEUE_SECONDS_MAX = 0.5
-"""What a slow line keeps waiting at most, as the time that it takes to send it."""
+"""The queue limit of a rate-limited link, expressed as transmission time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Quality:
-    """How bad a line is; the default is a perfect one.
+    """The impairments of a link. The default has none.
 
-    ``loss`` and ``duplicates`` are shares of the packets, ``kilobits_per_second`` 0 is unlimited.
+    ``loss`` and ``duplicates`` are fractions of packets. ``kilobits_per_second`` 0 is unlimited.
     """
 
     delay_ms: float = 0.0
@@ -47,7 +46,7 @@ class Quality:
         return ", ".join(parts) or "perfect"
 
     def as_json(self) -> dict[str, float]:
-        """The fields by name."""
+        """Return the fields as a dictionary."""
         return dataclasses.asdict(self)
 
 
@@ -66,7 +65,7 @@ class Line:
         self._busy_until = 0.0
 
     def arrivals(self, size_bytes: int, now: float) -> list[float]:
-        """When copies of a packet that is sent now arrive, in seconds of the same clock."""
+        """Return the arrival times of the copies of a packet sent at `now`, in seconds."""
         quality, chance = self.quality, self._generator.random
         if chance() < quality.loss:
             return []

@@ -1,11 +1,11 @@
-"""What a client did, as a line of JSON, and back: histories outlive the processes that made them.
+"""JSON serialization of client operations, so that histories outlive their processes.
 
-A record is more than a ``Call`` of the checker: operations that failed without effect are no part
-of a history, but the report counts and draws them. Times are nanoseconds of the machine's monotonic
-clock, which all its processes share whatever namespace they live in.
+Unlike the checker's ``Call``, a record also covers operations that failed without effect, which the
+report counts and draws. Times are nanoseconds on the machine's monotonic clock, which is shared
+across namespaces.
 
-Values of the model (operations, outcomes, items) are written as ``["Put", key, value]``, tuples as
-``["tuple", ...]``, bytes as Latin-1 text.
+Model values (operations, outcomes, items) are written as ``["Put", key, value]``, tuples as
+``["tuple", ...]``, and bytes as Latin-1 strings.
 """
 
 import dataclasses
@@ -31,10 +31,10 @@ TUPLE = "tuple"
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One operation: when it began and ended, and what came of it.
+    """One operation with its start time, end time and result.
 
-    ``outcome`` and no ``error``: acknowledged. ``error`` says why there is no outcome; ``unknown``
-    that the operation may have been applied all the same.
+    An acknowledged operation has an ``outcome``; any other has an ``error``. ``unknown`` means that
+    the operation may have been applied despite the error.
     """
 
     client: int
@@ -52,7 +52,7 @@ class Record:
 
     @property
     def call(self) -> Call | None:
-        """The operation as the checker judges it; None: it had no effect."""
+        """The operation as a call for the checker, or None if it had no effect."""
         if self.unknown:
             return Call(self.client, self.begin_ns, NEVER, self.operation, None)
         if self.outcome is None:
@@ -60,13 +60,13 @@ class Record:
         return Call(self.client, self.begin_ns, self.end_ns, self.operation, self.outcome)
 
     def line(self) -> str:
-        """The record as a line of JSON."""
+        """Return the record as a line of JSON."""
         fields = {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
         return json.dumps({name: _plain(value) for name, value in fields.items()}) + "\n"
 
     @classmethod
     def of(cls, line: str) -> "Record":
-        """A record from its line.
+        """Parse a record from a line of JSON.
 
         >>> record = Record(1, 5, 9, model.Put(b"key", b"1"), model.Written(0))
         >>> Record.of(record.line()) == record
@@ -100,7 +100,7 @@ def _valued(value: object) -> object:
 
 
 def read(paths: Iterable[Path]) -> list[Record]:
-    """All records of some files, by the time they began."""
+    """Return the records in all `paths`, sorted by start time."""
     return sorted(_lines(paths), key=lambda record: record.begin_ns)
 
 

@@ -1,8 +1,8 @@
-"""The report of a run: words, figures, a picture, and the history to judge it again.
+"""Write the report of a run: a summary, metrics and a timeline picture.
 
-A directory holds ``report.md``, ``timeline.svg``, the nodes' logs, and the clients' histories, one
-record a line (``records``). The words say first what matters: whether anything is wrong, and with
-which command to see it again.
+The report directory holds ``report.md``, ``timeline.svg``, the nodes' logs, and the client
+histories (see ``records``), which can be checked again. The report starts with the verdict and the
+command that reproduces the run.
 """
 
 from collections import Counter
@@ -20,11 +20,11 @@ from tests.chaos.timeline import Timeline, family_of, timeline_of
 REPORT, PICTURE = "report.md", "timeline.svg"
 EXPLANATION_LINES_MAX = 40
 AFTERMATH_NS = 2_000_000_000
-"""A silence that begins so soon after a fault is its fault."""
+"""An outage that begins within this time after a fault is attributed to the fault."""
 
 
 def write(evidence: Evidence, directory: Path) -> Path:
-    """Writes the report; the path of its words."""
+    """Write the report and return the path of its Markdown file."""
     (directory / PICTURE).write_text(draw(timeline(evidence), heading(evidence)))
     path = directory / REPORT
     path.write_text("\n".join(text(evidence)) + "\n")
@@ -32,7 +32,7 @@ def write(evidence: Evidence, directory: Path) -> Path:
 
 
 def timeline(evidence: Evidence) -> Timeline:
-    """What the picture shows: from the first load to the end of the recovery."""
+    """Return the timeline from the start of the load to the end of the recovery."""
     return timeline_of(
         evidence.begin_ns,
         evidence.recovered_ns,
@@ -45,7 +45,7 @@ def timeline(evidence: Evidence) -> Timeline:
 
 
 def verdict(evidence: Evidence) -> str:
-    """One sentence."""
+    """Return a one-sentence summary of the result."""
     judgement = evidence.judgement
     if not evidence.passed:
         return f"{len(evidence.violations)} violations; the first: {evidence.violations[0][:150]}"
@@ -57,7 +57,7 @@ def verdict(evidence: Evidence) -> str:
 
 
 def heading(evidence: Evidence) -> Heading:
-    """The words above the picture."""
+    """Return the heading for the picture."""
     run, total = evidence.run, Counter(map(ending_of, evidence.records))
     facts = (
         f"{run.settings.nodes} nodes, {seconds_of(evidence):.0f} s, {len(evidence.blows)} faults, "
@@ -69,17 +69,17 @@ def heading(evidence: Evidence) -> Heading:
 
 
 def ending_of(record: Record) -> str:
-    """acknowledged, failed or unknown."""
+    """Return "acknowledged", "failed" or "unknown"."""
     return "unknown" if record.unknown else "failed" if record.error else "acknowledged"
 
 
 def seconds_of(evidence: Evidence) -> float:
-    """From the first load to the end of the recovery."""
+    """Return the time from the start of the load to the end of the recovery."""
     return (evidence.recovered_ns - evidence.begin_ns) / 1e9
 
 
 def text(evidence: Evidence) -> Iterator[str]:
-    """The lines of the report."""
+    """Yield the lines of the report."""
     run = evidence.run
     yield f"# {heading(evidence).title}"
     yield ""
@@ -106,7 +106,7 @@ def text(evidence: Evidence) -> Iterator[str]:
 
 
 def command_line(evidence: Evidence) -> str:
-    """The options that make this schedule again."""
+    """Return the options that reproduce the schedule."""
     run = evidence.run
     agreement = " ".join(run.settings.agreement())
     return f"--seed {run.seed} --seconds {run.seconds:g} --nodes {run.settings.nodes} {agreement}"
@@ -139,7 +139,7 @@ def _figures(evidence: Evidence) -> Iterator[str]:
 
 
 def _faults(evidence: Evidence) -> Iterator[str]:
-    """One row for each family, and one for each blow."""
+    """Yield one table with a row per fault family and one with a row per fault."""
     ends = sorted(record.end_ns for record in evidence.records if not record.error)
     silences = {blow: longest_silence_ms(ends, blow) for blow in evidence.blows}
     yield "## Faults"
@@ -164,9 +164,9 @@ def _faults(evidence: Evidence) -> Iterator[str]:
 
 
 def longest_silence_ms(ends: Sequence[int], blow: Blow) -> float:
-    """The longest time without an acknowledged operation that began during a fault, or soon after.
+    """Return the longest gap between acknowledgements that began during or soon after `blow`.
 
-    ``ends`` are in order. A silence that lasts longer than the fault counts to its end.
+    `ends` must be sorted. A gap that outlasts the fault is counted to its end.
     """
     until = blow.end_ns + AFTERMATH_NS
     gaps = (
@@ -178,7 +178,7 @@ def longest_silence_ms(ends: Sequence[int], blow: Blow) -> float:
 
 
 def _errors(records: Sequence[Record]) -> Iterator[str]:
-    """Which errors the clients met."""
+    """Yield a table of the errors that clients received."""
     kinds = Counter(record.error.partition(":")[0] for record in records if record.error)
     if not kinds:
         return

@@ -1,11 +1,12 @@
-"""The slow path: a process in the hub that delays, loses and doubles the packets sent through it.
+"""The slow path: a process in the hub that delays, drops and duplicates packets.
 
-``python -m tests.chaos.slow_path SEED`` makes a TUN device, which the hub's rules route bad
-directions to; every packet that the kernel hands over is given back to it when its time has come,
-and is forwarded to its target from there. Which lines are how bad comes on standard input, one
-table a line as JSON: ``{"10.1.2.3 10.1.2.4": {"delay_ms": 40, ...}}``; each table replaces the one
-before and is answered with a line. A direction that no table names is passed on at once: its rule
-is about to go. At the end of its input the process ends, and the device with it.
+``python -m tests.chaos.slow_path SEED`` creates a TUN device, to which the hub routes degraded
+directions. Each packet is written back to the kernel at its arrival time and forwarded from there.
+
+Standard input carries one JSON table of link qualities per line, such as ``{"10.1.2.3 10.1.2.4":
+{"delay_ms": 40, ...}}``. Each table replaces the previous one and is acknowledged with a line.
+Packets for an unlisted direction are forwarded immediately, because its routing rule is about to be
+removed. At the end of input, the process exits and the device disappears.
 """
 
 import asyncio
@@ -25,18 +26,18 @@ TUNSETIFF = 0x400454CA
 IFF_TUN, IFF_NO_PI = 0x0001, 0x1000
 PACKET_BYTES_MAX = 65_536
 READ_PACKETS_MAX = 64
-"""Packets taken in one pass of the event loop, so that due ones are not kept waiting."""
+"""The packets read per event loop iteration, limited so that due packets are not delayed."""
 
 
 def open_device() -> int:
-    """The file descriptor of a new TUN device in this process's namespace."""
+    """Create a TUN device in the current namespace and return its file descriptor."""
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", SLOW_DEVICE.encode(), IFF_TUN | IFF_NO_PI))
     return device
 
 
 class SlowPath:
-    """All bad lines, and the packets on them."""
+    """All degraded links and the packets in flight on them."""
 
     def __init__(self, device: int, seed: int) -> None:
         self._device = device
@@ -46,7 +47,7 @@ class SlowPath:
         self._loop.add_reader(device, self._read)
 
     def set(self, table: dict[str, dict[str, float]]) -> None:
-        """Replaces all lines."""
+        """Replace all links with those in `table`."""
         self._lines = {
             direction: Line(Quality(**quality), self._generator)
             for direction, quality in table.items()
@@ -66,13 +67,13 @@ class SlowPath:
             self._loop.call_at(arrival, self._write, packet)
 
     def _write(self, packet: bytes) -> None:
-        # A device that is full or whose target is gone loses the packet, as a cable would.
+        # Drop the packet if the device is full or the target is gone, as a real link would.
         with suppress(OSError):
             os.write(self._device, packet)
 
 
 def direction_of(packet: bytes) -> str:
-    """Source and target address of an IPv4 packet.
+    """Return the source and destination addresses of an IPv4 packet.
 
     >>> direction_of(bytes(12) + bytes([10, 0, 0, 1]) + bytes([10, 0, 0, 2]))
     '10.0.0.1 10.0.0.2'
@@ -81,7 +82,7 @@ def direction_of(packet: bytes) -> str:
 
 
 async def serve(seed: int) -> None:
-    """Obeys tables from standard input until it ends."""
+    """Apply tables from standard input until it is closed."""
     slow_path = SlowPath(open_device(), seed)
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):

@@ -1,4 +1,4 @@
-"""A short run on real processes, and a short measurement: what ``make chaos`` does for hours."""
+"""Short versions of the ``make chaos`` campaign and failover measurement."""
 
 import subprocess
 import sys
@@ -14,12 +14,12 @@ from tests.kit.protocols import each_protocol
 pytestmark = pytest.mark.timeout(300)
 
 SEED, SECONDS = 2544, 22
-"""A schedule with a fault of every family, most of them on the leader."""
+"""A schedule with a fault of every family, mostly aimed at the leader."""
 PATIENCE_SECONDS = 240
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """``python -m tests.chaos`` in a process of its own, which moves into a namespace."""
+    """Run ``python -m tests.chaos`` as a subprocess, because it enters a namespace."""
     need_namespaces()
     words = [sys.executable, "-m", "tests.chaos", *arguments]
     try:

@@ -1,4 +1,4 @@
-"""A machine that is gone without a word: no process is left that could close its connections."""
+"""A machine that fails silently, without closing its connections."""
 
 import asyncio
 import subprocess
@@ -24,7 +24,7 @@ asyncio.run(main())
 
 
 def run(net: Network, *command: str) -> subprocess.CompletedProcess[str]:
-    """Runs a command on the host of the client."""
+    """Run `command` on the client's host."""
     return subprocess.run(
         [*launcher(net.topology.namespace("client")), *command],
         capture_output=True,
@@ -35,7 +35,7 @@ def run(net: Network, *command: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-async def test_a_dead_machine_is_soon_taken_for_one_by_all(tmp_path: Path) -> None:
+async def test_silent_machine_failure_is_detected_by_all_peers(tmp_path: Path) -> None:
     need_namespaces()
     with network((*NODES, "client")) as net:
         cluster = Cluster(tmp_path, places=[net.place(name) for name in NODES])

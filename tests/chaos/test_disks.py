@@ -1,6 +1,4 @@
-"""Nodes on small disks of their own, really filled up: what cannot be kept is refused, and all goes
-on by itself when there is space again.
-"""
+"""Nodes on full disks reject writes, and recover automatically when space is freed."""
 
 import contextlib
 import os
@@ -29,7 +27,7 @@ OPTIONS = ["--disk-reserve-bytes", str(RESERVE_BYTES), "--segment-bytes", "1MiB"
 
 @contextlib.asynccontextmanager
 async def small_disks(directory: Path) -> AsyncIterator[tuple[Cluster, dict[str, Disk]]]:
-    """Three nodes, each with a small disk."""
+    """Run three nodes, each on its own small disk."""
     need_namespaces()
     sweep()
     name = f"{NAME_PREFIX}-{os.getpid()}"
@@ -45,13 +43,13 @@ async def small_disks(directory: Path) -> AsyncIterator[tuple[Cluster, dict[str,
 
 
 async def alarm_of(cluster: Cluster, node: NodeProcess) -> bool:
-    """Whether a node's status warns of its disk."""
+    """Return whether `node` reports a disk-full alarm."""
     status = await cluster.status(node)
     return status is not None and any("disk full" in alarm for alarm in status.alarms)
 
 
 async def refused(kv: AsyncClient) -> bool:
-    """Whether a write is refused for lack of space."""
+    """Return whether a write is rejected because the disk is full."""
     try:
         await kv.put("key", "new", timeout=1.0)
     except DiskFull as error:
@@ -60,7 +58,7 @@ async def refused(kv: AsyncClient) -> bool:
 
 
 @pytest.mark.essential
-async def test_a_leader_without_space_refuses_writes_serves_reads_and_recovers(
+async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
     tmp_path: Path,
 ) -> None:
     async with small_disks(tmp_path) as (cluster, disks), cluster.client() as kv:
@@ -88,7 +86,7 @@ async def test_a_leader_without_space_refuses_writes_serves_reads_and_recovers(
         await eventually(calm, "the alarms have ended")
 
 
-async def test_disks_full_to_the_last_byte_lose_nothing_and_end_no_process(tmp_path: Path) -> None:
+async def test_completely_full_disks_cause_no_data_loss_or_crash(tmp_path: Path) -> None:
     value = b"x" * 50_000
 
     acknowledged: list[bytes] = []
@@ -121,7 +119,7 @@ async def test_disks_full_to_the_last_byte_lose_nothing_and_end_no_process(tmp_p
         assert set(acknowledged) <= set(found)
 
 
-async def test_a_node_starts_on_a_full_disk_and_catches_up_when_there_is_room(
+async def test_node_starts_on_a_full_disk_and_catches_up_when_space_is_freed(
     tmp_path: Path,
 ) -> None:
     async with small_disks(tmp_path) as (cluster, disks), cluster.client() as kv:

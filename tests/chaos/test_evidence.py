@@ -1,4 +1,4 @@
-"""What is made of a run's evidence: every kind of lie is found out, and the picture shows all."""
+"""The checks detect every kind of violation, and the picture shows every event."""
 
 import json
 from dataclasses import replace
@@ -25,12 +25,12 @@ SECOND = 1_000_000_000
 
 
 def put(begin: int, end: int, value: bytes, revision: int) -> Record:
-    """An acknowledged put."""
+    """Return the record of an acknowledged put."""
     return Record(1, begin, end, Put(KEY, value), Written(revision))
 
 
 def got(begin: int, end: int, value: bytes, revision: int, version: int = 1) -> Record:
-    """A get that found a value."""
+    """Return the record of a get that found `value`."""
     item = Item(KEY, value, 2, revision, version)
     return Record(2, begin, end, Get(KEY), Found(0, (item,)))
 
@@ -39,10 +39,10 @@ def verdict(*records: Record) -> Judgement:
     return judge(records, [], {})
 
 
-# --- Judging ---
+# --- Checks ---
 
 
-def test_an_honest_history_passes() -> None:
+def test_linearizable_history_passes() -> None:
     conflict = Decided(0, False, (Found(0, (Item(KEY, b"1", 2, 2, 1),)),))
     refused = Record(1, 50, 60, compare_and_set(KEY, None, b"3"), conflict)
     last = Record(9, 90, 95, scan_of(1), Found(0, (Item(KEY, b"1", 2, 2, 1),)))
@@ -57,19 +57,19 @@ def test_a_lost_write_is_found_in_the_last_read() -> None:
     assert "generation 1 is not linearizable" in violation
 
 
-def test_an_unknown_write_may_or_may_not_be_there() -> None:
+def test_write_with_unknown_outcome_may_be_visible_or_not() -> None:
     unknown = Record(1, 1, 10, Put(KEY, b"1"), None, "UnknownOutcome: ...", unknown=True)
     absent = Record(2, 20, 30, Get(KEY), Found(0, ()))
     assert verdict(unknown, absent).violations == ()
     assert verdict(unknown, got(20, 30, b"1", 2)).violations == ()
 
 
-def test_a_failed_write_must_not_be_there() -> None:
+def test_visible_failed_write_is_a_violation() -> None:
     failed = Record(1, 1, 10, Put(KEY, b"1"), None, "Unavailable: ...")
     assert verdict(failed, got(20, 30, b"1", 2)).violations
 
 
-def test_a_stale_read_is_called_by_its_name() -> None:
+def test_stale_read_is_reported_as_stale() -> None:
     old, new = put(1, 10, b"1", 2), put(20, 30, b"2", 3)
     assert list(stale_reads([old, new, got(25, 40, b"1", 2)])) == [], "both were on their way"
     (stale,) = stale_reads([old, new, got(31, 40, b"1", 2)])
@@ -79,7 +79,7 @@ def test_a_stale_read_is_called_by_its_name() -> None:
     assert len(list(stale_reads(read_by_others))) == 1, "a value that was read must not vanish"
 
 
-def test_revisions_given_twice_or_backwards_are_found() -> None:
+def test_duplicate_or_decreasing_revisions_are_detected() -> None:
     one, other = put(1, 10, b"1", 2), put(20, 30, b"2", 3)
     assert list(revision_mistakes([one, other])) == []
     (twice,) = revision_mistakes([one, replace(other, outcome=Written(2))])
@@ -88,7 +88,7 @@ def test_revisions_given_twice_or_backwards_are_found() -> None:
     assert "got revision 3 after 4" in backwards
 
 
-def test_the_ledger_keeps_what_was_acknowledged() -> None:
+def test_missing_acknowledged_ledger_write_is_detected() -> None:
     key = LEDGER + b"0001/00000001"
     kept = Record(1, 1, 10, Put(key, b"1"), Written(2))
     failed = Record(1, 1, 10, Put(LEDGER + b"other", b"1"), None, "Busy: ...")
@@ -97,7 +97,7 @@ def test_the_ledger_keeps_what_was_acknowledged() -> None:
     assert "acknowledged as b'1' and is None" in lost
 
 
-def test_histories_survive_on_disk(tmp_path: Path) -> None:
+def test_histories_round_trip_through_files(tmp_path: Path) -> None:
     records = [put(5, 10, bytes(range(256)), 2), got(1, 20, b"1", 2)]
     paths = [tmp_path / "one", tmp_path / "other"]
     for path, record in zip(paths, records, strict=True):
@@ -113,7 +113,7 @@ def line(at: int, event: str, **details: object) -> str:
     return json.dumps({"timestamp": stamp, "level": "info", "event": event, **details}) + "\n"
 
 
-def test_reigns_are_read_as_the_log_grows(tmp_path: Path) -> None:
+def test_leadership_is_tracked_as_the_log_grows(tmp_path: Path) -> None:
     log = NodeLog("n1", tmp_path / "n1.log", wall_offset_ns=100)
     log.read()
     assert leader_of([log]) is None
@@ -133,7 +133,7 @@ def test_reigns_are_read_as_the_log_grows(tmp_path: Path) -> None:
     assert not log.serving
 
 
-def test_what_is_no_event_is_a_complaint(tmp_path: Path) -> None:
+def test_errors_and_non_json_lines_are_reported(tmp_path: Path) -> None:
     log = NodeLog("n1", tmp_path / "n1.log", 0)
     error = line(1, "bug").replace("info", "error")
     log.path.write_text("Traceback (most recent call last):\n\n" + error + line(2, "serving"))
@@ -167,7 +167,7 @@ RECORDS = [
 ]
 
 
-def test_a_timeline_says_what_happened_when() -> None:
+def test_timeline_contains_faults_leadership_and_operations() -> None:
     reigns = [Reign("n1", 1, 0, 2 * SECOND), Reign("n2", 2, 3 * SECOND)]
     starts = {"n1": (0, 6 * SECOND, 9 * SECOND)}
     timeline = timeline_of(0, 60 * SECOND, ["n1", "n2"], RECORDS, BLOWS, reigns, starts)
@@ -210,7 +210,7 @@ def test_a_picture_can_be_drawn_of_any_length(seconds: int) -> None:
     assert ElementTree.fromstring(draw(timeline, Heading("", "", "", passed=False))) is not None
 
 
-def test_a_silence_is_the_longest_gap_that_a_fault_has_a_share_in() -> None:
+def test_longest_silence_counts_only_gaps_caused_by_the_fault() -> None:
     ends = [second * SECOND for second in (0, 3, 5, 6, 16, 30)]
     assert longest_silence_ms(ends[:4], BLOWS[0]) == pytest.approx(2000), "from 3 to 5"
     assert longest_silence_ms(ends[:2], BLOWS[0]) == pytest.approx(1000), "what was before is not"
@@ -220,7 +220,7 @@ def test_a_silence_is_the_longest_gap_that_a_fault_has_a_share_in() -> None:
     assert longest_silence_ms([], BLOWS[0]) == 0
 
 
-def test_a_report_takes_the_place_of_an_older_one_and_of_nothing_else(tmp_path: Path) -> None:
+def test_report_directory_is_cleared_only_if_it_holds_a_report(tmp_path: Path) -> None:
     directory = tmp_path / "report"
     assert cleared(directory)
     (directory / "n1.log").write_text("what a node of an earlier run complained of")

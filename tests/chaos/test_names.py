@@ -1,7 +1,7 @@
-"""Machines whose name servers are the nodes: whoever asks the system for a name finds the cluster.
+"""A host that uses the nodes as its name servers finds the cluster through the system resolver.
 
-Every host is a namespace with an address of its own, so nodes answer DNS where everybody expects
-it, on port 53. The client's host differs from any other machine in its ``resolv.conf`` only.
+Each host is a namespace with its own address, so the nodes can serve DNS on port 53. The client's
+host needs only a custom ``resolv.conf``.
 """
 
 import asyncio
@@ -15,12 +15,12 @@ from tests.kit.shell import KVORUM
 
 NODES = ("n1", "n2", "n3")
 WITH_RESOLVER = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-"""``ip netns exec`` gives each command mounts of its own, so nobody else sees this one."""
+"""``ip netns exec`` gives each command a private mount namespace, so this mount stays local."""
 BY_NAME = (*KVORUM, "--timeout", "20", "--endpoints", "srv:///_kvorum._tcp.kvorum.internal")
 
 
 def run_on_client(net: Network, resolver: Path, *command: str) -> str:
-    """What a command says on the client's host; it must succeed."""
+    """Run `command` on the client's host, assert that it succeeds, and return its output."""
     inside = (*launcher(net.topology.namespace("client")), "sh", "-c", WITH_RESOLVER)
     done = subprocess.run(
         [*inside, str(resolver), *command],
@@ -34,7 +34,7 @@ def run_on_client(net: Network, resolver: Path, *command: str) -> str:
     return done.stdout
 
 
-async def test_whoever_asks_the_system_finds_the_nodes_that_live(tmp_path: Path) -> None:
+async def test_system_resolver_returns_only_live_nodes(tmp_path: Path) -> None:
     need_namespaces()
     with network((*NODES, "client")) as net:
         addresses = [net.topology.address(name) for name in NODES]
@@ -44,7 +44,7 @@ async def test_whoever_asks_the_system_finds_the_nodes_that_live(tmp_path: Path)
         resolver.write_text("".join(servers) + "options timeout:1\n")
 
         async def only_these_are_named(expected: list[str]) -> bool:
-            """By the C library, and so to nearly every program."""
+            """Return whether the C library's resolver finds exactly the `expected` addresses."""
             command = ("getent", "ahostsv4", "nodes.kvorum.internal")
             found = await asyncio.to_thread(run_on_client, net, resolver, *command)
             return {line.split()[0] for line in found.splitlines()} == set(expected)

@@ -1,4 +1,4 @@
-"""Namespaces as hosts: what is planned for them, and that real packets obey."""
+"""The chaos network: generated commands, the link model, and their effect on real packets."""
 
 import random
 import subprocess
@@ -44,7 +44,7 @@ print(time.monotonic() - began)
 # --- Plans ---
 
 
-def test_weather_changes_by_what_differs_only() -> None:
+def test_network_changes_emit_only_the_differing_rules() -> None:
     topology = Topology(4711, HOSTS)
     cut = Weather(cuts=between(["n1"], ["n2", "n3"]))
     less = Weather(cuts=between(["n1"], ["n2"]), bad={("n2", "n3"): Quality(delay_ms=5)})
@@ -64,7 +64,7 @@ def test_runs_of_different_processes_share_no_name_and_no_address() -> None:
 
 
 @pytest.mark.parametrize("choice", range(8))
-def test_every_partition_has_the_shape_of_its_name(choice: int) -> None:
+def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
     def cuts(shape: Shape) -> frozenset[tuple[str, str]]:
         return cuts_of(shape, "n2", NODES, CLIENTS, choice)
 
@@ -83,7 +83,7 @@ def test_every_partition_has_the_shape_of_its_name(choice: int) -> None:
     assert len(small) == 2, "the victim and one other"
 
 
-def test_bad_lines_of_one_node_reach_the_clients_and_those_of_all_do_not() -> None:
+def test_degraded_links_include_clients_only_for_a_single_target() -> None:
     quality = Quality(delay_ms=5)
     one = weather_of(BadLines(quality), ["n1"], NODES, CLIENTS, 0)
     assert set(one.bad) == apart(["n1"], {*NODES, *CLIENTS} - {"n1"})
@@ -94,14 +94,14 @@ def test_bad_lines_of_one_node_reach_the_clients_and_those_of_all_do_not() -> No
     assert both.bad == one.bad
 
 
-def test_a_lossy_line_loses_about_its_share_and_doubles_its_share() -> None:
+def test_link_drops_and_duplicates_at_the_configured_rates() -> None:
     line = Line(Quality(loss=0.25, duplicates=0.1), random.Random(3))
     copies = [len(line.arrivals(100, 0.0)) for _ in range(4000)]
     assert 0.22 < copies.count(0) / 4000 < 0.28
     assert 0.05 < copies.count(2) / 4000 < 0.1
 
 
-def test_jitter_stays_in_its_bounds_and_lets_packets_overtake() -> None:
+def test_jitter_is_bounded_and_reorders_packets() -> None:
     line = Line(Quality(delay_ms=10, jitter_ms=5), random.Random(3))
     arrivals = [arrival for number in range(500) for arrival in line.arrivals(100, number / 1e4)]
     delays = [arrival - number / 1e4 for number, arrival in enumerate(arrivals)]
@@ -110,7 +110,7 @@ def test_jitter_stays_in_its_bounds_and_lets_packets_overtake() -> None:
     assert arrivals != sorted(arrivals)
 
 
-def test_a_slow_line_spaces_packets_and_loses_what_its_queue_cannot_hold() -> None:
+def test_rate_limited_link_paces_packets_and_drops_overflow() -> None:
     line = Line(Quality(kilobits_per_second=80), random.Random(3))
     arrivals = [line.arrivals(1000, 0.0) for _ in range(20)]
     assert [round(arrival, 3) for arrival, *_ in arrivals[:3]] == [0.1, 0.2, 0.3]
@@ -119,7 +119,7 @@ def test_a_slow_line_spaces_packets_and_loses_what_its_queue_cannot_hold() -> No
     assert arrivals[-1] == []
 
 
-def test_the_slow_path_reads_addresses_where_ip_has_them() -> None:
+def test_slow_path_parses_ipv4_addresses() -> None:
     packet = bytearray(40)
     packet[12:20] = bytes([10, 64, 0, 1, 10, 64, 0, 2])
     assert direction_of(bytes(packet)) == "10.64.0.1 10.64.0.2"
@@ -140,7 +140,7 @@ def test_only_names_of_ended_runs_are_abandoned() -> None:
 
 @pytest.fixture
 def hosts() -> Iterator[Network]:
-    """Three hosts, each of which accepts connections."""
+    """Yield a network of three hosts that accept connections."""
     need_namespaces()
     with network(HOSTS, seed=5) as made:
         servers = [_python(made, host, ECHO, made.topology.address(host)) for host in HOSTS]
@@ -162,12 +162,12 @@ def _python(made: Network, host: str, program: str, argument: str) -> subprocess
 
 
 def reach(made: Network, source: str, target: str) -> float | None:
-    """Seconds that a new connection takes; None: it cannot be made."""
+    """Return the seconds that a new connection takes, or None if it fails."""
     found = _python(made, source, DIAL, made.topology.address(target)).communicate()[0]
     return float(found) if found else None
 
 
-def test_cuts_delays_and_their_end(hosts: Network) -> None:
+def test_cuts_and_delays_affect_packets_until_removed(hosts: Network) -> None:
     assert reach(hosts, "n1", "n2") is not None
     hosts.set(Weather(cuts=between(["n1"], ["n2"])))
     assert reach(hosts, "n1", "n2") is None
@@ -187,7 +187,7 @@ def test_cuts_delays_and_their_end(hosts: Network) -> None:
     assert reach(hosts, "n1", "n2") is not None
 
 
-def test_nothing_is_left_of_a_run_that_was_killed() -> None:
+def test_sweep_removes_the_namespaces_of_a_killed_run() -> None:
     need_namespaces()
     program = (
         "from tests.chaos.network import network\n"

@@ -1,5 +1,7 @@
-"""Nodes whose names stay and whose addresses change, as in a StatefulSet: peers and a client that
-is connected find them without an operator, whatever DNS and the old addresses say meanwhile.
+"""Nodes with stable names and changing addresses, as in a StatefulSet.
+
+Peers and a connected client must find a moved node automatically, even while DNS is stale and the
+old address is dead or reused.
 """
 
 import asyncio
@@ -20,13 +22,13 @@ NODES = ("kvorum-0", "kvorum-1", "kvorum-2")
 ADDRESSES = [f"{name}.kvorum:7400" for name in NODES]
 INITIAL = ",".join(f"{name}={address}" for name, address in zip(NODES, ADDRESSES, strict=True))
 QUESTIONS = 6
-"""How often a new node is looked for before DNS knows it."""
+"""The number of failed lookups of a new node before DNS publishes it."""
 
 pytestmark = pytest.mark.timeout(240)
 
 
 class StatefulSet:
-    """The nodes, and a client that stays connected."""
+    """The nodes and a long-lived client."""
 
     def __init__(self, pods: Pods, directory: Path) -> None:
         self.pods = pods
@@ -35,7 +37,7 @@ class StatefulSet:
         self._client: subprocess.Popen[str] | None = None
 
     def start(self, name: str, address: str = "") -> None:
-        """A pod, and in it a node with the options that all of them have."""
+        """Start a pod and a node in it."""
         self.pods.start(name, address)
         arguments = ["--advertise", f"{name}.kvorum:7400", "--initial-cluster", INITIAL]
         place = Place("0.0.0.0:7400", self.pods.launcher(name))
@@ -43,12 +45,12 @@ class StatefulSet:
         node.start()
 
     def kill(self, name: str) -> None:
-        """The machine of a node is gone without a word."""
+        """Kill the pod of a node without closing its connections."""
         self.pods.kill(name)
         self._nodes.pop(name).wait()
 
     def connect(self) -> None:
-        """The client begins."""
+        """Start the client."""
         self.pods.start("client")
         command = [sys.executable, "-m", "tests.chaos.pod_client", ",".join(ADDRESSES)]
         self._client = subprocess.Popen(
@@ -60,7 +62,7 @@ class StatefulSet:
         )
 
     async def ask(self, request: str) -> str:
-        """Has the client do something; its answer."""
+        """Send `request` to the client and return its response."""
         assert self._client is not None
         to_client, from_client = self._client.stdin, self._client.stdout
 
@@ -76,7 +78,7 @@ class StatefulSet:
         return answer
 
     async def looked_for(self, name: str) -> None:
-        """Returns when others have asked for a node in vain."""
+        """Wait until DNS has received QUESTIONS more queries for `name`."""
         question = f"{name}.{SERVICE}", "A"
         before = self.pods.names.asked[question]
 
@@ -86,7 +88,7 @@ class StatefulSet:
         await eventually(often, f"{name} is looked for")
 
     async def connected(self, *names: str) -> None:
-        """Returns when each of these nodes says that it is connected with all others."""
+        """Wait until each node in `names` reports that it is connected to all others."""
 
         async def are_connected() -> bool:
             assert all(node.running for node in self._nodes.values()), "no node has stopped"
@@ -96,13 +98,13 @@ class StatefulSet:
         await eventually(are_connected, f"{', '.join(names)} are connected with all")
 
     async def is_whole(self) -> None:
-        """Returns when all are connected, and the client has reached each of them as leader."""
+        """Wait until all nodes are connected and the client has reached each one as leader."""
         await self.connected(*NODES)
         for name in NODES:
             await self.ask(f"lead {name}")
 
     def end(self) -> None:
-        """Leaves nothing running."""
+        """Kill all nodes and the client."""
         for node in self._nodes.values():
             node.end()
         if self._client is not None:
@@ -112,7 +114,7 @@ class StatefulSet:
 
 @pytest.fixture
 def stateful_set(tmp_path: Path) -> Iterator[StatefulSet]:
-    """Three nodes that are started at once, before DNS knows any of them."""
+    """Yield three nodes that were started together, before DNS lists any of them."""
     need_namespaces()
     with pods(tmp_path) as network:
         made = StatefulSet(network, tmp_path)
@@ -125,7 +127,7 @@ def stateful_set(tmp_path: Path) -> Iterator[StatefulSet]:
 
 
 async def begin(stateful_set: StatefulSet) -> None:
-    """DNS learns of the nodes when they have looked for each other in vain; a client connects."""
+    """Publish the nodes after their first lookups have failed, and connect a client."""
     await stateful_set.looked_for(NODES[0])
     for name in NODES:
         stateful_set.pods.publish(name)
@@ -133,11 +135,12 @@ async def begin(stateful_set: StatefulSet) -> None:
     await stateful_set.is_whole()
 
 
-async def test_nodes_move_one_after_the_other_until_none_is_where_it_began(
+async def test_cluster_stays_connected_as_each_node_changes_address(
     stateful_set: StatefulSet,
 ) -> None:
-    """The old address is dead, belongs to a pod that refuses, or to another node. DNS names it, or
-    says that there is no such name, until the other nodes have found the one that has moved.
+    """Covers an old address that is dead, refuses connections, or belongs to another node.
+
+    DNS returns the old address or NXDOMAIN until the peers have found the moved node.
     """
     await begin(stateful_set)
     pods = stateful_set.pods
@@ -167,12 +170,10 @@ async def test_nodes_move_one_after_the_other_until_none_is_where_it_began(
     assert all(pods.addresses[name] != began_at[name] for name in NODES)
 
 
-async def test_names_lead_to_other_nodes_of_the_cluster_for_a_while(
+async def test_nodes_recover_while_dns_points_to_the_wrong_nodes(
     stateful_set: StatefulSet,
 ) -> None:
-    """Two nodes come back with each other's addresses: a name leads to the wrong one, and each of
-    them to itself when it looks for the other.
-    """
+    """Two nodes restart with swapped addresses, so each reaches itself when dialing the other."""
     await begin(stateful_set)
     pods = stateful_set.pods
     first, second, third = NODES

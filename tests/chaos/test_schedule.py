@@ -1,4 +1,4 @@
-"""Schedules: the same for a seed, never two hands on one process, everything over in time."""
+"""Fault schedules and workloads are deterministic, complete and within their limits."""
 
 import random
 from itertools import pairwise
@@ -22,7 +22,7 @@ from tests.chaos.workload import (
 from tests.simulator.checks.model import Delete, Model, Operation, Put, Scan, Transaction
 
 
-def test_a_seed_is_a_schedule() -> None:
+def test_schedule_is_determined_by_the_seed() -> None:
     assert plan(3, 120) == plan(3, 120)
     assert plan(3, 120) != plan(4, 120)
     longer = plan(3, 240)
@@ -30,7 +30,7 @@ def test_a_seed_is_a_schedule() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_schedules_are_fair(seed: int) -> None:
+def test_schedule_fits_its_duration_and_process_faults_do_not_overlap(seed: int) -> None:
     seconds = 120.0
     strikes = plan(seed, seconds)
     assert strikes[0].at_seconds >= FIRST_STRIKE_SECONDS
@@ -41,12 +41,12 @@ def test_schedules_are_fair(seed: int) -> None:
         assert one.at_seconds + one.lasts_seconds < other.at_seconds, "two hands at once"
 
 
-def test_some_schedule_overlaps_bad_weather_with_something_else() -> None:
+def test_network_faults_sometimes_overlap_other_faults() -> None:
     pairs = [pair for seed in range(10) for pair in pairwise(plan(seed, 120))]
     assert any(one.at_seconds + one.lasts_seconds > other.at_seconds for one, other in pairs)
 
 
-def test_a_long_schedule_meets_every_kind_of_fault_and_every_victim() -> None:
+def test_long_schedule_covers_every_fault_kind_and_target() -> None:
     strikes = plan(1, 1200)
     assert {family_of(strike.fault) for strike in strikes} == set(FAMILY_COLOURS)
     assert {strike.victim for strike in strikes} == set(Victim)
@@ -55,7 +55,7 @@ def test_a_long_schedule_meets_every_kind_of_fault_and_every_victim() -> None:
     assert len(strikes) > 2 * len(DECK)
 
 
-def test_the_run_that_is_part_of_every_test_run_meets_every_family() -> None:
+def test_smoke_test_schedule_covers_every_fault_family() -> None:
     families = {family_of(strike.fault) for strike in plan(SEED, SECONDS)}
     assert families == set(FAMILY_COLOURS), "choose another seed"
 
@@ -78,7 +78,7 @@ def test_a_workload_is_repeatable_varied_and_never_writes_a_value_twice() -> Non
     assert len({put.key for put in ledger}) == len(ledger)
 
 
-def test_operations_of_a_generation_touch_nothing_else() -> None:
+def test_operations_touch_only_the_current_generation() -> None:
     workload = Workload(3, random.Random("b"))
     for number in range(2000):
         now_ns = number * 10_000_000
@@ -93,7 +93,7 @@ def test_operations_of_a_generation_touch_nothing_else() -> None:
                 assert key.startswith(prefix)
 
 
-def test_a_compare_and_set_refused_shows_the_current_item() -> None:
+def test_failed_compare_and_set_returns_the_current_item() -> None:
     model, _ = Model.unnumbered().apply(Put(b"key", b"1"))
     operation = compare_and_set(b"key", None, b"2")
     assert is_compare_and_set(operation)

@@ -1,9 +1,8 @@
-"""What happened when, in seconds since the load began: the data of the picture, without any ink.
+"""The data for the timeline picture, in seconds since the load began.
 
-Faults are bars, packed into as few rows as their overlaps allow. Each node has a lane, on which it
-leads, is down, hangs, or has no disk space left. Operations are counted in buckets by the time at
-which they *ended*, as acknowledged, failed or unknown, so that an outage is a gap where the clients
-felt one.
+Faults are bars, packed into as few rows as possible. Each node has a lane that shows when it leads,
+is down, is paused or has a full disk. Operations are counted as acknowledged, failed or unknown, in
+buckets by *end* time, so that an outage appears where clients observed it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,12 +25,12 @@ from tests.chaos.records import Record
 
 BUCKET_SECONDS = 0.25
 LETTER_SECONDS = 0.14
-"""How much time a letter takes on the picture: a name too long for its bar stands beside it."""
+"""The width of a letter on the time axis. A label too long for its bar is drawn beside it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """A fault, in a row of its lane. ``family`` decides its colour."""
+    """A fault and its row in the picture. ``family`` determines its colour."""
 
     begin: float
     end: float
@@ -41,14 +40,14 @@ class Bar:
 
     @property
     def room(self) -> float:
-        """Until when nothing else can stand in its row."""
+        """The time until which the bar and its label occupy the row."""
         letters = len(self.label) * LETTER_SECONDS
         return self.end if letters < self.end - self.begin else self.end + letters
 
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Something that a node was for a while: leader, down, paused or full."""
+    """A period in which a node was in one state: leader, down, paused or full."""
 
     begin: float
     end: float
@@ -58,7 +57,7 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """The life of one node."""
+    """The states of one node over time."""
 
     node: str
     spans: tuple[Span, ...]
@@ -66,7 +65,7 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """Operations that ended in one bucket of time."""
+    """The counts of operations that ended in one time bucket."""
 
     acknowledged: int = 0
     failed: int = 0
@@ -75,7 +74,7 @@ class Bucket:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """A whole run; ``buckets`` follow each other from 0."""
+    """The timeline of a run. ``buckets`` are consecutive and start at time 0."""
 
     seconds: float
     bars: tuple[Bar, ...]
@@ -84,7 +83,7 @@ class Timeline:
 
 
 def family_of(fault: Fault) -> str:
-    """What kind of trouble a fault is."""
+    """Return the family name of `fault`."""
     match fault:
         case Partition():
             return "partition"
@@ -101,7 +100,7 @@ def family_of(fault: Fault) -> str:
 
 
 STATES = {"killed": "down", "paused": "paused", "disk": "full"}
-"""What a fault of a family makes of a node."""
+"""The node state that each fault family causes."""
 
 
 def timeline_of(
@@ -113,9 +112,9 @@ def timeline_of(
     reigns: Sequence[Reign],
     starts: Mapping[str, Sequence[int]],
 ) -> Timeline:
-    """The timeline of a run; what lies outside of it is cut off.
+    """Return the timeline of a run, clipped to the interval from `begin_ns` to `end_ns`.
 
-    ``starts``: when each node began to serve, which is a while after its process was started.
+    `starts` holds the times at which each node began to serve, which follow process startup.
     """
     seconds = (end_ns - begin_ns) / 1e9
 
@@ -143,12 +142,12 @@ def timeline_of(
 
 
 def back_at(blow: Blow, starts: Iterable[int]) -> int | None:
-    """When a node serves again that was taken down; None: it never did."""
+    """Return when a node served again after `blow`, or None if it never did."""
     return min((start for start in starts if start > blow.begin_ns), default=None)
 
 
 def pack(bars: Iterable[Bar]) -> tuple[Bar, ...]:
-    """Gives every bar the first row in which it, its name included, overlaps with none before it.
+    """Assign each bar the first row in which neither it nor its label overlaps another.
 
     >>> [bar.row for bar in pack([Bar(0, 5, "", ""), Bar(3, 9, "", ""), Bar(6, 8, "", "")])]
     [0, 1, 0]
@@ -164,7 +163,7 @@ def pack(bars: Iterable[Bar]) -> tuple[Bar, ...]:
 
 
 def count(ends: Iterable[tuple[float, Record]], seconds: float) -> tuple[Bucket, ...]:
-    """Counts operations by the time at which they ended."""
+    """Count operations in buckets by end time."""
     size = int(seconds / BUCKET_SECONDS) + 1
     acknowledged, failed, unknown = [0] * size, [0] * size, [0] * size
     for end, record in ends:

@@ -1,19 +1,18 @@
-"""Hosts, the lines between them, and the iproute2 commands that make it so. Nothing runs here.
+"""Hosts, their links, and the iproute2 commands that create them. This module does no I/O.
 
-Every host has a network namespace of its own and one cable (a veth pair) to the *hub*, a namespace
-that does nothing but forward. There is no default route and no way from the hub into the machine's
-own network, so whatever a host sends ends in this run's namespaces. Because all traffic passes the
-hub, one place decides about every direction between two hosts:
+Each host has its own network namespace and a veth pair to the *hub*, a namespace that only
+forwards. There is no default route and no path from the hub to the machine's network, so all
+traffic stays within the run. The hub controls each direction between two hosts:
 
-* a *cut* direction meets a blackhole rule: packets vanish silently, as behind a broken switch;
-* a *bad* direction is routed through the slow path, a process that delays and loses (``quality``);
-* everything else is forwarded by the kernel, at the kernel's speed.
+* a *cut* direction hits a blackhole rule, which drops packets silently;
+* a *bad* direction is routed through the slow path, which delays and drops packets;
+* any other direction is forwarded by the kernel.
 
-Routing rules can do both on every kernel that has namespaces and TUN devices. The usual way, netem,
-is a module that small kernels (cloud and container hosts, for instance) are built without.
+Routing rules work on every kernel with namespaces and TUN devices. The usual tool, netem, is a
+module that many cloud and container kernels lack.
 
-All names begin with a prefix that carries the process id of the run, so that whoever comes later
-can tell leftovers of a dead run from the belongings of a live one.
+All names start with a prefix that contains the run's process ID, so that a later run can
+distinguish the leftovers of a dead run from the resources of a live one.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,18 +27,18 @@ CUT_PREFERENCE, SLOW_PREFERENCE = 10, 20
 HUB_NUMBER = 254
 
 Direction = tuple[str, str]
-"""From one host to another, by name."""
+"""The names of a source host and a target host."""
 
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """Everything that is wrong with the network at one time; the default is a fine day."""
+    """All network faults that are active at one time. The default has none."""
 
     cuts: frozenset[Direction] = frozenset()
     bad: Mapping[Direction, Quality] = field(default_factory=dict)
 
     def __or__(self, other: "Weather") -> "Weather":
-        """Both at once; where both make a line bad, the other's word counts."""
+        """Combine two sets of faults. If both degrade a link, `other` takes precedence."""
         return Weather(self.cuts | other.cuts, {**self.bad, **other.bad})
 
 
@@ -61,32 +60,32 @@ class Topology:
 
     @property
     def prefix(self) -> str:
-        """What the names of all namespaces and mounts of this run begin with."""
+        """The name prefix of all namespaces and mounts of this run."""
         return f"{NAME_PREFIX}-{self.run}"
 
     @property
     def hub(self) -> str:
-        """The namespace that forwards."""
+        """The name of the forwarding namespace."""
         return f"{self.prefix}-hub"
 
     def namespace(self, host: str) -> str:
-        """The namespace of a host."""
+        """Return the namespace name of `host`."""
         assert host in self.hosts, f"{host} is no host of this run"
         return f"{self.prefix}-{host}"
 
     def address(self, host: str) -> str:
-        """The address of a host, in a private network of this run's own."""
+        """Return the address of `host` in this run's private subnet."""
         return self._number(self.hosts.index(host) + 1)
 
     def _number(self, last: int) -> str:
         return f"10.{64 + (self.run >> 8) % 128}.{self.run % 256}.{last}"
 
     def namespaces(self) -> tuple[str, ...]:
-        """All namespaces of the run, the hub last."""
+        """Return all namespaces of the run, with the hub last."""
         return (*map(self.namespace, self.hosts), self.hub)
 
     def cabling(self) -> list[str]:
-        """Batch lines for ``ip`` that make cables, once the namespaces are there."""
+        """Return ``ip`` batch lines that create the veth pairs between existing namespaces."""
         return [
             f"link add to-{host} netns {self.hub} type veth peer name eth0 "
             f"netns {self.namespace(host)}"
@@ -94,7 +93,7 @@ class Topology:
         ]
 
     def hub_setup(self) -> list[str]:
-        """Batch lines for ``ip -n hub``."""
+        """Return ``ip`` batch lines that configure the hub."""
         hub = self._number(HUB_NUMBER)
         lines = ["link set lo up"]
         for host in self.hosts:
@@ -106,7 +105,7 @@ class Topology:
         return lines
 
     def host_setup(self, host: str) -> list[str]:
-        """Batch lines for ``ip -n host``."""
+        """Return ``ip`` batch lines that configure `host`."""
         hub, network = self._number(HUB_NUMBER), self._number(0)
         return [
             "link set lo up",
@@ -117,14 +116,14 @@ class Topology:
         ]
 
     def slow_path_setup(self) -> list[str]:
-        """Batch lines for ``ip -n hub`` once the slow path has made its device."""
+        """Return ``ip`` batch lines that route the hub to the slow path's existing device."""
         return [
             f"link set {SLOW_DEVICE} up",
             f"route add default dev {SLOW_DEVICE} table {SLOW_TABLE}",
         ]
 
     def changes(self, before: Weather, after: Weather) -> list[str]:
-        """Batch lines for ``ip -n hub`` that turn one weather into another."""
+        """Return ``ip`` batch lines that change the hub's rules from `before` to `after`."""
         lines = []
         for verb, cuts in (("del", before.cuts - after.cuts), ("add", after.cuts - before.cuts)):
             lines += [f"rule {verb} {self._cut(direction)}" for direction in sorted(cuts)]
@@ -138,19 +137,20 @@ class Topology:
         return f"pref {CUT_PREFERENCE} from {source} to {target} blackhole"
 
     def _detour(self, direction: Direction) -> str:
-        """Only what comes from the host's own cable: what the slow path sends on must not return
-        to it.
+        """Return the rule that routes `direction` through the slow path.
+
+        It matches only the host's own interface, so that forwarded packets do not loop back.
         """
         source, target = map(self.address, direction)
         rule = f"pref {SLOW_PREFERENCE} from {source} to {target} iif to-{direction[0]}"
         return f"{rule} lookup {SLOW_TABLE}"
 
 
-# --- Shapes of trouble ---
+# --- Sets of directions ---
 
 
 def between(ones: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
-    """Every direction from one of the first to one of the second.
+    """Return every direction from a host in `ones` to a host in `others`.
 
     >>> sorted(between(["a"], ["b", "c"]))
     [('a', 'b'), ('a', 'c')]
@@ -160,12 +160,12 @@ def between(ones: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
 
 
 def apart(ones: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
-    """Both ways between two sets of hosts."""
+    """Return both directions between two sets of hosts."""
     ones, others = tuple(ones), tuple(others)
     return between(ones, others) | between(others, ones)
 
 
 def everywhere(hosts: Iterable[str]) -> frozenset[Direction]:
-    """Every direction between these hosts."""
+    """Return every direction among `hosts`."""
     hosts = tuple(hosts)
     return between(hosts, hosts)

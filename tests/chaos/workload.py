@@ -1,11 +1,10 @@
-"""What the clients of a chaos run ask for, as a pure function of a seed and the time.
+"""The client workload of a chaos run, as a pure function of a seed and the time.
 
-All clients work on the same few keys, so that operations meet, and every value written is unique,
-so that a read names the write that it saw. Every few seconds all of them move on to fresh keys, a
-new *generation*: linearizability is a property of each object by itself, so each generation, its
-transactions and scans included, can be judged as one short history, and a run may last for hours.
-One write in ten goes to the *ledger*, keys written once and never again: what was acknowledged
-there must be there at the end.
+All clients use the same few keys, so that operations conflict. Every written value is unique, so
+that a read identifies its write. Every few seconds, all clients move to a new *generation* of keys.
+Linearizability can be checked per object, so each generation, including its transactions and scans,
+is one short history, and a run can last for hours. One operation in ten writes to the *ledger*,
+whose keys are written only once and must all be present at the end if acknowledged.
 """
 
 import random
@@ -29,12 +28,12 @@ READS, INCREMENTS, TRANSACTIONS = 0.42, 0.12, 0.10
 
 
 def generation_at(now_ns: int) -> int:
-    """The generation of a moment."""
+    """Return the generation that is current at `now_ns`."""
     return now_ns // (GENERATION_SECONDS * 1_000_000_000)
 
 
 def prefix_of(generation: int) -> bytes:
-    """What the keys of a generation begin with.
+    """Return the key prefix of `generation`.
 
     >>> prefix_of(7)
     b'generation/000000000007/'
@@ -43,13 +42,13 @@ def prefix_of(generation: int) -> bytes:
 
 
 def scan_of(generation: int) -> Scan:
-    """A scan of all keys of a generation."""
+    """Return a scan of all keys in `generation`."""
     prefix = prefix_of(generation)
     return Scan(prefix, prefix[:-1] + b"0")
 
 
 def generation_of(operation: Operation) -> int | None:
-    """The generation that an operation belongs to; None: the ledger.
+    """Return the generation of `operation`, or None for a ledger write.
 
     >>> generation_of(Get(prefix_of(7) + b"counter")), generation_of(Put(b"ledger/1/2", b""))
     (7, None)
@@ -68,17 +67,17 @@ def generation_of(operation: Operation) -> int | None:
 
 @dataclass(slots=True)
 class Workload:
-    """The choices of one worker; ``client`` is its number and makes its values unique."""
+    """The operation generator of one worker. Its number ``client`` makes its values unique."""
 
     client: int
     generator: random.Random
     seen: dict[bytes, bytes | None] = field(default_factory=dict)
-    """What the worker believes to be there, for compare-and-set."""
+    """The last values that the worker read, used as compare-and-set expectations."""
     _written: int = 0
     _generation: int = -1
 
     def choose(self, now_ns: int) -> Operation:
-        """The next operation."""
+        """Return the next operation."""
         generation = generation_at(now_ns)
         if generation != self._generation:
             self._generation = generation
@@ -109,7 +108,10 @@ class Workload:
         return Delete(key)
 
     def _move(self, prefix: bytes) -> Transaction:
-        """Empties one register into another, if it is as last seen; else looks at everything."""
+        """Return a transaction that deletes one register and writes another, then scans.
+
+        If the first register changed since it was last read, the transaction only scans.
+        """
         numbers = self.generator.sample(range(REGISTERS), 2)
         source, target = (prefix + b"register/%d" % number for number in numbers)
         everything = Scan(prefix, prefix[:-1] + b"0")
@@ -126,12 +128,12 @@ class Workload:
 
 
 def compare_and_set(key: bytes, expected: bytes | int | None, value: bytes) -> Transaction:
-    """What the SDK's call of this name amounts to: a refusal shows the current item."""
+    """Return the model of the SDK's compare-and-set, which reads the item on a conflict."""
     return Transaction(((key, expected),), (Put(key, value),), (Scan(key, key + b"\0"),))
 
 
 def is_compare_and_set(transaction: Transaction) -> bool:
-    """Whether a transaction is what :func:`compare_and_set` makes.
+    """Return whether `transaction` has the form that :func:`compare_and_set` creates.
 
     >>> is_compare_and_set(compare_and_set(b"key", None, b"1"))
     True

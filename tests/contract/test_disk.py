@@ -1,4 +1,4 @@
-"""What every Disk does, real or simulated: the log is written against this and nothing more."""
+"""The contract of every Disk, real or simulated. The write-ahead log relies on nothing else."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +27,7 @@ def test_a_new_file_is_all_zeros_and_has_its_full_size(disk: Disk) -> None:
     assert file.read(0, 6000) == bytes(5000)
 
 
-def test_what_is_written_is_read_back_around_it_nothing_changes(disk: Disk) -> None:
+def test_write_changes_only_the_written_bytes(disk: Disk) -> None:
     file = disk.create("a", 10)
     file.write(3, b"word")
     assert file.read(0, 10) == b"\0\0\0word\0\0\0"
@@ -66,20 +66,20 @@ def test_closing_twice_is_harmless(disk: Disk) -> None:
     assert disk.open("a").size() == 1
 
 
-def test_names_are_sorted_and_only_ours(disk: Disk) -> None:
+def test_names_lists_created_files_in_order(disk: Disk) -> None:
     assert disk.names() == []
     for name in ("b", "c", "a"):
         disk.create(name, 0).close()
     assert disk.names() == ["a", "b", "c"]
 
 
-def test_no_file_is_created_twice(disk: Disk) -> None:
+def test_creating_an_existing_file_fails(disk: Disk) -> None:
     disk.create("a", 1)
     with pytest.raises(FileExistsError):
         disk.create("a", 1)
 
 
-def test_a_rename_replaces_and_open_files_stay_what_they_are(disk: Disk) -> None:
+def test_rename_replaces_the_target_and_keeps_open_handles(disk: Disk) -> None:
     new = disk.create("new", 3)
     new.write(0, b"new")
     old = disk.create("real", 3)
@@ -90,14 +90,14 @@ def test_a_rename_replaces_and_open_files_stay_what_they_are(disk: Disk) -> None
     assert old.read(0, 3) == b"old"
 
 
-def test_a_removed_name_is_gone(disk: Disk) -> None:
+def test_remove_unlinks_the_name_and_keeps_open_handles(disk: Disk) -> None:
     file = disk.create("a", 1)
     disk.remove("a")
     assert disk.names() == []
     assert file.read(0, 1) == b"\0"
 
 
-def test_what_is_not_there_is_file_not_found(disk: Disk) -> None:
+def test_missing_file_raises_file_not_found(disk: Disk) -> None:
     with pytest.raises(FileNotFoundError):
         disk.open("absent")
     with pytest.raises(FileNotFoundError):
@@ -106,14 +106,14 @@ def test_what_is_not_there_is_file_not_found(disk: Disk) -> None:
         disk.rename("absent", "other")
 
 
-def test_a_file_that_does_not_fit_is_refused_and_leaves_nothing(disk: Disk) -> None:
+def test_create_without_space_fails_and_leaves_no_file(disk: Disk) -> None:
     with pytest.raises(NoSpaceLeft):
         disk.create("large", disk.free_bytes() + (1 << 40))
     assert disk.names() == []
     disk.create("small", 1).write(0, b"x")
 
 
-def test_syncs_change_nothing_that_one_can_see(disk: Disk) -> None:
+def test_sync_has_no_visible_effect(disk: Disk) -> None:
     file = disk.create("a", 1)
     file.write(0, b"x")
     file.sync()

@@ -1,7 +1,7 @@
-"""What every Engine promises, on every engine we have.
+"""The contract of every Engine, tested on each implementation.
 
-A new engine starts by adding a line to ``ENGINES`` and passing this file. The last test lets chance
-write, read and hold on to old views for a while, against plain dictionaries.
+To add an engine, add it to ``ENGINES`` and make this file pass. The last test runs random writes,
+reads and snapshots, and compares the results with plain dictionaries.
 """
 
 import random
@@ -19,7 +19,7 @@ from tests.simulator.world.engine import SimulatedEngine
 ENGINES: dict[str, Callable[[Path], Engine]] = {
     "memory": lambda path: MemoryEngine(),
     "simulated": lambda path: SimulatedEngine(random.Random(0)),
-    # Memtables small enough that reads have to look into files and compactions run.
+    # Small memtables force reads from files and trigger compactions.
     "rocksdb": lambda path: RocksEngine(path, Config(memtable_bytes=64 * KIB)),
 }
 
@@ -54,14 +54,14 @@ def test_a_written_row_is_read_back(engine: Engine) -> None:
     assert engine.get(key(1, "b")) is None
 
 
-def test_the_newest_write_counts(engine: Engine) -> None:
+def test_latest_write_wins(engine: Engine) -> None:
     engine.write({key(1, "a"): b"old"})
     engine.write({key(1, "a"): b"new"})
     assert engine.get(key(1, "a")) == b"new"
     assert everything(engine) == [(key(1, "a"), b"new")]
 
 
-def test_none_deletes_and_deleting_nothing_is_no_error(engine: Engine) -> None:
+def test_none_deletes_and_deleting_a_missing_row_succeeds(engine: Engine) -> None:
     engine.write({key(1, "a"): b"1", key(1, "b"): b"2"})
     engine.write({key(1, "a"): None, key(1, "never there"): None})
     assert engine.get(key(1, "a")) is None
@@ -73,7 +73,7 @@ def test_a_write_without_rows_changes_nothing(engine: Engine) -> None:
     assert everything(engine) == []
 
 
-def test_a_scan_is_ordered_by_bytes_and_leaves_its_end_out(engine: Engine) -> None:
+def test_scan_is_in_byte_order_and_excludes_its_end(engine: Engine) -> None:
     names = [b"", b"\x00", b"\x00\xff", b"a", b"a\x00", b"ab", b"b", b"\xff", b"\xff\xff"]
     prefix = space_prefix(7)
     engine.write({prefix + name: name for name in reversed(names)})
@@ -100,9 +100,7 @@ def test_a_range_that_ends_before_it_starts_is_empty(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_scan_shows_the_rows_of_its_call_whatever_is_written_meanwhile(
-    engine: Engine, reverse: bool
-) -> None:
+def test_scan_is_unaffected_by_later_writes(engine: Engine, reverse: bool) -> None:
     engine.write({key(1, name): b"old" for name in "abcde"})
     before = everything(engine, reverse=reverse)
 
@@ -117,7 +115,7 @@ def test_a_scan_shows_the_rows_of_its_call_whatever_is_written_meanwhile(
     assert list(untouched) == before
 
 
-def test_a_snapshot_shows_the_rows_of_its_moment(engine: Engine) -> None:
+def test_snapshot_is_unaffected_by_later_writes(engine: Engine) -> None:
     engine.write({key(1, name): b"old" for name in "abcde"})
     before = everything(engine)
     snapshot = engine.snapshot()
@@ -137,7 +135,7 @@ def test_a_snapshot_shows_the_rows_of_its_moment(engine: Engine) -> None:
     snapshot.close()
 
 
-def test_reads_of_one_snapshot_do_not_disturb_each_other(engine: Engine) -> None:
+def test_interleaved_snapshot_reads_are_independent(engine: Engine) -> None:
     engine.write({key(1, name): name.encode() for name in "abcdef"})
     before = everything(engine)
     snapshot = engine.snapshot()
@@ -155,7 +153,7 @@ def test_reads_of_one_snapshot_do_not_disturb_each_other(engine: Engine) -> None
     assert met == (before, before[::-1])
 
 
-def test_a_snapshot_ends_but_its_scans_go_on(engine: Engine) -> None:
+def test_open_scans_continue_after_the_snapshot_is_closed(engine: Engine) -> None:
     engine.write({key(1, name): name.encode() for name in "abc"})
     before = everything(engine)
     early, late = engine.snapshot(), engine.snapshot()
@@ -172,7 +170,7 @@ def test_a_snapshot_ends_but_its_scans_go_on(engine: Engine) -> None:
         late.get(key(1, "a"))
 
 
-def test_a_snapshot_closed_before_the_next_write_is_gone(engine: Engine) -> None:
+def test_closed_snapshot_rejects_new_scans(engine: Engine) -> None:
     engine.write({key(1, "a"): b"1"})
     snapshot = engine.snapshot()
     snapshot.close()
@@ -200,14 +198,14 @@ def test_a_dropped_space_can_be_filled_again(engine: Engine) -> None:
     assert everything(engine) == [(key(2, "a"), b"new")]
 
 
-def test_spaces_are_those_with_rows(engine: Engine) -> None:
+def test_spaces_lists_only_nonempty_spaces(engine: Engine) -> None:
     engine.write({key(space, "a"): b"" for space in (65536, 5, 0, 0xFFFFFFFE)})
     assert engine.spaces() == [0, 5, 65536, 0xFFFFFFFE]
     engine.write({key(5, "a"): None})
     assert engine.spaces() == [0, 65536, 0xFFFFFFFE]
 
 
-def test_stats_grow_with_the_rows_and_know_no_pressure_at_rest(engine: Engine) -> None:
+def test_stats_grow_with_data_and_idle_pressure_is_below_one(engine: Engine) -> None:
     before = engine.stats()
     engine.write({key(1, str(number)): bytes(1000) for number in range(1000)})
     after = engine.stats()
@@ -216,7 +214,7 @@ def test_stats_grow_with_the_rows_and_know_no_pressure_at_rest(engine: Engine) -
 
 
 class Model:
-    """One engine beside plain dictionaries, and the views that are still held."""
+    """An engine, a dictionary that models it, and the open snapshots and scans."""
 
     def __init__(self, engine: Engine, randomness: random.Random) -> None:
         self.engine = engine
@@ -275,7 +273,7 @@ class Model:
         self.scans.append((view.scan(start, end, reverse=reverse), expected))
 
     def advance_scans(self) -> None:
-        """Some rows of each scan that is under way; a scan that has ended has shown them all."""
+        """Read a few rows from each open scan, and finish the oldest if too many are open."""
         for rows, expected in self.scans.copy():
             for _ in range(self.randomness.randint(0, 4)):
                 assert next(rows, None) == (expected.pop(0) if expected else None)
@@ -293,7 +291,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_an_engine_is_a_dictionary_with_an_order_and_a_memory(engine: Engine, seed: int) -> None:
+def test_random_operations_match_a_dictionary_model(engine: Engine, seed: int) -> None:
     print(f"seed {seed}")
     randomness = random.Random(seed)
     model = Model(engine, randomness)

@@ -1,4 +1,4 @@
-"""What every StateMachine does: the Host is written against this and nothing more."""
+"""The contract of every StateMachine. The ReplicaManager relies on nothing else."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -44,7 +44,7 @@ SPACE = 3
 
 @dataclass(frozen=True)
 class Kind:
-    """A state machine, a story for it and a question about the outcome."""
+    """A state machine factory, command batches to apply, and a query for the result."""
 
     make: Callable[[Overlay], StateMachine]
     story: tuple[tuple[Submission, ...], ...]
@@ -116,7 +116,7 @@ def kind(request: pytest.FixtureRequest) -> Kind:
 
 
 def entries(story: Sequence[Sequence[Submission]]) -> list[Entry]:
-    """The story as a log, with a no-op in front as after every election."""
+    """Return `story` as log entries. The catalog's log starts with an election no-op."""
     log = [Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")] if story is CATALOG.story else []
     for submissions in story:
         payload = CommandBatch(submissions=submissions).SerializeToString()
@@ -144,7 +144,7 @@ def test_every_submission_has_one_result_that_can_be_parsed(kind: Kind) -> None:
         assert all(Result.FromString(result).WhichOneof("result") for result in results)
 
 
-def test_parsed_or_not_one_write_or_many_the_rows_are_the_same(kind: Kind) -> None:
+def test_rows_do_not_depend_on_parsing_or_flush_frequency(kind: Kind) -> None:
     leader, follower = MemoryEngine(), MemoryEngine()
     leader_overlay, follower_overlay = Overlay(leader), Overlay(follower)
     leading, following = kind.make(leader_overlay), kind.make(follower_overlay)
@@ -157,7 +157,7 @@ def test_parsed_or_not_one_write_or_many_the_rows_are_the_same(kind: Kind) -> No
     assert answer(leading, kind.question) == answer(following, kind.question)
 
 
-def test_the_applied_index_is_in_the_write_of_its_entry(kind: Kind) -> None:
+def test_applied_index_is_written_atomically_with_its_entry(kind: Kind) -> None:
     engine = MemoryEngine()
     overlay = Overlay(engine)
     machine = kind.make(overlay)
@@ -172,7 +172,7 @@ def test_the_applied_index_is_in_the_write_of_its_entry(kind: Kind) -> None:
         assert MetaRow.decode(SPACE, meta).index == entry.index
 
 
-def test_made_again_from_rows_it_goes_on_as_if_nothing_had_happened(kind: Kind) -> None:
+def test_machine_reloaded_from_rows_behaves_identically(kind: Kind) -> None:
     log = entries(kind.story)
     for crash in range(len(log)):
         steady, crashing = MemoryEngine(), MemoryEngine()
@@ -191,7 +191,7 @@ def test_made_again_from_rows_it_goes_on_as_if_nothing_had_happened(kind: Kind) 
         machine.check_invariants()
 
 
-def test_what_was_not_written_is_applied_again_from_the_log(kind: Kind) -> None:
+def test_unflushed_entries_replay_with_the_same_results(kind: Kind) -> None:
     engine = MemoryEngine()
     log = entries(kind.story)
     overlay = Overlay(engine)
@@ -236,7 +236,7 @@ def test_an_entry_is_never_applied_twice_or_out_of_order(kind: Kind) -> None:
             machine.apply(entry)
 
 
-def test_a_machine_that_keeps_still_needs_nothing(kind: Kind) -> None:
+def test_idle_machine_needs_no_maintenance(kind: Kind) -> None:
     overlay = Overlay(MemoryEngine())
     machine = kind.make(overlay)
     assert machine.maintenance(0) == []
@@ -245,13 +245,13 @@ def test_a_machine_that_keeps_still_needs_nothing(kind: Kind) -> None:
     assert not machine.collect_garbage()
 
 
-def test_every_machine_refuses_an_empty_submission_and_an_unknown_query(kind: Kind) -> None:
+def test_empty_submission_and_unknown_query_are_rejected(kind: Kind) -> None:
     machine = kind.make(Overlay(MemoryEngine()))
     assert machine.admit(Submission()) is not None
     assert answer(machine, Query()).HasField("error")
 
 
-def test_rows_and_answers_do_not_depend_on_the_engine(kind: Kind, tmp_path: Path) -> None:
+def test_rows_and_results_do_not_depend_on_the_engine(kind: Kind, tmp_path: Path) -> None:
     on_disk = RocksEngine(tmp_path / "state", Config())
     in_memory = MemoryEngine()
     overlays = [Overlay(engine) for engine in (on_disk, in_memory)]
@@ -267,7 +267,7 @@ def test_rows_and_answers_do_not_depend_on_the_engine(kind: Kind, tmp_path: Path
     on_disk.close()
 
 
-def test_two_spaces_of_one_engine_do_not_meet() -> None:
+def test_spaces_in_one_engine_are_isolated() -> None:
     overlay = Overlay(MemoryEngine())
     machines = [
         KvMachine(space=space, overlay=overlay, config=Config(), group=1) for space in (1, 2, 257)

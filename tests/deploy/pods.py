@@ -1,5 +1,6 @@
-"""Pods of the StatefulSet as processes, in a network namespace that has nothing else. Run by
-``test_kubernetes.py``, it prints the members of their cluster after it has grown.
+"""Run the pods of the StatefulSet as processes in an empty network namespace.
+
+``test_kubernetes.py`` runs this module. It prints the cluster's members after adding a pod.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ RESOLVER = (
 
 
 def environment_of(container: Mapping[str, Any], pod: str) -> dict[str, str]:
-    """The variables that Kubernetes gives a container; its machine has no zone."""
+    """Return the environment that Kubernetes gives `container` on a machine without a zone."""
     fields = {"metadata.name": pod, "metadata.labels['topology.kubernetes.io/zone']": ""}
     return {
         one["name"]: one["value"]
@@ -35,7 +36,7 @@ def environment_of(container: Mapping[str, Any], pod: str) -> dict[str, str]:
 
 
 class Pods:
-    """``kvorum-0`` and the next ones; each has an address and, from its start on, a name."""
+    """The pods ``kvorum-0``, ``kvorum-1`` and so on. Each gets a DNS name when it starts."""
 
     def __init__(self, directory: Path, dns: DnsServer) -> None:
         self._directory = directory
@@ -44,7 +45,7 @@ class Pods:
         self.nodes: list[NodeProcess] = []
 
     def add(self) -> NodeProcess:
-        """Starts the next pod."""
+        """Start the next pod."""
         number = len(self.nodes)
         name, host = f"kvorum-{number}", f"127.0.0.{number + 1}"
         self._dns.rows[f"{name}.kvorum.{NAMESPACE}", "A"] = [host]
@@ -64,14 +65,14 @@ class Pods:
         return node
 
     def client(self) -> AsyncClient:
-        """A client that finds the nodes as `kubectl exec kvorum-0 -- kvorum` does."""
+        """Return a client configured like `kubectl exec kvorum-0 -- kvorum`."""
         variables = environment_of(self._container, "kvorum-0")
         files = [variables[f"KVORUM_TLS_{file}"] for file in ("CA", "CERTIFICATE", "KEY")]
         return AsyncClient(variables["KVORUM_ENDPOINTS"], timeout=PATIENCE_SECONDS, tls=TLS(*files))
 
 
 async def found_and_grow(pods: Pods) -> list[str]:
-    """Three pods make a cluster; a fourth one joins as soon as it is expected."""
+    """Bootstrap three pods, add a fourth, and return the member names."""
     for _ in range(3):
         pods.add()
     async with pods.client() as kv:
@@ -88,7 +89,7 @@ async def found_and_grow(pods: Pods) -> list[str]:
 
 
 def main(directory: Path) -> None:
-    """The story, on the only interface that there is."""
+    """Set up loopback and DNS, run the scenario and print the members."""
     run("ip", "link", "set", "lo", "up")
     resolver = directory / "resolv.conf"
     resolver.write_text(RESOLVER)

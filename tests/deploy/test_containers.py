@@ -1,4 +1,4 @@
-"""The image and the composition of three nodes: the files, options and services they name exist."""
+"""The Dockerfile and the Compose file refer only to files, options and services that exist."""
 
 import asyncio
 import fnmatch
@@ -24,17 +24,17 @@ DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 
 
 def composition() -> dict[str, Any]:
-    """As Docker reads it."""
+    """Return the parsed Compose file."""
     found: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     return found
 
 
 def variables_of_image() -> dict[str, str]:
-    """The options that the image sets."""
+    """Return the KVORUM_ variables that the image sets."""
     return dict(re.findall(r"\b(KVORUM_\w+)=(\S+)", DOCKERFILE))
 
 
-def test_the_nodes_of_the_composition_make_a_cluster() -> None:
+def test_compose_nodes_are_configured_as_one_cluster() -> None:
     services = composition()["services"]
     nodes = {name: one for name, one in services.items() if "--name" in one.get("command", ())}
     configs: dict[str, Config] = {
@@ -55,7 +55,7 @@ def test_the_nodes_of_the_composition_make_a_cluster() -> None:
     assert scraped[0]["static_configs"][0]["targets"] == [f"{name}:7400" for name in nodes]
 
 
-def test_each_mounted_file_is_there() -> None:
+def test_every_mounted_file_exists() -> None:
     volumes = [one for service in composition()["services"].values() for one in service["volumes"]]
     named = composition()["volumes"]
     mounted = [one.split(":")[0] for one in volumes]
@@ -66,7 +66,7 @@ def test_each_mounted_file_is_there() -> None:
 
 
 class Composition(Cluster):
-    """The nodes of the composition as processes, and what it runs beside them."""
+    """The nodes and one-off services of the Compose file, run as local processes."""
 
     def __init__(self, directory: Path) -> None:
         self.tls = directory / "tls"
@@ -76,7 +76,7 @@ class Composition(Cluster):
         super().__init__(directory)
 
     def start(self) -> None:
-        """Starts the nodes, with the options that the composition gives them."""
+        """Start the nodes with the options from the Compose file."""
         for node in self.nodes:
             service = self._services[node.name]
             own = [word.replace("/tls/", f"{self.tls}/") for word in service["command"]]
@@ -85,7 +85,7 @@ class Composition(Cluster):
             node.start(*own, ca, f"--tls-client-certificates={optional}")
 
     def run_once(self, name: str, endpoints: str = "") -> bool:
-        """Whether the script of a service ends well."""
+        """Run the script of the service `name`, and return whether it succeeded."""
         service = self._services[name]
         variables = {
             variable: value.replace("/tls/", f"{self.tls}/")
@@ -102,14 +102,14 @@ class Composition(Cluster):
         return done.returncode == 0
 
     def client_of(self, user: str) -> AsyncClient:
-        """A client with a certificate that the composition has made."""
+        """Return a client with the certificate that the Compose file created for `user`."""
         files = [str(self.tls / name) for name in ("ca.pem", f"{user}.pem", f"{user}.key")]
         return AsyncClient(self.endpoints, tls=TLS(*files), timeout=PATIENCE_SECONDS)
 
 
 @pytest.fixture
 def composed(tmp_path: Path) -> Iterator[Composition]:
-    """The composition, started."""
+    """Yield the started Compose cluster."""
     cluster = Composition(tmp_path)
     try:
         cluster.start()
@@ -118,7 +118,7 @@ def composed(tmp_path: Path) -> Iterator[Composition]:
         cluster.end()
 
 
-async def test_the_composition_is_shipped_with_tls_and_users(composed: Composition) -> None:
+async def test_compose_cluster_enables_tls_and_auth(composed: Composition) -> None:
     async def users_are_there() -> bool:
         return await asyncio.to_thread(composed.run_once, "users", composed.endpoints)
 
@@ -133,8 +133,8 @@ async def test_the_composition_is_shipped_with_tls_and_users(composed: Compositi
             await watcher.get("a")
 
 
-def test_the_build_gets_the_sources_and_nothing_else() -> None:
-    """All that the wheel is made of stands in git, and is not ignored."""
+def test_docker_build_context_contains_only_sources() -> None:
+    """Every input of the wheel is tracked in Git and not excluded by ``.dockerignore``."""
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     allowed = {line[1:] for line in lines if line.startswith("!")}
     assert "*" in lines

@@ -1,5 +1,7 @@
-"""The files for Kubernetes: judged by its own schemas as ``kubectl`` puts them together; and pods
-whose processes start with the variables and the names that the files give them.
+"""The Kubernetes manifests: schema validation, and pods simulated as local processes.
+
+The manifests are rendered by ``kubectl``. The simulated pods use the variables and names that the
+manifests define.
 """
 
 import base64
@@ -23,20 +25,22 @@ OLDEST, NEWEST = "1.27", kubernetes_validate.latest_version()
 
 @pytest.fixture(scope="module")
 def resources() -> dict[tuple[str, str], Any]:
-    """By kind and name, as they are applied."""
+    """Return the rendered resources, keyed by kind and name."""
     need("kubectl")
     found = yaml.safe_load_all(run("kubectl", "kustomize", KUBERNETES))
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
 @pytest.mark.parametrize("version", [OLDEST, NEWEST])
-def test_kubernetes_knows_every_field(resources: dict[tuple[str, str], Any], version: str) -> None:
+def test_manifests_match_the_kubernetes_schema(
+    resources: dict[tuple[str, str], Any], version: str
+) -> None:
     assert len(resources) == 5
     for resource in resources.values():
         assert kubernetes_validate.validate(resource, version, strict=True)
 
 
-def test_the_resources_belong_together(resources: dict[tuple[str, str], Any]) -> None:
+def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, str], Any]) -> None:
     nodes = resources["StatefulSet", "kvorum"]["spec"]
     labels = nodes["template"]["metadata"]["labels"]
     headless = resources["Service", nodes["serviceName"]]["spec"]
@@ -62,7 +66,7 @@ def test_the_resources_belong_together(resources: dict[tuple[str, str], Any]) ->
 
 
 def write_secret(directory: Path) -> None:
-    """Has the certificates made for four pods; their files lie in ``tls/`` as in a pod."""
+    """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
     programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     made = subprocess.run(
         [KUBERNETES / "certificates.sh", "4"],
@@ -79,10 +83,10 @@ def write_secret(directory: Path) -> None:
         (directory / "tls" / name).write_bytes(base64.b64decode(content))
 
 
-def test_pods_found_a_cluster_and_grow_it(
+def test_pods_bootstrap_a_cluster_and_add_a_member(
     resources: dict[tuple[str, str], Any], tmp_path: Path
 ) -> None:
-    """In a network of their own, where each has an address and DNS the names of Kubernetes."""
+    """The pods run in a private network, with their own addresses and Kubernetes DNS names."""
     need_namespaces()
     (container,) = resources["StatefulSet", "kvorum"]["spec"]["template"]["spec"]["containers"]
     write_secret(tmp_path)

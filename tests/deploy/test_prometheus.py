@@ -1,5 +1,7 @@
-"""The rules for Prometheus and the dashboard for Grafana: judged by promtool, against the metrics
-of a node, and by a real Prometheus that watches a real cluster lose a node.
+"""The Prometheus rules and the Grafana dashboard.
+
+They are checked with promtool, against a node's metrics, and with a real Prometheus that monitors a
+cluster while a node fails.
 """
 
 import contextlib
@@ -28,25 +30,25 @@ CONFIG, RULES, RULES_TEST = (
     for name in ("prometheus.yml", "kvorum.rules.yml", "kvorum.rules.test.yml")
 )
 OF_THE_MACHINE = ("KvorumDiskFilling", "KvorumSlowSyncs", "KvorumStandsStill")
-"""What else uses this disk and these processors makes them fire."""
+"""Alerts that other load on the test machine's disk or CPUs can trigger."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 
 
 def rules() -> list[dict[str, Any]]:
-    """All rules, of all groups."""
+    """Return the rules of all groups."""
     return [
         rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]
     ]
 
 
 def dashboard() -> dict[str, Any]:
-    """The dashboard as Grafana reads it."""
+    """Return the parsed Grafana dashboard."""
     found: dict[str, Any] = json.loads((DEPLOY / "grafana/kvorum.json").read_text())
     return found
 
 
 def dashboard_expressions() -> Iterator[str]:
-    """What its panels and annotations ask Prometheus, its variables filled in."""
+    """Yield the queries of the dashboard's panels and annotations, with variables expanded."""
     board = dashboard()
     targets = [target for panel in board["panels"] for target in panel.get("targets", ())]
     for asking in (*targets, *board["annotations"]["list"]):
@@ -54,13 +56,13 @@ def dashboard_expressions() -> Iterator[str]:
 
 
 def names_in(expression: str) -> set[str]:
-    """The metrics that an expression reads."""
+    """Return the metric names in `expression`."""
     without_labels = re.sub(r"\{[^}]*\}|(?:by|on)\s*\([^)]*\)", "", expression)
     return set(re.findall(r"\b(?:kvorum|process|python|job)_\w*(?::\w+)*", without_labels))
 
 
 def known_names() -> set[str]:
-    """What a node measures, and what the rules record."""
+    """Return the names of all node metrics and recording rules."""
     page = Metrics(Instruments(), StatusResponse, lambda: ()).page("")[0].decode()
     recorded = {str(rule["record"]) for rule in rules() if "record" in rule}
     return recorded | {
@@ -70,7 +72,7 @@ def known_names() -> set[str]:
     }
 
 
-def test_rules_and_dashboard_ask_for_metrics_that_exist() -> None:
+def test_rules_and_dashboard_use_only_existing_metrics() -> None:
     asked = [*(str(rule["expr"]) for rule in rules()), *dashboard_expressions()]
     assert all(
         names_in(expression) or "up{" in expression or "ALERTS" in expression
@@ -79,7 +81,7 @@ def test_rules_and_dashboard_ask_for_metrics_that_exist() -> None:
     assert set().union(*map(names_in, asked)) - known_names() == set()
 
 
-def test_each_alert_says_what_is_wrong_and_where_to_read_on() -> None:
+def test_each_alert_has_a_description_and_a_valid_manual_link() -> None:
     alerts = [rule for rule in rules() if "alert" in rule]
     assert len(alerts) > 10
     for alert in alerts:
@@ -124,14 +126,14 @@ def test_grafana_finds_the_dashboard_and_its_data() -> None:
 
 
 class Prometheus:
-    """A running one, asked through its API."""
+    """An API client for a running Prometheus."""
 
     def __init__(self, address: str, session: aiohttp.ClientSession) -> None:
         self._address = address
         self._session = session
 
     async def ask(self, path: str, **parameters: str) -> Any:
-        """The data of an answer. Raises ClientError when nobody answers."""
+        """Return the data of an API response. Raise ClientError if the server is unreachable."""
         url = f"http://{self._address}/api/v1/{path}"
         async with self._session.get(url, params=parameters) as response:
             answer = await response.json()
@@ -139,12 +141,12 @@ class Prometheus:
         return answer["data"]
 
     async def query(self, expression: str) -> list[Any]:
-        """The samples of an expression at this moment."""
+        """Return the current samples of `expression`."""
         found: list[Any] = (await self.ask("query", query=expression))["result"]
         return found
 
     async def firing(self) -> dict[str, str]:
-        """Summaries by the names of alerts."""
+        """Return the summary of each firing alert, keyed by alert name."""
         alerts = (await self.ask("alerts"))["alerts"]
         return {
             alert["labels"]["alertname"]: alert["annotations"]["summary"]
@@ -154,9 +156,7 @@ class Prometheus:
 
 
 def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
-    """Ours, for other nodes and in a flush_postponed: what has to last for minutes lasts for a
-    second.
-    """
+    """Write the shipped configuration for `cluster`, with durations cut to a second or less."""
     config = yaml.safe_load(CONFIG.read_text())
     config["global"] = {
         "scrape_interval": "500ms",
@@ -181,7 +181,7 @@ def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
 
 @contextlib.asynccontextmanager
 async def watching(cluster: GuardedCluster, directory: Path) -> AsyncIterator[Prometheus]:
-    """A Prometheus that scrapes all nodes; gone at the end."""
+    """Run a Prometheus that scrapes all nodes for the duration of the block."""
     config = write_hasty_config(directory, cluster)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     command = ["prometheus", f"--config.file={config}", f"--web.listen-address={address}"]
@@ -206,7 +206,7 @@ async def watching(cluster: GuardedCluster, directory: Path) -> AsyncIterator[Pr
 
 
 @pytest.mark.timeout(240)
-async def test_prometheus_tells_that_a_node_is_killed(tmp_path: Path) -> None:
+async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
     need("prometheus")
     async with guarded_cluster(tmp_path) as cluster, watching(cluster, tmp_path) as prometheus:
         leader = await cluster.leader()
@@ -218,7 +218,7 @@ async def test_prometheus_tells_that_a_node_is_killed(tmp_path: Path) -> None:
         expressions = set(dashboard_expressions())
 
         async def is_well_and_measured() -> bool:
-            """Rates need two samples."""
+            """Return whether all panels have data and no alert fires. Rates need two samples."""
             for expression in tuple(expressions):
                 if "changes(" in expression or await prometheus.query(expression):
                     expressions.discard(expression)

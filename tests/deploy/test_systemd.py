@@ -1,5 +1,6 @@
-"""The files for systemd: judged by its own tools; and the node as the unit starts it, as its own
-user, without capabilities, with its directories and limits.
+"""The systemd files: validation by systemd's tools, and nodes started as the unit specifies.
+
+The nodes run as the unit's user, without capabilities, and with the unit's directories and limits.
 """
 
 import dataclasses
@@ -37,15 +38,15 @@ mount --bind "$3" /opt/source
 shift 3
 exec "$@"
 """
-"""Gives a process the directories of the unit, in a mount namespace of its own."""
+"""A script that mounts the unit's directories inside a private mount namespace."""
 
 
 def settings(unit: str) -> dict[str, str]:
-    """The last value of each setting of a unit."""
+    """Return the last value of each setting in `unit`."""
     return dict(re.findall(r"^(\w+)=(.*)$", (SYSTEMD / unit).read_text(), re.MULTILINE))
 
 
-def test_the_units_are_right_where_kvorum_is_installed(tmp_path: Path) -> None:
+def test_units_pass_systemd_analyze_verify(tmp_path: Path) -> None:
     need("systemd-analyze")
     programs = {name: Path(sys.executable).parent / name for name in ("kvorum", "kvorum-server")}
     for unit in SYSTEMD.glob("kvorum*.[st]*"):
@@ -59,7 +60,7 @@ def test_the_units_are_right_where_kvorum_is_installed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("unit", ["kvorum.service", "kvorum-backup.service"])
-def test_the_units_expose_little(unit: str) -> None:
+def test_units_have_a_low_exposure_score(unit: str) -> None:
     need("systemd-analyze")
     text = run("systemd-analyze", "security", "--offline=true", SYSTEMD / unit)
     found = re.search(r"Overall exposure level for \S+: ([\d.]+)", text)
@@ -67,7 +68,7 @@ def test_the_units_expose_little(unit: str) -> None:
     assert float(found[1]) <= EXPOSURE_MAX
 
 
-def test_the_unit_outlasts_a_graceful_stop_and_knows_the_exit_codes() -> None:
+def test_unit_timeouts_limits_and_exit_codes_match_the_server() -> None:
     unit = settings("kvorum.service")
     assert int(unit["TimeoutStopSec"].removesuffix("s")) * 1000 > Config().shutdown_grace_ms
     assert int(unit["LimitNOFILE"]) > 2 * Config().client_connections_max
@@ -79,14 +80,14 @@ def test_the_unit_outlasts_a_graceful_stop_and_knows_the_exit_codes() -> None:
     assert str(wrong_option.returncode) == unit["RestartPreventExitStatus"]
 
 
-def test_the_example_is_a_configuration(tmp_path: Path) -> None:
+def test_example_configuration_is_valid(tmp_path: Path) -> None:
     config = load(["--config", str(SYSTEMD / "kvorum.toml")], {})
     assert f"{config.name}={config.listen}" in config.initial_cluster.split(",")
     assert config.data.parent == Path("/var/lib") / settings("kvorum.service")["StateDirectory"]
 
 
 class UnitCluster(Cluster):
-    """Nodes that are started as the unit says, each with directories of its own."""
+    """Nodes that are started as the unit specifies, each with its own directories."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -120,14 +121,14 @@ class UnitCluster(Cluster):
                 )
 
     def end(self) -> None:
-        """Leaves nothing running."""
+        """Kill all nodes."""
         for process in self.processes:
             process.kill()
             process.wait()
 
 
 def install(machine: Path) -> str:
-    """What the files for systemd-sysusers and systemd-tmpfiles make; the id of user and group."""
+    """Run systemd-sysusers and systemd-tmpfiles in `machine`; return the user and group ID."""
     (machine / "etc").mkdir(parents=True)
     run("systemd-sysusers", f"--root={machine}", SYSTEMD / "kvorum.sysusers.conf")
     run("systemd-tmpfiles", f"--root={machine}", "--create", SYSTEMD / "kvorum.tmpfiles.conf")
@@ -140,14 +141,17 @@ def install(machine: Path) -> str:
 
 
 def environment() -> dict[str, str]:
-    """This checkout is installed by its path, which the user of the unit may be unable to reach."""
+    """Return an environment that imports this checkout from a path the unit's user can read."""
     sources = ("client", "server", "cli", "proto")
     kept = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}
     return kept | {"PYTHONPATH": os.pathsep.join(f"/opt/source/{source}" for source in sources)}
 
 
 def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
-    """``ExecStart`` with what systemd does before it. Not every root may raise limits."""
+    """Return ``ExecStart`` wrapped in commands that emulate systemd's setup.
+
+    The file limit is capped at the hard limit, because root cannot always raise it.
+    """
     unit = settings("kvorum.service")
     files_max = min(int(unit["LimitNOFILE"]), resource.getrlimit(resource.RLIMIT_NOFILE)[1])
     limits = [f"--nofile={files_max}", f"--core={unit['LimitCORE']}"]
@@ -164,7 +168,7 @@ def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
 
 @pytest.fixture
 def machines(tmp_path: Path) -> Iterator[UnitCluster]:
-    """Three machines on which the unit was started."""
+    """Yield three nodes that were started as the unit specifies."""
     need_root()
     need_mounts()
     need("setpriv", "systemd-sysusers", "systemd-tmpfiles")

@@ -1,4 +1,4 @@
-"""Programs of the machine that judge or use what ``deploy/`` has. A machine without one says so."""
+"""Helpers for external programs that test ``deploy/``. Tests are skipped if one is missing."""
 
 import os
 import shutil
@@ -17,24 +17,24 @@ PACKAGES = {
     "systemd-sysusers": "systemd",
     "systemd-tmpfiles": "systemd",
 }
-"""Where Debian and Ubuntu have them."""
+"""The Debian and Ubuntu package of each program."""
 
 
 def need(*programs: str) -> None:
-    """Skips the calling test where one of the programs is not installed."""
+    """Skip the calling test if any of `programs` is not installed."""
     for program in programs:
         if shutil.which(program) is None:
             pytest.skip(f"{program} is not installed: apt-get install {PACKAGES[program]}")
 
 
 def need_root() -> None:
-    """Skips the calling test where it cannot become another user."""
+    """Skip the calling test if it does not run as root."""
     if os.geteuid() != 0:
         pytest.skip("only root can start a process as another user")
 
 
 def run(*command: str | Path, cwd: Path | None = None) -> str:
-    """What a program prints, errors included, when it ends well."""
+    """Run `command`, assert that it succeeds, and return its output and errors."""
     done = subprocess.run(
         command, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
     )

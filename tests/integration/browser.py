@@ -1,4 +1,4 @@
-"""Chromium without a screen, for the dashboard. A machine without it says so."""
+"""Headless Chromium for the dashboard tests, which are skipped if it is not installed."""
 
 import contextlib
 import shutil
@@ -10,7 +10,7 @@ from playwright.async_api import Browser, async_playwright
 
 @contextlib.asynccontextmanager
 async def chromium() -> AsyncIterator[Browser]:
-    """A browser of the machine; it ends with the context."""
+    """Launch the installed browser and close it on exit."""
     program = shutil.which("chromium") or shutil.which("google-chrome")
     if program is None:
         pytest.skip("the dashboard is tested in Chromium: install it")

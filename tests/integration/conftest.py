@@ -1,7 +1,7 @@
-"""One cluster for all tests of a process that break nothing, and what they use it with.
+"""Fixtures for the cluster that all non-destructive tests in a process share.
 
-Each test finds it empty. Who kills, stops, fills or reconfigures nodes, or needs options, starts a
-cluster of its own: ``tests.kit.cluster``.
+The cluster is empty at the start of each test. A test that kills, stops, fills or reconfigures
+nodes, or needs server options, starts its own cluster with ``tests.kit.cluster``.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -16,7 +16,7 @@ from tests.kit.shell import Shell
 
 @pytest.fixture(scope="session", autouse=True)
 def fork_server() -> Iterator[ForkServer]:
-    """Lets nodes start without their imports, and commands of tests that ask for it."""
+    """Run a fork server, so that nodes and commands start without the cost of imports."""
     with ForkServer() as fork_server:
         NodeProcess.fork_server = fork_server
         yield fork_server
@@ -25,25 +25,25 @@ def fork_server() -> Iterator[ForkServer]:
 
 @pytest.fixture(scope="session")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes that serve until the last test has ended."""
+    """Run three nodes for the whole test session."""
     with lasting_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Cluster:
-    """Three nodes that serve and hold nothing."""
+    """Return the shared cluster with all data deleted."""
     return shared_cluster.emptied()
 
 
 @pytest.fixture
 async def kv(cluster: Cluster) -> AsyncIterator[AsyncClient]:
-    """A client of that cluster."""
+    """Yield a client of the shared cluster."""
     async with cluster.client() as kv:
         yield kv
 
 
 @pytest.fixture
 def kvorum(cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]) -> Shell:
-    """Verbs against that cluster."""
+    """Return a runner for CLI commands against the shared cluster."""
     return Shell(cluster.endpoints, capsysbinary)

@@ -1,6 +1,6 @@
-"""A small DNS server for tests: real packets on a loopback port, answered by a thread of its own.
+"""A small DNS server for tests that serves real packets on a loopback port from a thread.
 
-It knows the rows that the test gives it, and may be stopped and started again at the same port.
+It serves the records that the test sets, and can be restarted on the same port.
 """
 
 import socketserver
@@ -18,7 +18,7 @@ SERVICE = "_kvorum._tcp.kvorum.test"
 
 
 class DnsServer:
-    """``rows`` are what a zone file would have: ``rows["a.test", "A"] = ["127.0.0.1"]``."""
+    """A DNS server whose ``rows`` are zone records: ``rows["a.test", "A"] = ["127.0.0.1"]``."""
 
     def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
         self.rows: dict[tuple[str, str], list[str]] = {}
@@ -31,17 +31,17 @@ class DnsServer:
 
     @property
     def address(self) -> str:
-        """Where it listens, host:port."""
+        """The listen address, as ``host:port``."""
         return f"{self._host}:{self.port}"
 
     def name_nodes(self, *addresses: str) -> None:
-        """The service is at these addresses, 127.0.0.1:port."""
+        """Point the SRV records at `addresses`, each of the form ``127.0.0.1:port``."""
         ports = [address.rpartition(":")[2] for address in addresses]
         self.rows[SERVICE, "SRV"] = [f"10 1 {port} host.kvorum.test." for port in ports]
         self.rows["host.kvorum.test", "A"] = ["127.0.0.1"]
 
     def answer(self, packet: bytes) -> bytes:
-        """What a name server with these rows says."""
+        """Return the response to a query packet."""
         query = dns.message.from_wire(packet)
         response = dns.message.make_response(query)
         response.flags |= dns.flags.AA

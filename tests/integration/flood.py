@@ -1,7 +1,7 @@
-"""Connections that nobody wants, as a process of its own: idle ones, and such with garbage.
+"""A process that floods a test node with idle and malformed connections.
 
-``python -m tests.integration.flood ADDRESS COUNT`` prints a line when the node has many of them,
-and another one when there have been COUNT.
+``python -m tests.integration.flood ADDRESS COUNT`` prints one line when MANY connections have been
+opened, and another after COUNT connections.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import contextlib
 import sys
 
 AT_ONCE = 600
-"""More than a node has places for strangers."""
+"""More than a node's limit on unauthenticated connections."""
 
 MANY = 200
 
@@ -27,7 +27,7 @@ FIRST_WORDS = (
 
 
 async def flood(address: str, count: int) -> None:
-    """Connects again whenever the node has ended a connection."""
+    """Open `count` connections, reconnecting whenever the node closes one."""
     host, _, port = address.rpartition(":")
     numbers = iter(range(count))
     standing = 0

@@ -1,9 +1,8 @@
-"""Clients that write down what they asked and were told, for the checker to judge real processes
-too.
+"""Clients that record their operations, so that real nodes can be checked for linearizability.
 
-The history has the form that the simulator's has; times are nanoseconds of this process's clock,
-which all clients share. Keys are judged one by one, since the SDK's answers do not all carry a
-revision. An operation that raises is unknown unless its error says that it did nothing.
+The history has the simulator's format. Times are nanoseconds on this process's clock, which all
+clients share. Each key is checked separately, because not every SDK result has a revision. An
+operation that raises has an unknown outcome unless its error guarantees that it had no effect.
 """
 
 import asyncio
@@ -30,18 +29,18 @@ PAUSE_SECONDS = 0.002
 
 
 class History:
-    """Everything that the clients of one test did."""
+    """The operations of all clients in one test."""
 
     def __init__(self) -> None:
         self.calls: list[Call] = []
         self.acknowledged = 0
         self.errors: list[KvorumError] = []
-        """What clients were told instead of an answer, after all retries of the library."""
+        """Errors that reached the clients after all retries by the SDK."""
 
     async def record(
         self, client: int, operation: Operation, run: Callable[[], Awaitable[Outcome]]
     ) -> None:
-        """Runs an operation and notes what came of it."""
+        """Run an operation and record its outcome."""
         begin = time.monotonic_ns()
         try:
             outcome = await run()
@@ -55,13 +54,13 @@ class History:
             self.acknowledged += 1
 
     def check(self) -> None:
-        """Fails unless some order of the operations explains every answer."""
+        """Assert that the history is linearizable."""
         verdict = check_keys(self.calls)
         assert verdict.linearizable, verdict.explanation or "the search was given up"
 
 
 async def work(kv: AsyncClient, client: int, history: History, stop: asyncio.Event) -> None:
-    """Puts, gets and increments over few keys until told to stop; every value put is unique."""
+    """Put, get and increment a few keys until `stop` is set. Every value written is unique."""
     randomness = random.Random(client)
     number = 0
     while not stop.is_set():

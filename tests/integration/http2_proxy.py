@@ -1,4 +1,4 @@
-"""A proxy that lets HTTP/2 through and nothing else: nghttpx. A machine without it says so."""
+"""An HTTP/2-only proxy (nghttpx) for tests, which are skipped if it is not installed."""
 
 import contextlib
 import shutil
@@ -10,7 +10,7 @@ import pytest
 
 @contextlib.contextmanager
 def http2_proxies(ways: dict[str, str]) -> Iterator[None]:
-    """For each address a proxy that leads to another one, both ``host:port``."""
+    """Run one proxy for each frontend and backend address (``host:port``) in `ways`."""
     if shutil.which("nghttpx") is None:
         pytest.skip("what passes HTTP/2 alone is tested with nghttpx: install nghttp2-proxy")
     with contextlib.ExitStack() as stack:

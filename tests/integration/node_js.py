@@ -1,4 +1,4 @@
-"""Node.js with its gRPC packages, for the example of the manual. A machine without it says so."""
+"""Run the manual's Node.js gRPC example. The test is skipped if Node.js is not installed."""
 
 import shutil
 import subprocess
@@ -10,7 +10,7 @@ PACKAGES = ("@grpc/grpc-js@1.14.7", "@grpc/proto-loader@0.8.1")
 
 
 def run_script(script: str, directory: Path, working_directory: Path) -> str:
-    """What a script prints. It is written into ``directory``, beside the packages."""
+    """Install the packages and `script` in `directory`, run the script and return its output."""
     if shutil.which("node") is None or shutil.which("npm") is None:
         pytest.skip("the example for Node.js needs node and npm: install them")
     install = ("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--silent")

@@ -1,4 +1,4 @@
-"""Backups of real clusters: saved under load, judged, restored into clusters of other sizes."""
+"""Backups of real clusters: saving under load, verifying, and restoring to other sizes."""
 
 import asyncio
 import io
@@ -65,7 +65,7 @@ async def items_at(kv: AsyncClient, revision: int = 0) -> list[Item]:
 
 
 class Load:
-    """Writes for as long as it is entered, and remembers what was acknowledged."""
+    """A context manager that writes continuously and tracks the last acknowledged revision."""
 
     def __init__(self, kv: AsyncClient) -> None:
         self.acknowledged = 0
@@ -98,7 +98,7 @@ class Load:
 
 @pytest.mark.parametrize("reads", ["leader", "follower"])
 @pytest.mark.essential
-async def test_a_backup_under_load_is_exactly_the_state_at_its_revision(
+async def test_backup_under_load_equals_the_state_at_its_revision(
     tmp_path: Path, reads: str
 ) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
@@ -130,7 +130,7 @@ async def test_a_backup_under_load_is_exactly_the_state_at_its_revision(
 
 
 async def count_on(kv: AsyncClient, keys: list[str], stopping: asyncio.Event) -> None:
-    """Every transaction writes the same number everywhere."""
+    """Write the same increasing number to all `keys`, one transaction per number."""
     numbers = itertools.count()
 
     async def write(t: Transaction) -> None:
@@ -142,7 +142,7 @@ async def count_on(kv: AsyncClient, keys: list[str], stopping: asyncio.Event) ->
         await kv.run_transaction(write)
 
 
-async def test_a_backup_of_many_partitions_is_one_moment_and_may_become_others(
+async def test_partitioned_backup_is_consistent_and_restores_to_another_partition_count(
     tmp_path: Path,
 ) -> None:
     keys, file = [f"part {number}" for number in range(8)], tmp_path / "a.kvb"
@@ -179,7 +179,7 @@ async def test_a_backup_of_many_partitions_is_one_moment_and_may_become_others(
 
 @pytest.fixture(scope="module")
 def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node, of which it is known whatever it holds."""
+    """Run a single-node cluster, so that reads never come from a lagging replica."""
     with lasting_cluster(tmp_path_factory.mktemp("one"), 1) as cluster:
         yield cluster
 
@@ -193,7 +193,7 @@ def cluster(lone: Cluster) -> Cluster:
 def saved(
     lone: Cluster, tmp_path_factory: pytest.TempPathFactory
 ) -> tuple[Path, list[Item], bytes]:
-    """A backup, what was in it, and the id of its cluster."""
+    """Return the path of a backup, its items and its cluster ID."""
     path = tmp_path_factory.mktemp("saved") / "nightly.kvb"
 
     async def story() -> tuple[list[Item], BackupSummary]:
@@ -212,7 +212,7 @@ def saved(
 
 
 async def check_restored(kv: AsyncClient, items: list[Item]) -> None:
-    """The cluster has these items and goes on where the old one can never have been."""
+    """Assert that the cluster has `items` and uses revisions far above the old cluster's."""
     assert await items_at(kv) == items
     highest = max(item.mod_revision for item in items)
     done = await kv.put("after", "the restore")
@@ -228,7 +228,7 @@ async def check_restored(kv: AsyncClient, items: list[Item]) -> None:
     assert await kv.get("key/0001", revision=done.revision) == before
 
 
-async def test_a_backup_becomes_a_cluster_of_one_node_that_up_starts(
+async def test_restored_single_node_cluster_starts_with_up(
     saved: tuple[Path, list[Item], bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path, items, old_cluster_id = saved
@@ -254,7 +254,7 @@ async def test_a_backup_becomes_a_cluster_of_one_node_that_up_starts(
         assert await asyncio.to_thread(run, ["down", "--data", data]) == 0
 
 
-async def test_a_backup_becomes_a_cluster_of_machines_that_agree(
+async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
     saved: tuple[Path, list[Item], bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path, items, _ = saved
@@ -297,7 +297,7 @@ async def test_a_backup_becomes_a_cluster_of_machines_that_agree(
         cluster.end()
 
 
-async def test_a_node_that_dies_takes_its_backup_with_it_and_the_next_one_succeeds(
+async def test_backup_fails_when_its_source_dies_and_a_retry_succeeds(
     tmp_path: Path,
 ) -> None:
     assert STEP_SECONDS_MIN > 10
@@ -324,7 +324,7 @@ async def test_a_node_that_dies_takes_its_backup_with_it_and_the_next_one_succee
 # --- The command line ---
 
 
-def test_the_commands_of_the_page_are_those_of_the_program() -> None:
+def test_documented_backup_commands_exist() -> None:
     page = Path(__file__).resolve().parents[2] / "docs/operate/backup-and-repair.md"
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     commands = [line for line in text.splitlines() if line.startswith("kvorum ")]
@@ -364,7 +364,7 @@ def test_save_and_inspect(
     assert contents["groups"][0]["items"] == 1
 
 
-def test_a_damaged_file_is_refused_by_its_byte(
+def test_corrupt_backup_is_rejected_with_the_byte_offset(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "a.kvb"
@@ -382,9 +382,7 @@ def test_a_damaged_file_is_refused_by_its_byte(
     assert [file.name for file in tmp_path.iterdir()] == ["a.kvb"]
 
 
-def test_a_save_that_fails_leaves_no_file(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_failed_save_leaves_no_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     nowhere = ["--endpoints", NOBODY, "--timeout", "0.3", "backup", "save"]
     assert run([*nowhere, str(tmp_path / "a.kvb")]) == 4
     assert list(tmp_path.iterdir()) == []
@@ -392,10 +390,10 @@ def test_a_save_that_fails_leaves_no_file(
     assert "cannot write" in capsys.readouterr().err
 
 
-def test_a_disk_without_room_leaves_no_file(
+def test_save_and_restore_on_a_full_disk_leave_no_file(
     cluster: Cluster, saved: tuple[Path, list[Item], bytes], tmp_path: Path
 ) -> None:
-    """A limit on the size of files stands in for a full disk."""
+    """A file size limit simulates a full disk."""
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (200, 200));"
         "from kvorum_cli.main import main; main()"
@@ -420,11 +418,11 @@ def test_a_disk_without_room_leaves_no_file(
 
 
 class Interrupted(Exception):
-    """What somebody presses."""
+    """Simulates Ctrl-C."""
 
 
 @pytest.mark.parametrize("when", ["n1", "n2"])
-def test_a_restore_that_is_interrupted_leaves_nothing_behind(tmp_path: Path, when: str) -> None:
+def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
     path = tmp_path / "large.kvb"
     with path.open("wb") as file:
         writer = BackupWriter(file.write)
@@ -458,7 +456,7 @@ def test_a_restore_that_is_interrupted_leaves_nothing_behind(tmp_path: Path, whe
         (["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t"], 2, "does not name"),
     ],
 )
-def test_restores_that_cannot_be(
+def test_restore_with_invalid_options_is_rejected(
     saved: tuple[Path, list[Item], bytes],
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -472,7 +470,7 @@ def test_restores_that_cannot_be(
     assert not data.exists()
 
 
-def test_progress_is_told_in_bytes_of_the_file(
+def test_restore_progress_is_reported_in_file_bytes(
     saved: tuple[Path, list[Item], bytes], tmp_path: Path
 ) -> None:
     shown: list[tuple[str, int, int | None]] = []
@@ -489,7 +487,7 @@ def test_progress_is_told_in_bytes_of_the_file(
     assert _revisions(restored.revisions).startswith("revision ")
 
 
-def test_the_blocking_client_saves_too(cluster: Cluster) -> None:
+def test_blocking_client_saves_a_backup(cluster: Cluster) -> None:
     file = io.BytesIO()
     with Client(cluster.endpoints) as kv:
         kv.put("a", "1")

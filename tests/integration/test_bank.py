@@ -1,7 +1,8 @@
-"""A bank that never closes: four clients move money between eight partitions while everything
-that can die dies, and the cluster grows, is emptied in one place and shrinks.
+"""Bank transfers across eight partitions during crashes and membership changes.
 
-Money is neither made nor lost, nobody stands still for long, and at the end no lock is left.
+Four clients transfer money while nodes and clients are killed, and while a node is added and
+another is drained and removed. The total must stay constant, transfers must keep making progress,
+and no lock may remain at the end.
 """
 
 from pathlib import Path
@@ -17,9 +18,9 @@ pytestmark = pytest.mark.timeout(240)
 
 ACCOUNTS = 30
 THREADS = 2
-"""Of each of two programs."""
+"""Client threads in each of the two programs."""
 MOVES = 10
-"""That have to go through between two blows."""
+"""Transfers that must commit between two faults."""
 
 MOVE_MONEY = f"""
 import random
@@ -45,12 +46,12 @@ for number in range({THREADS}):
 
 
 async def sum_of(kv: AsyncClient, prefix: str) -> int:
-    """Of all numbers under a prefix."""
+    """Return the sum of the values under `prefix`."""
     return sum([int(item.value) async for item in kv.scan(prefix=prefix)])
 
 
 async def more_moves(kv: AsyncClient) -> None:
-    """Returns when the clients have got on."""
+    """Wait until MOVES more transfers have committed."""
     before = await sum_of(kv, "moves/")
 
     async def moved() -> bool:
@@ -60,14 +61,14 @@ async def more_moves(kv: AsyncClient) -> None:
 
 
 async def crash(kv: AsyncClient, node: NodeProcess) -> None:
-    """kill -9; the others go on, and it comes back."""
+    """Kill `node`, wait for more transfers, and restart it."""
     node.kill()
     await more_moves(kv)
     node.start()
 
 
 async def emptied(cluster: Cluster, name: str) -> None:
-    """Returns when a node holds no partition any more."""
+    """Wait until the node `name` holds no partition."""
 
     async def holds_none() -> bool:
         groups = (await membership(cluster)).groups
@@ -80,7 +81,9 @@ async def emptied(cluster: Cluster, name: str) -> None:
     await eventually(holds_none, f"{name} holds no partition")
 
 
-async def test_money_stays_the_same_whatever_dies_moves_or_leaves(tmp_path: Path) -> None:
+async def test_total_balance_is_constant_during_crashes_and_membership_changes(
+    tmp_path: Path,
+) -> None:
     options = ("--partitions", "8", "--moving-groups-max", "8")
     async with (
         running_cluster(tmp_path, 5, options=options) as cluster,

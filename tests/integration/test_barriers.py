@@ -1,4 +1,4 @@
-"""Barriers on real nodes: nobody passes too early, and nobody waits for the dead."""
+"""Barriers on real nodes: no party passes early, and crashed parties do not block the others."""
 
 import asyncio
 from pathlib import Path
@@ -31,7 +31,7 @@ with kv.double_barrier("step", parties=3, ttl=1.5):
 """
 
 
-async def test_many_wait_for_one(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_barrier_blocks_all_waiters_until_opened(cluster: Cluster, kv: AsyncClient) -> None:
     async with cluster.client() as other:
         barrier = kv.barrier("migration")
         assert isinstance(barrier, Barrier)
@@ -47,7 +47,7 @@ async def test_many_wait_for_one(cluster: Cluster, kv: AsyncClient) -> None:
         await asyncio.gather(*waiting)
 
 
-async def test_a_barrier_can_open_when_its_owner_dies(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_leased_barrier_opens_when_its_owner_dies(cluster: Cluster, kv: AsyncClient) -> None:
     with Program(cluster, MIGRATION) as program:
         assert await program.line() == "closed"
         waiting = asyncio.create_task(kv.barrier("leased").wait())
@@ -55,7 +55,7 @@ async def test_a_barrier_can_open_when_its_owner_dies(cluster: Cluster, kv: Asyn
         await waiting
 
 
-async def test_parties_take_every_step_together(cluster: Cluster) -> None:
+async def test_double_barrier_keeps_parties_in_step(cluster: Cluster) -> None:
     clients = [cluster.client() for _ in range(3)]
     steps = [0, 0, 0]
 
@@ -72,7 +72,9 @@ async def test_parties_take_every_step_together(cluster: Cluster) -> None:
         await client.close()
 
 
-async def test_nobody_waits_for_the_dead(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_double_barrier_does_not_wait_for_crashed_parties(
+    cluster: Cluster, kv: AsyncClient
+) -> None:
     async def party() -> None:
         async with kv.double_barrier("step", parties=3, ttl=TTL) as barrier:
             assert isinstance(barrier, DoubleBarrier)
@@ -94,7 +96,7 @@ async def test_nobody_waits_for_the_dead(cluster: Cluster, kv: AsyncClient) -> N
         await asyncio.gather(*parties)
 
 
-async def test_a_party_that_fails_does_not_wait(kv: AsyncClient) -> None:
+async def test_double_barrier_party_that_raises_leaves_without_waiting(kv: AsyncClient) -> None:
     entered = asyncio.Event()
 
     async def failing() -> None:
@@ -113,19 +115,19 @@ async def test_a_party_that_fails_does_not_wait(kv: AsyncClient) -> None:
     assert entered.is_set()
 
 
-async def test_waiting_for_others_can_end(kv: AsyncClient) -> None:
+async def test_double_barrier_entry_and_exit_time_out(kv: AsyncClient) -> None:
     with pytest.raises(DeadlineExceeded, match=r"'lonely' was not complete for 0\.1 s"):
         async with kv.double_barrier("lonely", parties=2, timeout=0.1):
             raise AssertionError("entered alone")
     slow, hasty = (kv.double_barrier("slow", parties=2) for _ in range(2))
     await asyncio.gather(slow.__aenter__(), hasty.__aenter__())
-    hasty._timeout = 0.1  # to enter it had all the time it needed
+    hasty._timeout = 0.1  # applies only to the exit
     with pytest.raises(DeadlineExceeded, match=r"others stayed in 'slow' for 0\.1 s"):
         await hasty.__aexit__(None, None, None)
     await slow.__aexit__(None, None, None)
 
 
-async def test_who_is_cut_off_is_told_that_the_others_may_have_left(tmp_path: Path) -> None:
+async def test_double_barrier_raises_lease_lost_when_disconnected(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
 
         async def party() -> None:
@@ -138,7 +140,7 @@ async def test_who_is_cut_off_is_told_that_the_others_may_have_left(tmp_path: Pa
         cluster.start()
 
 
-def test_threads_can_meet(cluster: Cluster) -> None:
+def test_barriers_work_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         barrier = kv.barrier("threads")
         barrier.close()

@@ -1,4 +1,4 @@
-"""The benchmark runs: three nodes, a client in a process of its own, and figures in the end."""
+"""Smoke test of the benchmark, with three nodes and a separate client process."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.timeout(120)
-def test_a_short_run_has_figures(tmp_path: Path) -> None:
+def test_short_benchmark_reports_measurements(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     few = "--systems kvorum --operations put --in-flight 1 --rounds 1 --seconds 0.2 --keys 100"
     options = [*few.split(" "), "--json", str(report)]

@@ -1,4 +1,4 @@
-"""Endless overwrites: what they leave behind is compacted, cut and deleted while they go on."""
+"""Disk and memory use stay bounded under continuous writes."""
 
 from pathlib import Path
 

@@ -1,7 +1,7 @@
-"""The command line as a user meets it: `kvorum up`, every verb against the cluster, `kvorum down`.
+"""The CLI end to end: `kvorum up`, the subcommands against a cluster, and `kvorum down`.
 
-Verbs run in this process (a process for each would spend its time on starting), `up` runs as one,
-because that is what it is about.
+Subcommands run in this process to save startup time. `up` runs as a subprocess, because process
+management is what its tests check.
 """
 
 import json
@@ -27,7 +27,7 @@ PATIENCE_SECONDS = 90.0
 
 
 def up(data: Path, *more: str) -> subprocess.CompletedProcess[str]:
-    """`kvorum up --detach`, to its end."""
+    """Run `kvorum up --detach` to completion."""
     command = [*PROGRAM, "up", "--detach", "--data", str(data), *more]
     return subprocess.run(
         command, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS
@@ -35,7 +35,7 @@ def up(data: Path, *more: str) -> subprocess.CompletedProcess[str]:
 
 
 def pids(data: Path) -> dict[str, int]:
-    """The processes of a cluster, by name, from what `up` wrote down."""
+    """Return the process ID of each node, from the PID files that `up` wrote."""
     return {file.stem: int(file.read_text()) for file in data.glob("*.pid")}
 
 
@@ -52,7 +52,7 @@ def test_put_get_delete(kvorum: Shell) -> None:
     assert kvorum.json("delete", "greeting", code=1)["deleted"] == 0
 
 
-def test_binary_values_from_files_come_back_as_they_were(kvorum: Shell, tmp_path: Path) -> None:
+def test_binary_value_from_a_file_round_trips(kvorum: Shell, tmp_path: Path) -> None:
     picture = bytes(range(256)) * 40
     (tmp_path / "picture").write_bytes(picture)
     kvorum("put", "picture", "--file", str(tmp_path / "picture"))
@@ -135,7 +135,7 @@ def test_txn(kvorum: Shell, tmp_path: Path) -> None:
     )
 
 
-def test_a_txn_may_have_more_operations_than_a_step(kvorum: Shell, tmp_path: Path) -> None:
+def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_path: Path) -> None:
     many = tmp_path / "many.txn"
     many.write_text("then\n" + "".join(f" put many/{one} {one}\n" for one in range(600)))
     assert kvorum("txn", "--file", str(many)).splitlines()[0] == "then, as a transaction"
@@ -145,7 +145,7 @@ def test_a_txn_may_have_more_operations_than_a_step(kvorum: Shell, tmp_path: Pat
     assert "transaction_operations_max (128), and a lease or a ttl has to fit one step" in line
 
 
-def test_huge_input_is_refused_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:
+def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:
     huge = tmp_path / "huge"
     huge.write_bytes(bytes(50_000_000))
     for verb, limit in ((("txn",), "8 MiB"), (("put", "huge"), "2 MiB")):
@@ -157,7 +157,7 @@ def test_huge_input_is_refused_in_one_short_line(kvorum: Shell, tmp_path: Path) 
     assert line.endswith("appears before the first heading; begin with 'when' or 'then'\n")
 
 
-def test_what_is_too_large_is_refused_with_its_limit(kvorum: Shell, tmp_path: Path) -> None:
+def test_oversized_key_or_value_error_names_the_limit(kvorum: Shell, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(bytes(1_200_000))
     line = kvorum("put", "large", "--file", str(tmp_path / "large"), code=5)
     assert line.startswith("kvorum: put 'large': ")
@@ -188,7 +188,7 @@ def test_status_finds_the_other_nodes_from_one(kvorum: Shell) -> None:
     assert [line.split()[0] for line in one("status").splitlines()[2:5]] == ["n1", "n2", "n3"]
 
 
-def test_a_feature_level_that_no_member_supports_is_refused(kvorum: Shell) -> None:
+def test_unsupported_feature_level_is_rejected(kvorum: Shell) -> None:
     assert kvorum("cluster", "level") == f"feature level {FEATURE_LEVEL}\n"
     assert "supports level" in kvorum("cluster", "level", "99", code=5)
     assert kvorum.json("cluster", "level")["level"] == FEATURE_LEVEL
@@ -214,7 +214,7 @@ def test_bench(kvorum: Shell, operation: str) -> None:
 # --- up and down ---
 
 
-def test_up_again_down_and_up_goes_on(
+def test_up_is_rejected_while_running_and_keeps_data_after_down(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (port,) = free_ports(1)
@@ -248,7 +248,7 @@ def test_up_again_down_and_up_goes_on(
         assert run(["down", *data]) == 0
 
 
-def test_two_that_start_one_cluster_at_once_start_it_once(tmp_path: Path) -> None:
+def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     data, port = tmp_path / "data", str(free_ports(1)[0])
     command = [*PROGRAM, "up", "--detach", "--data", str(data), "--nodes", "1", "--base-port", port]
     both = [subprocess.Popen(command, stderr=subprocess.DEVNULL) for _ in range(2)]
@@ -258,7 +258,7 @@ def test_two_that_start_one_cluster_at_once_start_it_once(tmp_path: Path) -> Non
     assert sorted(codes) == [0, 5], "the other one is told that it runs"
 
 
-def test_a_node_that_cannot_start_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_start_failure_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     failed = up(tmp_path / "data", "--nodes", "1", "--base-port", str(free_ports(1)[0]))
     assert failed.returncode == 4
@@ -266,7 +266,7 @@ def test_a_node_that_cannot_start_says_why(tmp_path: Path, monkeypatch: pytest.M
     assert "KVORUM_LOG_LEVEL is 'loud'" in failed.stderr
 
 
-def test_a_node_that_does_not_come_back_leaves_the_others_alone(
+def test_failed_node_restart_leaves_other_nodes_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = tmp_path / "data"
@@ -288,7 +288,7 @@ def test_a_node_that_does_not_come_back_leaves_the_others_alone(
         assert run(["down", "--data", str(data)]) == 0
 
 
-def test_a_node_without_its_data_does_not_keep_the_others_from_starting(tmp_path: Path) -> None:
+def test_node_with_lost_data_does_not_block_other_nodes(tmp_path: Path) -> None:
     data = tmp_path / "data"
     first = up(data, "--base-port", str(free_ports(3)[0]), "--output", "json")
     assert run(["down", "--data", str(data)]) == 0
@@ -305,7 +305,7 @@ def test_a_node_without_its_data_does_not_keep_the_others_from_starting(tmp_path
         assert run(["down", "--data", str(data)]) == 0
 
 
-def test_up_in_front_tells_of_a_death_and_stops_the_rest_in_order(tmp_path: Path) -> None:
+def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> None:
     data = tmp_path / "data"
     command = [*PROGRAM, "up", "--data", str(data), "--base-port", str(free_ports(3)[0])]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -326,7 +326,7 @@ def test_up_in_front_tells_of_a_death_and_stops_the_rest_in_order(tmp_path: Path
 
 
 def read_until(output: Iterator[str], text: str) -> str:
-    """The first line that matches; fails when the output ends, or patience does."""
+    """Return the first line that matches `text`. Fail at the end of the output or on timeout."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     for line in output:
         if re.search(text, line):

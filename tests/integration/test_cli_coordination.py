@@ -1,4 +1,4 @@
-"""Counters, leases and locks of the command line, on clusters that work and on some that do not."""
+"""CLI counters, leases, locks, elections and queues, on healthy and failing clusters."""
 
 import asyncio
 import re
@@ -71,7 +71,7 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Clust
 # --- Locks ---
 
 
-def test_one_after_the_other_with_rising_tokens(kvorum: Shell, cluster: Cluster) -> None:
+def test_lock_holders_run_in_turn_with_increasing_tokens(kvorum: Shell, cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as first:
         token = int(line_of(first))
         held = f"kvorum: the lock 'nightly' is held by {whoami(first.pid)}\n"
@@ -84,7 +84,7 @@ def test_one_after_the_other_with_rising_tokens(kvorum: Shell, cluster: Cluster)
     assert kvorum("lock", "nightly", "--no-wait", "--", "sh", "-c", "exit 9", code=9) == ""
 
 
-def test_a_holder_that_is_killed_makes_room_after_its_ttl(cluster: Cluster) -> None:
+def test_lock_of_a_killed_holder_is_released_after_its_ttl(cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "killed", "--ttl", "1", "--", *SLEEPER) as first:
         line_of(first)
         with started(cluster.endpoints, "lock", "killed", "--", "echo", "my turn") as second:
@@ -92,7 +92,7 @@ def test_a_holder_that_is_killed_makes_room_after_its_ttl(cluster: Cluster) -> N
             assert line_of(second) == "my turn"
 
 
-def test_who_takes_the_lease_takes_the_lock(kvorum: Shell, cluster: Cluster) -> None:
+def test_revoking_the_lease_stops_the_lock_holder(kvorum: Shell, cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "taken", "--ttl", "3", "--", *SLEEPER) as holder:
         line_of(holder)
         leases = kvorum.json("lease", "list")["leases"]
@@ -104,8 +104,8 @@ def test_who_takes_the_lease_takes_the_lock(kvorum: Shell, cluster: Cluster) -> 
         assert holder.stderr.read() == "kvorum: the lock 'taken' was lost: the command is stopped\n"
 
 
-def test_who_stands_still_for_too_long_has_lost(cluster: Cluster) -> None:
-    """The command is killed meanwhile: that is no exit code of its own."""
+def test_holder_paused_beyond_its_ttl_loses_the_lock(cluster: Cluster) -> None:
+    """The command is killed during the pause, so its exit code is not passed on."""
     with started(cluster.endpoints, "lock", "asleep", "--ttl", "1", "--", *SLEEPER) as holder:
         line_of(holder)
         holder.send_signal(signal.SIGSTOP)
@@ -119,7 +119,7 @@ def test_who_stands_still_for_too_long_has_lost(cluster: Cluster) -> None:
         )
 
 
-def test_a_leader_that_stood_still_stands_again(cluster: Cluster) -> None:
+def test_elect_again_campaigns_after_a_pause(cluster: Cluster) -> None:
     arguments = ("elect", "sleepy", "--again", "--ttl", "1", "--", *SLEEPER)
     with started(cluster.endpoints, *arguments) as leader:
         first = int(line_of(leader))
@@ -133,7 +133,7 @@ def test_a_leader_that_stood_still_stands_again(cluster: Cluster) -> None:
 # --- Elections and queues ---
 
 
-def test_everybody_sees_who_leads(cluster: Cluster) -> None:
+def test_elect_observe_prints_each_leader(cluster: Cluster) -> None:
     with started(cluster.endpoints, "elect", "scheduler", "--observe") as observer:
         assert line_of(observer) == "nobody"
         arguments = ("elect", "scheduler", "--value", "me", "--", *SLEEPER)
@@ -143,7 +143,7 @@ def test_everybody_sees_who_leads(cluster: Cluster) -> None:
         assert line_of(observer) == "nobody"
 
 
-def test_a_job_is_done_when_its_command_succeeds(kvorum: Shell, tmp_path: Path) -> None:
+def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_path: Path) -> None:
     picture = tmp_path / "picture"
     picture.write_bytes(bytes(range(256)) * 400)
     job = kvorum.json("queue", "push", "mail", "--file", str(picture))["job"]
@@ -163,10 +163,10 @@ def test_a_job_is_done_when_its_command_succeeds(kvorum: Shell, tmp_path: Path) 
     )
 
 
-# --- A cluster in distress ---
+# --- Cluster failures ---
 
 
-async def test_a_candidate_stands_again_when_the_cluster_is_back(tmp_path: Path) -> None:
+async def test_elect_again_campaigns_after_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
         arguments = ("elect", "scheduler", "--again", "--ttl", "2", "--timeout", "30")
@@ -180,7 +180,7 @@ async def test_a_candidate_stands_again_when_the_cluster_is_back(tmp_path: Path)
             assert int(await asyncio.to_thread(line_of, candidate)) > first
 
 
-async def test_who_waits_to_lead_outlasts_the_absence_of_the_cluster(tmp_path: Path) -> None:
+async def test_waiting_candidate_survives_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
         arguments = ("elect", "scheduler", "--again", "--ttl", "2")
@@ -188,7 +188,7 @@ async def test_who_waits_to_lead_outlasts_the_absence_of_the_cluster(tmp_path: P
             first = int(await asyncio.to_thread(line_of, leader))
             with started(cluster.endpoints, *arguments, "--", *SLEEPER) as second:
                 async with cluster.client() as kv:
-                    while len(await kv.leases()) < 2:  # each has one for its place
+                    while len(await kv.leases()) < 2:  # one lease per candidate
                         assert second.poll() is None
                 before = children_of(second)
                 node.signal(signal.SIGSTOP)
@@ -199,7 +199,7 @@ async def test_who_waits_to_lead_outlasts_the_absence_of_the_cluster(tmp_path: P
                 assert int(await asyncio.to_thread(line_of, second)) > first
 
 
-def test_nobody_waits_for_a_cluster_that_never_was(
+def test_elect_again_fails_if_the_cluster_was_never_reachable(
     capsysbinary: pytest.CaptureFixture[bytes],
 ) -> None:
     nowhere = Shell(f"127.0.0.1:{free_ports(1)[0]}", capsysbinary)
@@ -207,7 +207,7 @@ def test_nobody_waits_for_a_cluster_that_never_was(
     assert "connection refused" in nowhere(*arguments, code=Exit.UNAVAILABLE)
 
 
-async def test_a_command_outlives_a_leader_and_not_the_cluster(tmp_path: Path) -> None:
+async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         script = "trap 'echo told' TERM; echo begun; while :; do sleep 0.01; done"
         arguments = ("lock", "nightly", "--ttl", "4", "--", "sh", "-c", script)

@@ -1,4 +1,4 @@
-"""``kvorum doctor`` against a cluster that is well, against one that is not, and against nobody."""
+"""``kvorum doctor`` against healthy, degraded and unreachable clusters."""
 
 import asyncio
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.kit.cluster import NOBODY, running_cluster
 from tests.kit.shell import Shell
 
 
-def test_a_backup_is_missed_until_there_is_one(kvorum: Shell, tmp_path: Path) -> None:
+def test_doctor_reports_a_missing_backup_until_one_is_saved(kvorum: Shell, tmp_path: Path) -> None:
     def problems() -> list[str]:
         found = kvorum.json("doctor", "--data", str(tmp_path), code=Exit.UNWELL)["problems"]
         assert isinstance(found, list)
@@ -22,7 +22,7 @@ def test_a_backup_is_missed_until_there_is_one(kvorum: Shell, tmp_path: Path) ->
     assert "no node remembers a complete backup" in problems()
     kvorum("backup", "save", str(tmp_path / "all.kvb"))
     found = kvorum.json("doctor", "--data", str(tmp_path), code=None)["problems"]
-    assert "backup" not in str(found).replace(str(tmp_path), "")  # a slow disk is named by it
+    assert "backup" not in str(found).replace(str(tmp_path), "")  # a slow-disk warning has the path
 
 
 async def test_a_cluster_without_a_quorum_is_critical(
@@ -40,7 +40,9 @@ async def test_a_cluster_without_a_quorum_is_critical(
     assert "no quorum" in problems[0]["text"]
 
 
-def test_nobody_answers(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_doctor_reports_an_unreachable_cluster(
+    tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
     kvorum = Shell(NOBODY, capsysbinary)
     found = kvorum.json("doctor", "--data", str(tmp_path / "none yet"), code=Exit.UNWELL)
     assert "no node answers" in str(found)

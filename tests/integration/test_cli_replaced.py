@@ -1,4 +1,4 @@
-"""Verbs that go on for long, while the machines that they were told of are replaced."""
+"""Long-running CLI commands while the nodes in their endpoint list are replaced."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from tests.kit.shell import line_of, started
 
 
 async def join(cluster: Cluster, directory: Path) -> NodeProcess:
-    """A second member for a cluster of one."""
+    """Add a second member to a single-node cluster and return it."""
     (place,) = loopback(1)
     node = NodeProcess("n2", place, directory, ["--join", cluster.endpoints])
     async with cluster.client() as kv:
@@ -34,14 +34,14 @@ async def join(cluster: Cluster, directory: Path) -> NodeProcess:
 
 
 async def remove_first(cluster: Cluster) -> None:
-    """Returns when n1 has left and ended."""
+    """Remove n1 and wait for its process to exit."""
     async with cluster.client() as kv:
         await kv.remove_member("n1")
     assert await asyncio.to_thread(cluster.nodes[0].wait) == 0
 
 
 async def shows(watching: subprocess.Popen[str], *names: str) -> None:
-    """Reads rounds of ``status --watch`` until these are the nodes that answer."""
+    """Read ``status --watch`` output until exactly the nodes in `names` respond."""
 
     async def holds() -> bool:
         shown = json.loads(await asyncio.to_thread(line_of, watching))
@@ -50,7 +50,7 @@ async def shows(watching: subprocess.Popen[str], *names: str) -> None:
     await eventually(holds, f"the status shows {names}")
 
 
-async def test_the_status_follows_the_members_and_outlasts_their_absence(tmp_path: Path) -> None:
+async def test_status_watch_follows_membership_and_survives_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
         with started(cluster.endpoints, "status", "--watch", "--output", "json") as watching:
             new = await join(cluster, tmp_path)
@@ -66,7 +66,7 @@ async def test_the_status_follows_the_members_and_outlasts_their_absence(tmp_pat
 TELL = "echo $KVORUM_ENDPOINTS"
 
 
-async def test_a_command_is_told_of_the_members_that_came_while_it_waited(tmp_path: Path) -> None:
+async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         typed, command = cluster.endpoints, ("--ttl", "600", "--", "sh", "-c", TELL)
         lock, leadership = kv.lock("L", ttl=600), kv.election("E", ttl=600).campaign("test")
@@ -95,7 +95,7 @@ async def test_a_command_is_told_of_the_members_that_came_while_it_waited(tmp_pa
                 assert await asyncio.to_thread(line_of, waiter) == f"{typed},{new.address}"
 
 
-async def test_a_candidate_stands_again_among_new_members(tmp_path: Path) -> None:
+async def test_elect_again_campaigns_on_new_members(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
         typed, script = cluster.endpoints, f"{TELL}; exec sleep 1000"
         with started(typed, "elect", "E", "--again", "--", "sh", "-c", script) as leader:

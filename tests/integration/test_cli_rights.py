@@ -1,4 +1,4 @@
-"""Every verb of the command line for a user who has the right to it, and for one who has none."""
+"""Every CLI subcommand, run by a user with the required permission and by a user without it."""
 
 import asyncio
 import io
@@ -36,7 +36,7 @@ OF_TEAM = (
     "bench put --seconds 0.1 --warm-up 0 --keys 10",
     "delete a",
 )
-"""What a user does who may read and write below its namespace."""
+"""Commands for a user with read and write permission in its namespace."""
 
 OF_ANYBODY = (
     "lease info 1",
@@ -45,7 +45,8 @@ OF_ANYBODY = (
     "whoami",
     "auth status",
 )
-"""Leases obey those who have begun them, and there is none of this number."""
+"""Commands that need no permission. Lease access depends on the owner, and lease 1 does not exist.
+"""
 
 OF_CAPABILITIES = (
     ("status", "status"),
@@ -102,7 +103,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
 
 
 class Typed:
-    """What users type."""
+    """Runs CLI commands as a given user."""
 
     def __init__(
         self, cluster: GuardedCluster, capture: pytest.CaptureFixture[str], directory: Path
@@ -115,7 +116,7 @@ class Typed:
         self._options += ["--password-file", str(password), "--timeout", "10"]
 
     def __call__(self, user: str, line: str, *options: str) -> tuple[int, str]:
-        """The exit code, and what was said."""
+        """Run `line` as `user` and return the exit code and the output."""
         self._capture.readouterr()
         words = line.format(directory=self._directory).split()
         code = run([*self._options, "--user", user, *options, *words])
@@ -133,7 +134,7 @@ def typed(
     return Typed(guarded, capsys, tmp_path)
 
 
-def test_no_verb_is_forgotten() -> None:
+def test_every_subcommand_is_covered() -> None:
     lines = (*OF_TEAM, *OF_ANYBODY, *(line for _, line in OF_CAPABILITIES))
     paths = [path.removeprefix("kvorum ") for path, _ in verbs()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
@@ -141,26 +142,26 @@ def test_no_verb_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("line", OF_TEAM)
-def test_a_team_can_do_everything_in_its_piece_of_the_cluster(typed: Typed, line: str) -> None:
+def test_data_command_succeeds_in_the_granted_namespace(typed: Typed, line: str) -> None:
     code, said = typed("team", line, "--namespace", "team")
     assert code == 0, said
 
 
 @pytest.mark.parametrize("line", OF_TEAM)
-def test_nobody_else_can(typed: Typed, line: str) -> None:
+def test_data_command_without_a_grant_is_rejected(typed: Typed, line: str) -> None:
     code, said = typed("nothing", line, "--namespace", "team")
     assert (code, said.count("\n")) == (Exit.REFUSED, 1), said
     assert "none of your roles" in said
 
 
 @pytest.mark.parametrize("line", OF_ANYBODY)
-def test_what_is_not_there_is_refused_to_nobody(typed: Typed, line: str) -> None:
+def test_unrestricted_command_needs_no_permission(typed: Typed, line: str) -> None:
     code, said = typed("nothing", line)
     assert code in (0, Exit.NOT_FOUND), said
 
 
 @pytest.mark.parametrize(("user", "line"), OF_CAPABILITIES)
-def test_a_capability_is_enough_and_has_to_be_there(typed: Typed, user: str, line: str) -> None:
+def test_capability_is_necessary_and_sufficient(typed: Typed, user: str, line: str) -> None:
     code, said = typed("nothing", line)
     assert code in (Exit.REFUSED, Exit.UNWELL), said
     assert "none of your roles" in said

@@ -1,4 +1,4 @@
-"""``kvorum user``, ``role`` and ``auth`` as an administrator types them."""
+"""The ``kvorum user``, ``role`` and ``auth`` subcommands."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
 
 
 class As:
-    """Verbs of one user."""
+    """Runs CLI commands as a given user."""
 
     def __init__(
         self, cluster: GuardedCluster, capture: pytest.CaptureFixture[str], directory: Path
@@ -35,7 +35,7 @@ class As:
         self.file.write_text(f"{PASSWORD}\n")
 
     def __call__(self, user: str, *arguments: str, code: int = 0) -> str:
-        """What was printed, on whichever stream."""
+        """Run a command as `user` and return its standard output and standard error."""
         login = ["--user", user, "--password-file", str(self.file)] if user else []
         words = ["--endpoints", self.cluster.endpoints, "--tls-ca", self.cluster.ca, *login]
         self.capture.readouterr()
@@ -48,7 +48,7 @@ def kvorum(guarded: GuardedCluster, capsys: pytest.CaptureFixture[str], tmp_path
     return As(guarded, capsys, tmp_path)
 
 
-def test_a_team_gets_a_piece_of_the_cluster_with_one_grant(kvorum: As) -> None:
+def test_prefix_grant_gives_access_to_a_namespace(kvorum: As) -> None:
     assert kvorum("root", "role", "add", "billing") == "role billing added\n"
     kvorum("root", "role", "grant", "billing", "--prefix", "billing/")
     file = str(kvorum.file)
@@ -82,7 +82,7 @@ def test_a_team_gets_a_piece_of_the_cluster_with_one_grant(kvorum: As) -> None:
         (("auth", "disable"), 5, "none of your roles has the capability users"),
     ],
 )
-def test_mistakes_are_one_line(
+def test_invalid_input_prints_a_one_line_error(
     kvorum: As, arguments: tuple[str, ...], code: int, line: str
 ) -> None:
     user = "team" if arguments[0] == "auth" else "root"
@@ -91,7 +91,7 @@ def test_mistakes_are_one_line(
     assert said.count("\n") == 1
 
 
-def test_only_a_right_that_was_granted_is_revoked(kvorum: As) -> None:
+def test_revoking_a_permission_that_was_not_granted_fails(kvorum: As) -> None:
     kvorum("root", "role", "add", "audit")
     kvorum("root", "role", "grant", "audit", "--prefix", "audit/", "--read")
     revoke = ("role", "revoke", "audit", "--prefix", "audit/")
@@ -100,7 +100,7 @@ def test_only_a_right_that_was_granted_is_revoked(kvorum: As) -> None:
     assert "audit/" not in kvorum("root", "role", "list")
 
 
-def test_the_first_administrator_is_made_in_one_step(kvorum: As) -> None:
+def test_auth_enable_creates_the_administrator(kvorum: As) -> None:
     for _ in range(2):
         kvorum("root", "auth", "enable", "--admin", "eve")
     (role,) = [
@@ -118,7 +118,7 @@ def test_the_first_administrator_is_made_in_one_step(kvorum: As) -> None:
     assert asyncio.run(by_certificate())
 
 
-def test_nobody_hears_who_he_should_be(kvorum: As) -> None:
+def test_missing_credentials_error_lists_login_options(kvorum: As) -> None:
     said = kvorum("", "get", "a", code=5)
     assert "authentication is required: provide a user and password, or a certificate" in said
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in said

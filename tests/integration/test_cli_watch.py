@@ -1,4 +1,4 @@
-"""``kvorum watch`` as a user meets it: lines, commands, and a cluster that loses a node."""
+"""``kvorum watch``: output formats, ``--exec``, signals and node failures."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ from tests.kit.shell import Shell, line_of, started
 
 
 def lines(text: str) -> list[list[str]]:
-    """The cells of each line, without the revision."""
+    """Split each line into fields, without the revision."""
     return [line.split("\t")[1:] for line in text.splitlines()]
 
 
@@ -23,14 +23,14 @@ KEY = "house/color"
 
 @pytest.fixture
 def begin(kvorum: Shell) -> str:
-    """The revision from which on three things have happened to KEY."""
+    """Change KEY three times and return the revision of the first change."""
     revision = kvorum.json("put", KEY, "blue")["revision"]
     kvorum("put", KEY, "gr\ten")
     kvorum("delete", KEY)
     return str(revision)
 
 
-def test_changes_are_lines(kvorum: Shell, begin: str) -> None:
+def test_watch_prints_one_line_per_change(kvorum: Shell, begin: str) -> None:
     told = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3")
     assert lines(told) == [["put", KEY, "blue"], ["put", KEY, "gr\\ten"], ["delete", KEY]]
     told = kvorum("watch", KEY, "--from", begin, "--limit", "3", "--previous")
@@ -41,7 +41,7 @@ def test_changes_are_lines(kvorum: Shell, begin: str) -> None:
     )
 
 
-def test_changes_are_objects(kvorum: Shell, begin: str) -> None:
+def test_watch_json_prints_one_object_per_change(kvorum: Shell, begin: str) -> None:
     told = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3", "-o", "json")
     first, second, third = map(json.loads, told.splitlines())
     assert (first["kind"], first["value"], first["version"]) == ("put", "blue", 1)
@@ -49,7 +49,7 @@ def test_changes_are_objects(kvorum: Shell, begin: str) -> None:
     assert third == {"kind": "delete", "revision": third["revision"], "key": KEY}
 
 
-def test_a_command_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) -> None:
+def test_exec_runs_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) -> None:
     log = tmp_path / "log"
     command = f'echo "$KVORUM_EVENT_KIND $KVORUM_EVENT_KEY=$(cat)" >> {log}'
     kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3", "--exec", command)
@@ -63,16 +63,16 @@ def test_a_command_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) ->
     )
 
 
-def test_a_command_finds_the_cluster(kvorum: Shell, begin: str, tmp_path: Path) -> None:
+def test_exec_command_receives_the_endpoints(kvorum: Shell, begin: str, tmp_path: Path) -> None:
     command = f"printf %s $KVORUM_ENDPOINTS > {tmp_path}/told"
     kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "1", "--exec", command)
     assert (tmp_path / "told").read_text() == kvorum.endpoints
 
 
-def test_a_command_that_failed_is_run_again_with_all_that_follows(
+def test_resuming_after_a_failed_exec_misses_no_change(
     tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    """Revisions count in each partition: one number says where one of them is."""
+    """Each partition has its own revisions, so the resume position needs more than one number."""
     log, arguments = tmp_path / "log", ("watch", "--prefix", "k/")
     command = f"grep -qx $KVORUM_EVENT_KEY {tmp_path}/bad || echo $KVORUM_EVENT_KEY >> {log}"
     options = ["--partitions", "4"]
@@ -96,7 +96,7 @@ def test_a_command_that_failed_is_run_again_with_all_that_follows(
     assert set(log.read_text().split()) >= {*keys, "k/last"}
 
 
-def test_the_end_of_the_reader_is_the_end_of_the_watch(kvorum: Shell) -> None:
+def test_watch_exits_when_its_output_is_closed(kvorum: Shell) -> None:
     with started(kvorum.endpoints, "watch", "never/written") as watch:
         assert watch.stdout is not None
         watch.stdout.close()
@@ -105,8 +105,8 @@ def test_the_end_of_the_reader_is_the_end_of_the_watch(kvorum: Shell) -> None:
         assert watch.stderr.read() == ""
 
 
-def test_who_is_interrupted_dies_of_it(kvorum: Shell, begin: str) -> None:
-    """A loop in a shell ends with Ctrl-C only when the command was killed by it."""
+def test_interrupted_watch_terminates_by_sigint(kvorum: Shell, begin: str) -> None:
+    """Ctrl-C ends a shell loop only if the command was terminated by the signal."""
     with started(kvorum.endpoints, "watch", "--prefix", "house/", "--from", begin) as watch:
         line_of(watch)
         watch.send_signal(signal.SIGINT)
@@ -116,7 +116,7 @@ def test_who_is_interrupted_dies_of_it(kvorum: Shell, begin: str) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
-def test_who_is_told_to_end_ends_the_command_too(
+def test_signal_also_terminates_the_exec_command(
     kvorum: Shell, begin: str, number: signal.Signals
 ) -> None:
     command = "echo begun; sh -c 'exec sleep 1000'; true"
@@ -129,7 +129,7 @@ def test_who_is_told_to_end_ends_the_command_too(
         assert watch.wait(PATIENCE_SECONDS) == -number
 
 
-def test_a_command_that_does_not_want_to_end_is_killed(kvorum: Shell, begin: str) -> None:
+def test_exec_command_that_ignores_sigterm_is_killed(kvorum: Shell, begin: str) -> None:
     command = "trap '' TERM; echo begun; sleep 1000"
     arguments = ("watch", "--prefix", "house/", "--from", begin, "--exec", command)
     with started(kvorum.endpoints, *arguments) as watch:
@@ -140,7 +140,7 @@ def test_a_command_that_does_not_want_to_end_is_killed(kvorum: Shell, begin: str
         assert watch.wait(PATIENCE_SECONDS) == -signal.SIGTERM
 
 
-def test_a_command_gets_signals_also_when_nobody_reads_any_more(
+def test_exec_command_receives_signals_after_output_is_closed(
     kvorum: Shell, begin: str, tmp_path: Path
 ) -> None:
     (tmp_path / "end").touch()
@@ -158,7 +158,7 @@ def test_a_command_gets_signals_also_when_nobody_reads_any_more(
         assert not (tmp_path / "end").exists()
 
 
-def test_what_is_compacted_cannot_be_told(kvorum: Shell) -> None:
+def test_watch_from_a_compacted_revision_fails(kvorum: Shell) -> None:
     revision = kvorum.json("put", "compacted", "1")["revision"]
     kvorum("compact", str(revision))
     assert "was compacted" in kvorum("watch", "compacted", "--from", "1", code=5)

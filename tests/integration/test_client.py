@@ -51,7 +51,7 @@ async def test_put_get_delete(kv: AsyncClient) -> None:
     assert await kv.get("basic") is None
 
 
-async def test_compare_and_set_in_its_three_forms(kv: AsyncClient) -> None:
+async def test_compare_and_set_accepts_none_item_or_value(kv: AsyncClient) -> None:
     await kv.compare_and_set("cas", "1", expected=None)
     with pytest.raises(Conflict) as caught:
         await kv.compare_and_set("cas", "2", expected=None)
@@ -65,7 +65,7 @@ async def test_compare_and_set_in_its_three_forms(kv: AsyncClient) -> None:
         await kv.compare_and_set("no such key", "4", expected="3")
 
 
-async def test_increment_keeps_its_bounds(kv: AsyncClient) -> None:
+async def test_increment_enforces_bounds(kv: AsyncClient) -> None:
     assert await kv.increment("visits") == 1
     assert await kv.increment("visits", by=-3) == -2
     with pytest.raises(OutOfBounds):
@@ -75,7 +75,7 @@ async def test_increment_keeps_its_bounds(kv: AsyncClient) -> None:
         await kv.increment("word")
 
 
-async def test_scans_are_paged_and_show_one_moment(kv: AsyncClient) -> None:
+async def test_paged_scan_reads_one_snapshot(kv: AsyncClient) -> None:
     names = [f"scan/{number:03}" for number in range(250)]
     await kv.put_many({name: name for name in names})
     seen: list[str] = []
@@ -109,7 +109,7 @@ async def test_scans_of_several_groups_are_merged_by_key() -> None:
     ]
 
 
-async def test_delete_range_goes_on_until_all_is_gone(kv: AsyncClient) -> None:
+async def test_delete_range_continues_beyond_the_key_limit(kv: AsyncClient) -> None:
     await kv.put_many({f"range/{number:04}": "x" for number in range(1500)})
     with pytest.raises(RangeTooLarge, match="range_keys_max is 1000"):
         await kv.delete_range(prefix="range/", atomic=True)
@@ -137,7 +137,7 @@ async def test_a_txn_takes_one_branch(kv: AsyncClient) -> None:
         await kv.txn(then=[Put("txn/a", "1"), Delete("txn/a")])
 
 
-async def test_limits_are_refused_with_their_names(kv: AsyncClient) -> None:
+async def test_limit_errors_name_the_limit(kv: AsyncClient) -> None:
     with pytest.raises(LimitExceeded, match="key_bytes_max"):
         await kv.put("k" * 9000, "v")
     with pytest.raises(LimitExceeded, match="value_bytes_max"):
@@ -157,9 +157,7 @@ async def test_history_can_be_read_until_it_is_compacted(kv: AsyncClient) -> Non
     assert caught.value.oldest_revision == new.revision
 
 
-async def test_any_replica_answers_a_read_that_allows_staleness(
-    cluster: Cluster, kv: AsyncClient
-) -> None:
+async def test_any_replica_serves_stale_reads(cluster: Cluster, kv: AsyncClient) -> None:
     await kv.put("stale", "1")
     for node in cluster.nodes:
         async with AsyncClient(node.address) as one:
@@ -170,9 +168,7 @@ async def test_any_replica_answers_a_read_that_allows_staleness(
             await eventually(seen, f"{node.name} has seen the write")
 
 
-async def test_operators_see_members_and_status_and_move_the_leadership(
-    cluster: Cluster, kv: AsyncClient
-) -> None:
+async def test_members_status_and_leadership_transfer(cluster: Cluster, kv: AsyncClient) -> None:
     assert [member.name for member in await kv.members()] == ["n1", "n2", "n3"]
     status = await kv.cluster_status()
     assert not status.unreachable
@@ -193,12 +189,12 @@ async def test_operators_see_members_and_status_and_move_the_leadership(
         await kv.status(NOBODY)
 
 
-def test_a_client_goes_on_when_its_loop_is_closed(cluster: Cluster) -> None:
+def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:
     kv = cluster.client()
     lock = kv.lock("loops", ttl=5)
 
     async def leave(key: str) -> None:
-        """Much is under way when the loop ends."""
+        """Return with many calls still in flight."""
         done = await kv.put(key, "x")
         await anext(kv.watch(key, from_revision=done.revision))
         for _ in range(10):
@@ -213,7 +209,7 @@ def test_a_client_goes_on_when_its_loop_is_closed(cluster: Cluster) -> None:
         asyncio.run(anext(watch))
 
     async def be_renewed() -> None:
-        """The lock is kept alive again."""
+        """Wait until the lock is renewed on the new event loop."""
         await leave("loops/2")
         before = lock.remaining
 
@@ -230,7 +226,7 @@ def test_a_client_goes_on_when_its_loop_is_closed(cluster: Cluster) -> None:
         asyncio.run(kv.get("loops/1"))
 
 
-def test_the_blocking_client_does_the_same(cluster: Cluster) -> None:
+def test_blocking_client_supports_the_same_operations(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         kv.put_many({f"sync/{number}": "x" for number in range(5)})
         assert [item.key for item in kv.scan(prefix="sync/", limit=2)] == [b"sync/0", b"sync/1"]
@@ -257,8 +253,8 @@ asyncio.run(main())
 """
 
 
-def test_a_child_that_leaves_takes_no_answers_along(cluster: Cluster) -> None:
-    """It has closed the event loop that it shares with its parent, who hears nothing any more."""
+def test_forked_child_exit_does_not_break_the_parent_client(cluster: Cluster) -> None:
+    """The exiting child closes the event loop that it shares with the parent."""
     done = subprocess.run(
         [sys.executable, "-c", FORKING, cluster.endpoints],
         env=os.environ | {"PYTHONPATH": python_path()},

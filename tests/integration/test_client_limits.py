@@ -1,7 +1,8 @@
-"""Too large, too many, or no number at all: what the client library refuses, and what it spares.
+"""Client-side validation of oversized requests, too many calls and invalid numbers.
 
-A refusal has a type, comes before anything is sent, and disturbs no other call of the same client:
-a node ends the stream that brings it a frame beyond its limit, and all that waits there with it.
+A rejection has a specific error type, happens before anything is sent, and does not affect other
+calls. This matters because a node closes a stream that carries an oversized frame, which fails all
+calls pending on that stream.
 """
 
 import asyncio
@@ -35,19 +36,19 @@ Call = Callable[[AsyncClient], Awaitable[object]]
 
 
 async def transaction(kv: AsyncClient) -> None:
-    """Nine values of 1 MiB."""
+    """Write nine 1 MiB values in one transaction."""
     async with kv.transaction() as t:
         for number in range(9):
             t.put(f"large/{number}", VALUE)
 
 
 async def scan(kv: AsyncClient, start: str = KEY, revision: int = 0) -> Item:
-    """The first item."""
+    """Return the first item of a scan."""
     return await anext(kv.scan(start, revision=revision))
 
 
 async def watch(kv: AsyncClient) -> None:
-    """From a revision, so that nothing has to be asked before."""
+    """Watch from an explicit revision, so that no other request is sent first."""
     async with kv.watch(KEY, from_revision=2) as changes:
         await anext(aiter(changes))
 
@@ -70,7 +71,7 @@ TOO_LARGE: dict[str, Call] = {
 
 
 @pytest.mark.parametrize("call", TOO_LARGE.values(), ids=TOO_LARGE)
-async def test_what_is_too_large_is_refused_and_holds_up_nobody(
+async def test_oversized_request_is_rejected_without_affecting_other_calls(
     kv: AsyncClient, call: Call
 ) -> None:
     before = await kv.put("small", "1")
@@ -84,7 +85,7 @@ async def test_what_is_too_large_is_refused_and_holds_up_nobody(
     await kv.delete("small")
 
 
-async def test_txns_in_txns_without_end_are_refused_and_spare_what_is_sent_with_them(
+async def test_deeply_nested_txn_is_rejected_without_affecting_other_calls(
     kv: AsyncClient,
 ) -> None:
     await kv.put("small", "1")
@@ -100,7 +101,7 @@ async def test_txns_in_txns_without_end_are_refused_and_spare_what_is_sent_with_
         assert type(put) is PutResult
 
 
-async def test_who_has_too_many_operations_for_a_txn_is_sent_to_transactions(
+async def test_txn_operation_limit_error_suggests_a_transaction(
     kv: AsyncClient,
 ) -> None:
     puts = [Put(f"many/{number}", "1") for number in range(600)]
@@ -112,7 +113,7 @@ async def test_who_has_too_many_operations_for_a_txn_is_sent_to_transactions(
     assert await kv.count(prefix="many/") == 600
 
 
-def test_threads_are_refused_alike(cluster: Cluster) -> None:
+def test_blocking_client_enforces_the_same_limits(cluster: Cluster) -> None:
     with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
         with pytest.raises(LimitExceeded, match="9437184 bytes; a request holds at most"):
             kv.get(KEY)
@@ -122,7 +123,7 @@ def test_threads_are_refused_alike(cluster: Cluster) -> None:
             kv.get("small", timeout=float("nan"))
 
 
-async def test_too_many_calls_at_once_are_served_in_order_as_far_as_there_is_room(
+async def test_calls_beyond_the_pending_limit_raise_busy(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending, "PENDING_CALLS_MAX", 1_000)
@@ -135,7 +136,7 @@ async def test_too_many_calls_at_once_are_served_in_order_as_far_as_there_is_roo
         assert await kv.count(prefix="flood/") == 1_000
 
 
-async def test_methods_for_many_keys_take_any_number(
+async def test_bulk_methods_accept_more_keys_than_the_pending_limit(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending, "PENDING_CALLS_MAX", 100)
@@ -170,13 +171,13 @@ NO_NUMBERS: dict[str, Call] = {
 
 
 @pytest.mark.parametrize("call", NO_NUMBERS.values(), ids=NO_NUMBERS)
-async def test_numbers_that_cannot_be_are_refused(kv: AsyncClient, call: Call) -> None:
+async def test_invalid_numbers_are_rejected(kv: AsyncClient, call: Call) -> None:
     with pytest.raises(InvalidRequest, match="it must"):
         await call(kv)
 
 
 @pytest.mark.parametrize("timeout", [0, -0.001])
-async def test_a_deadline_that_has_passed_is_a_timeout_like_any_other(
+async def test_zero_or_negative_timeout_is_an_ordinary_timeout(
     cluster: Cluster, timeout: float
 ) -> None:
     """Programs pass ``timeout=deadline - now``."""

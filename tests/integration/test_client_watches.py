@@ -1,6 +1,6 @@
-"""Watches and views on real nodes: nothing is lost or repeated, whoever dies while he serves them.
+"""Watches and views on real nodes: no event is lost or duplicated when the serving node fails.
 
-Writers know the revision of every write, so what a watch must have told is known, too.
+Writers record the revision of every write, which gives the exact events that a watch must deliver.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ Written = list[tuple[int, bytes, bytes]]
 
 
 class Writers:
-    """Writes to a few keys until it is told to stop, and knows what it wrote."""
+    """Writes to a few keys until stopped, and records every write."""
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
         self._kv = kv
@@ -41,7 +41,7 @@ class Writers:
 
     @contextlib.asynccontextmanager
     async def working(self, count: int = 8) -> AsyncIterator[None]:
-        """Writers work during the body."""
+        """Run `count` writers for the duration of the block."""
         async with asyncio.TaskGroup() as group:
             for number in range(count):
                 group.create_task(self._write(number))
@@ -51,7 +51,7 @@ class Writers:
                 self._stop.set()
 
     async def wrote(self, more: int) -> None:
-        """Returns when so many writes more are done."""
+        """Wait until `more` additional writes have completed."""
         goal = len(self.written) + more
 
         async def done() -> bool:
@@ -61,17 +61,17 @@ class Writers:
 
 
 async def read(watch: Watch, count: int) -> list[Event]:
-    """The next so many events."""
+    """Return the next `count` events."""
     return [await anext(watch) for _ in range(count)]
 
 
 def told(events: list[Event]) -> Written:
-    """What a watch said was written."""
+    """Return the revision, key and value of each event."""
     return [(event.revision, event.key, event.value) for event in events]
 
 
 def server_of(cluster: Cluster, watch: Watch) -> NodeProcess | None:
-    """The node that serves a watch, if one does."""
+    """Return the node that serves `watch`, or None."""
     reader = watch._reader
     assert isinstance(reader, Reader)
     carrier = reader.feeds[0].carrier
@@ -81,7 +81,7 @@ def server_of(cluster: Cluster, watch: Watch) -> NodeProcess | None:
 
 
 async def serving(cluster: Cluster, watch: Watch) -> NodeProcess:
-    """The node that serves a watch, as soon as one does."""
+    """Wait until a node serves `watch`, and return that node."""
 
     async def is_served() -> bool:
         return server_of(cluster, watch) is not None
@@ -93,7 +93,9 @@ async def serving(cluster: Cluster, watch: Watch) -> NodeProcess:
 
 
 @pytest.mark.parametrize("blow", [signal.SIGKILL, signal.SIGSTOP])
-async def test_every_event_once_whoever_dies(tmp_path: Path, blow: signal.Signals) -> None:
+async def test_watch_delivers_each_event_once_when_nodes_fail(
+    tmp_path: Path, blow: signal.Signals
+) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         writers = Writers(kv, "load/")
         async with kv.watch(prefix="load/") as watch:
@@ -155,7 +157,7 @@ async def test_a_watch_survives_the_restart_of_all_nodes(tmp_path: Path) -> None
         ]
 
 
-async def test_compaction_is_said_and_does_not_overtake_who_is_idle(tmp_path: Path) -> None:
+async def test_compaction_fails_old_watches_but_not_idle_ones(tmp_path: Path) -> None:
     async with (
         running_cluster(tmp_path) as cluster,
         cluster.client() as kv,
@@ -181,7 +183,7 @@ async def test_compaction_is_said_and_does_not_overtake_who_is_idle(tmp_path: Pa
         assert view.reloads == 0
 
 
-async def test_a_thousand_watches_of_one_client(kv: AsyncClient) -> None:
+async def test_one_client_runs_a_thousand_watches(kv: AsyncClient) -> None:
     names = [f"many/{number}" for number in range(1000)]
     begin = (await kv.put("begin", "")).revision + 1
     watches = [kv.watch(name, from_revision=begin) for name in names]
@@ -200,7 +202,7 @@ async def test_a_thousand_watches_of_one_client(kv: AsyncClient) -> None:
     ]
 
 
-async def test_a_slow_reader_holds_up_nobody(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_slow_reader_does_not_block_other_watches(cluster: Cluster, kv: AsyncClient) -> None:
     value = "v" * 100_000
     count = 6 * READER_BYTES_MAX // len(value)
     async with kv.watch("big") as slow, kv.watch("big") as fast:
@@ -216,7 +218,7 @@ async def test_a_slow_reader_holds_up_nobody(cluster: Cluster, kv: AsyncClient) 
         assert [event.revision for event in await read(slow, count)] == revisions
 
 
-async def test_several_partitions_are_one_watch(tmp_path: Path) -> None:
+async def test_one_watch_covers_several_partitions(tmp_path: Path) -> None:
     async with (
         running_cluster(tmp_path, options=("--partitions", "4")) as cluster,
         cluster.client() as kv,

@@ -1,4 +1,4 @@
-"""Updates without locks and counters against three real nodes, one of which is killed meanwhile."""
+"""Optimistic updates and counters on three real nodes, including a leader crash."""
 
 import asyncio
 import signal
@@ -28,7 +28,7 @@ MODES: tuple[CounterMode, ...] = get_args(CounterMode)
 # --- Updates ---
 
 
-async def test_an_update_answers_what_the_key_is_then(kv: AsyncClient) -> None:
+async def test_update_returns_the_resulting_item(kv: AsyncClient) -> None:
     first = await kv.update("update", lambda old: repr(old))
     assert first == await kv.get("update")
     assert first is not None
@@ -46,9 +46,7 @@ async def test_an_update_answers_what_the_key_is_then(kv: AsyncClient) -> None:
     assert await kv.get("update/none") is None
 
 
-async def test_an_update_begins_again_when_somebody_was_faster(
-    cluster: Cluster, kv: AsyncClient
-) -> None:
+async def test_update_retries_after_a_conflict(cluster: Cluster, kv: AsyncClient) -> None:
     async with cluster.client() as other:
         seen: list[bytes | None] = []
 
@@ -71,14 +69,14 @@ async def test_an_update_begins_again_when_somebody_was_faster(
         with pytest.raises(Conflict, match="each of 2 attempts") as caught:
             await kv.update("hopeless", hopeless, attempts_max=2)
         assert caught.value.current == await kv.get("hopeless")
-        # Unknown when the time is over while a write is under way.
+        # The outcome is unknown if the timeout expires while a write is in flight.
         with pytest.raises((DeadlineExceeded, UnknownOutcome)):
             await kv.update("hopeless", hopeless, timeout=0.3)
         with pytest.raises(InvalidRequest, match="at least 1"):
             kv.optimistic("hopeless", attempts_max=0)
 
 
-async def test_what_the_function_raises_ends_an_update(kv: AsyncClient) -> None:
+async def test_update_propagates_errors_from_the_function(kv: AsyncClient) -> None:
     await kv.put("word", "hello")
     with pytest.raises(ValueError, match="hello"):
         await kv.update("word", lambda old: str(int(old or 0)))
@@ -96,7 +94,7 @@ async def test_what_the_function_raises_ends_an_update(kv: AsyncClient) -> None:
     assert await kv.update("word", lambda old: "bye")
 
 
-async def test_an_unknown_outcome_is_told_and_not_tried_again(
+async def test_update_with_unknown_outcome_is_not_retried(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
     leader = await cluster.leader()
@@ -125,7 +123,7 @@ async def test_an_unknown_outcome_is_told_and_not_tried_again(
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_counter_counts(kv: AsyncClient, mode: CounterMode) -> None:
+async def test_counter_add_set_and_get(kv: AsyncClient, mode: CounterMode) -> None:
     counter = kv.counter(f"count/{mode}", mode=mode)
     assert await counter.get() == 0
     await counter.add()
@@ -159,7 +157,7 @@ async def test_a_counter_stays_within_its_bounds(kv: AsyncClient, mode: CounterM
         await everything.add()
 
 
-async def test_a_counter_refuses_what_is_none(kv: AsyncClient) -> None:
+async def test_counter_rejects_non_integer_values_and_unknown_modes(kv: AsyncClient) -> None:
     await kv.put("no number", "07")
     for mode in MODES:
         if mode != "striped":
@@ -171,7 +169,7 @@ async def test_a_counter_refuses_what_is_none(kv: AsyncClient) -> None:
         kv.counter("no number", mode="magic")  # type: ignore[arg-type]
 
 
-def test_threads_count_as_well(cluster: Cluster) -> None:
+def test_counter_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv, ThreadPoolExecutor(8) as pool:
         counter = kv.counter("threads", mode="optimistic")
         list(pool.map(lambda _: counter.add(), range(40)))
@@ -183,8 +181,9 @@ def test_threads_count_as_well(cluster: Cluster) -> None:
 
 
 async def test_nothing_is_lost_or_counted_twice_when_the_leader_dies(tmp_path: Path) -> None:
-    """Every addition that was acknowledged counts once, and those whose outcome is unknown once or
-    not at all; sessions make the latter rare.
+    """An acknowledged addition counts exactly once, and one with an unknown outcome at most once.
+
+    Sessions make unknown outcomes rare.
     """
     additions = {"atomic": 100, "optimistic": 3, "pessimistic": 2, "striped": 100}
 

@@ -1,4 +1,4 @@
-"""The dashboard as people use it: in a browser, of real nodes, some of them killed."""
+"""The dashboard in a browser, against real nodes that are sometimes killed."""
 
 from pathlib import Path
 
@@ -19,14 +19,14 @@ PATIENCE_MS = 1000 * PATIENCE_SECONDS
 
 
 async def overflows(page: Page) -> bool:
-    """Whether one has to scroll to the side."""
+    """Return whether the page needs horizontal scrolling."""
     return bool(
         await page.evaluate("document.documentElement.scrollWidth > document.body.clientWidth + 32")
     )
 
 
 async def contrast(page: Page, selector: str) -> float:
-    """Between a text and the nearest paper behind it, as WCAG 2 counts it."""
+    """Return the WCAG 2 contrast ratio between an element's text and its background."""
     return float(
         await page.evaluate(
             """selector => {
@@ -50,7 +50,7 @@ async def contrast(page: Page, selector: str) -> float:
     )
 
 
-async def test_it_shows_a_cluster_that_loses_its_nodes(tmp_path: Path) -> None:
+async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
     expect.set_options(timeout=PATIENCE_MS)
     async with (
         chromium() as browser,
@@ -93,7 +93,7 @@ async def test_it_shows_a_cluster_that_loses_its_nodes(tmp_path: Path) -> None:
         assert errors == []
 
 
-async def test_it_can_be_read_on_a_phone_by_day_and_by_night(tmp_path: Path) -> None:
+async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path: Path) -> None:
     expect.set_options(timeout=PATIENCE_MS)
     async with (
         chromium() as browser,
@@ -114,7 +114,7 @@ async def test_it_can_be_read_on_a_phone_by_day_and_by_night(tmp_path: Path) -> 
                 assert await contrast(page, selector) >= 4.5, f"{selector}, {scheme}"
 
 
-async def test_it_shows_a_user_what_the_roles_permit(tmp_path: Path) -> None:
+async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> None:
     expect.set_options(timeout=PATIENCE_MS)
     async with chromium() as browser, guarded_cluster(tmp_path, 1) as cluster:
         async with cluster.client() as root:

@@ -1,5 +1,6 @@
-"""Clients that know only a name: real packets to a name server that says what the test wants, real
-nodes behind it. Where the nodes themselves are the name servers: ``test_dns``.
+"""Client discovery through DNS, with a test DNS server and real nodes.
+
+``test_dns`` covers nodes that act as DNS servers themselves.
 """
 
 import asyncio
@@ -20,20 +21,20 @@ from tests.kit.shell import Shell
 
 @pytest.fixture
 def names() -> Iterator[DnsServer]:
-    """A name server that knows nothing yet."""
+    """Run a DNS server without records."""
     with DnsServer() as server:
         yield server
 
 
 async def ask(names: DnsServer, kind: Literal["dns", "srv"], name: str, port: int = 0) -> Answer:
-    """One lookup by the library."""
+    """Resolve `name` with the SDK's resolver."""
     return await look_up(DnsName(kind, name, port, names.address))
 
 
 # --- Lookups ---
 
 
-async def test_a_host_stands_for_all_its_addresses(names: DnsServer) -> None:
+async def test_host_lookup_returns_all_addresses(names: DnsServer) -> None:
     names.rows["kvorum.test", "A"] = ["10.0.0.1", "10.0.0.2"]
     names.rows["kvorum.test", "AAAA"] = ["fd00::1"]
     names.ttl = 7
@@ -46,7 +47,7 @@ async def test_a_host_stands_for_all_its_addresses(names: DnsServer) -> None:
     assert answer.ttl == 7
 
 
-async def test_a_service_brings_ports_priorities_and_weights(names: DnsServer) -> None:
+async def test_srv_lookup_returns_ports_priorities_and_weights(names: DnsServer) -> None:
     names.rows[SERVICE, "SRV"] = [
         "10 3 7400 a.kvorum.test.",
         "20 0 7401 b.kvorum.test.",
@@ -73,7 +74,7 @@ async def test_a_service_brings_ports_priorities_and_weights(names: DnsServer) -
         ("srv", "closed.test", "names no host"),
     ],
 )
-async def test_what_is_wrong_with_a_name(
+async def test_failed_lookup_reports_the_reason(
     names: DnsServer, kind: Literal["dns", "srv"], name: str, trouble: str
 ) -> None:
     names.rows["host.test", "A"] = ["10.0.0.1"]
@@ -82,13 +83,13 @@ async def test_what_is_wrong_with_a_name(
     assert await ask(names, kind, name, 7400) == Answer(trouble=trouble)
 
 
-async def test_a_name_server_that_is_down_is_said_so() -> None:
+async def test_unreachable_name_server_is_reported() -> None:
     answer = await look_up(DnsName("srv", SERVICE, 0, NOBODY))
     assert answer.trouble.startswith("cannot be looked up: ")
     assert "\n" not in answer.trouble
 
 
-async def test_what_the_system_knows_without_dns_is_found(
+async def test_lookup_falls_back_to_the_system_resolver(
     names: DnsServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ask_ours(resolver: Resolver, _: object) -> None:
@@ -100,10 +101,12 @@ async def test_what_the_system_knows_without_dns_is_found(
     assert "127.0.0.1:7400" in {record.address for record in answer.records}
 
 
-# --- A cluster behind a name ---
+# --- Clusters found by name ---
 
 
-async def test_dns_may_fail_flap_and_move_the_cluster(cluster: Cluster, names: DnsServer) -> None:
+async def test_client_follows_dns_changes_and_survives_dns_failures(
+    cluster: Cluster, names: DnsServer
+) -> None:
     first, second, _ = [node.address for node in cluster.nodes]
 
     names.name_nodes(first)
@@ -136,7 +139,7 @@ async def test_dns_may_fail_flap_and_move_the_cluster(cluster: Cluster, names: D
             names.__enter__()
 
 
-async def test_a_name_that_appears_late_is_waited_for(cluster: Cluster, names: DnsServer) -> None:
+async def test_client_waits_for_a_name_to_appear(cluster: Cluster, names: DnsServer) -> None:
     async with AsyncClient(f"srv://{names.address}/{SERVICE}", timeout=30.0) as kv:
         pending = asyncio.ensure_future(kv.put("k", "v"))
 
@@ -148,7 +151,7 @@ async def test_a_name_that_appears_late_is_waited_for(cluster: Cluster, names: D
         await pending
 
 
-async def test_a_name_that_does_not_exist_is_one_line(names: DnsServer) -> None:
+async def test_nonexistent_name_gives_a_one_line_error(names: DnsServer) -> None:
     endpoint = f"srv://{names.address}/{SERVICE}"
     async with AsyncClient(endpoint, timeout=0.5) as kv:
         with pytest.raises(Unavailable) as caught:

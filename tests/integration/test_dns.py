@@ -1,9 +1,8 @@
-"""Nodes that answer DNS, asked by programs that nobody of us has written: dig, gRPC's resolver, and
-a stub resolver that is configured to the nodes.
+"""The nodes' DNS server, queried by third-party clients: dig, gRPC and a stub resolver.
 
-In most of these stories the nodes have an address each, 127.0.0.1 to 127.0.0.3, and the same ports,
-as on machines of their own: that is what A records are for. The tour of
-docs/operate/discovery.md is run as it stands, but for the ports.
+In most tests, the nodes use the same ports on separate addresses (127.0.0.1 to 127.0.0.3), as they
+would on separate machines, because A records have no port. The walkthrough in
+docs/operate/discovery.md runs unchanged except for its ports.
 """
 
 import asyncio
@@ -37,13 +36,13 @@ from tests.kit.protocols import each_protocol
 ZONE = "kvorum.internal"
 SERVICE = f"_kvorum._tcp.{ZONE}"
 OUT_SECONDS_MAX = 2.0
-"""After so long a dead node is in no answer any more."""
+"""The time within which a crashed node must disappear from DNS responses."""
 EVEN_WITHIN = 0.15
 ROUND_ROBIN = ("grpc.service_config", '{"loadBalancingConfig": [{"round_robin": {}}]}')
 
 
 class NamedCluster(Cluster):
-    """Three nodes that answer DNS."""
+    """Three nodes that serve DNS."""
 
     def __init__(self, directory: Path, consensus: str) -> None:
         self.port, self.dns_port = free_ports(2)
@@ -51,22 +50,22 @@ class NamedCluster(Cluster):
         super().__init__(directory, places=places, options=("--consensus", consensus))
 
     def start(self) -> None:
-        """Starts every node that does not run."""
+        """Start every node that is not running."""
         for node in self.nodes:
             if not node.running:
                 node.start("--dns-listen", self.dns_of(node))
 
     def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
-        """A client that knows nothing but whom to ask for the nodes."""
+        """Return a client that is configured with DNS server addresses only."""
         endpoints = [f"srv://{self.dns_of(node)}/{SERVICE}" for node in self.nodes]
         return AsyncClient(endpoints, timeout=timeout, balancing="round_robin")
 
     def dns_of(self, node: NodeProcess) -> str:
-        """Where a node answers DNS."""
+        """Return the DNS address of `node`."""
         return f"{host_of(node)}:{self.dns_port}"
 
     def resolver(self, nodes: Sequence[NodeProcess] = ()) -> dns.resolver.Resolver:
-        """A stub resolver that asks the first of these nodes, and the next when it fails."""
+        """Return a stub resolver that tries `nodes` in order."""
         resolver = dns.resolver.Resolver(configure=False)
         resolver.nameservers = [host_of(node) for node in nodes or self.nodes]
         resolver.port = self.dns_port
@@ -86,7 +85,7 @@ def hosts(nodes: Sequence[NodeProcess]) -> set[str]:
 async def named_cluster(
     directory: Path, consensus: str = PROTOCOL_DEFAULT
 ) -> AsyncIterator[NamedCluster]:
-    """A cluster in which every node names all others; gone at the end."""
+    """Run a cluster, and yield it once every node's DNS responses list all nodes."""
     cluster = NamedCluster(directory, consensus)
     try:
         cluster.start()
@@ -100,7 +99,7 @@ async def named_cluster(
 async def named(
     cluster: NamedCluster, asked: Sequence[NodeProcess], expected: Sequence[NodeProcess]
 ) -> None:
-    """Returns once every node that is asked names the expected ones and nobody else."""
+    """Wait until each node in `asked` lists exactly the `expected` nodes."""
 
     def answers() -> bool:
         for node in asked:
@@ -137,7 +136,7 @@ async def test_dig_finds_the_nodes_their_ports_and_their_leader(tmp_path: Path) 
             assert all(word in answer for word in words), answer
 
 
-async def test_a_stub_resolver_that_is_configured_to_the_nodes_always_has_an_answer(
+async def test_stub_resolver_fails_over_and_an_isolated_node_returns_servfail(
     tmp_path: Path,
 ) -> None:
     async with named_cluster(tmp_path) as cluster:
@@ -149,7 +148,7 @@ async def test_a_stub_resolver_that_is_configured_to_the_nodes_always_has_an_ans
         cluster.nodes[1].kill()
 
         def is_refused() -> bool:
-            """A node alone cannot tell who is healthy."""
+            """Return whether the last node, which cannot know who is healthy, returns SERVFAIL."""
             try:
                 cluster.resolver(cluster.nodes[2:]).resolve(f"nodes.{ZONE}", "A", lifetime=1.0)
             except dns.resolver.NoNameservers as error:
@@ -159,10 +158,8 @@ async def test_a_stub_resolver_that_is_configured_to_the_nodes_always_has_an_ans
         await eventually(lambda: asyncio.to_thread(is_refused), "the last node says SERVFAIL")
 
 
-async def test_grpc_finds_the_nodes_by_its_own_resolver(tmp_path: Path) -> None:
-    """A client of gRPC whose resolver can ask a given server spreads its calls over the nodes that
-    live.
-    """
+async def test_grpc_resolver_finds_the_nodes(tmp_path: Path) -> None:
+    """A gRPC client whose resolver queries the nodes spreads its calls over the live ones."""
 
     async def served_by(target: str, count: int) -> Counter[str]:
         async with grpc.aio.insecure_channel(target, options=[ROUND_ROBIN]) as channel:
@@ -197,9 +194,7 @@ async def test_grpc_finds_the_nodes_by_its_own_resolver(tmp_path: Path) -> None:
 
 @asynccontextmanager
 async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
-    """All clients write and read from before the body begins until after its end. A call that fails
-    fails the test.
-    """
+    """Write and read with all clients before, during and after the block. No call may fail."""
     rounds: Counter[str] = Counter()
     workers = {f"worker/{number}": kv for number, kv in enumerate([*clients] * 4)}
     is_over = asyncio.Event()
@@ -234,8 +229,9 @@ async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
 async def check_even(
     clients: Sequence[AsyncClient], cluster: NamedCluster, nodes: Sequence[NodeProcess]
 ) -> None:
-    """Returns once these nodes answer equally many reads that any of them can answer, as they say
-    themselves. A node that has just come back first has to prove itself.
+    """Wait until the metrics of `nodes` show that stale reads are spread evenly over them.
+
+    A restarted node receives its full share only after some successful calls.
     """
     reads = 120
 
@@ -258,9 +254,7 @@ async def check_even(
 
 
 @each_protocol
-async def test_clients_that_know_only_names_lose_nothing_when_a_node_dies(
-    consensus: str, tmp_path: Path
-) -> None:
+async def test_dns_clients_see_no_errors_when_a_node_dies(consensus: str, tmp_path: Path) -> None:
     async with named_cluster(tmp_path, consensus) as cluster, AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(cluster.client()) for _ in range(3)]
         await check_even(clients, cluster, cluster.nodes)
@@ -279,7 +273,7 @@ async def test_clients_that_know_only_names_lose_nothing_when_a_node_dies(
 
 
 @pytest.mark.timeout(300)
-def test_the_tour_through_the_names(tmp_path: Path) -> None:
+def test_discovery_walkthrough_matches_the_docs(tmp_path: Path) -> None:
     need_dig()
     page = (Path(__file__).resolve().parents[2] / "docs/operate/discovery.md").read_text()
     blocks = re.findall(r"<!-- names:[^>]*-->\n```console\n(.*?)```", page, re.DOTALL)
@@ -288,7 +282,7 @@ def test_the_tour_through_the_names(tmp_path: Path) -> None:
     endpoints = ""
 
     def check(command: str, expected: str) -> None:
-        """Runs a command; DNS may take a moment to follow what the last one has done."""
+        """Run `command` and check its output, allowing DNS a moment to catch up."""
         pattern = re.escape(expected).replace(re.escape("..."), ".*")
         deadline = time.monotonic() + (OUT_SECONDS_MAX if command.startswith("dig") else 0)
         while not re.fullmatch(pattern, shown := run(command, endpoints, tmp_path), re.DOTALL):

@@ -1,17 +1,12 @@
-"""Every example in the docstrings of the SDK runs, against one real cluster, and so do PAGES.
+"""Run every example in the SDK's docstrings and in PAGES against a real cluster.
 
-An example is what stands indented behind a line ``Example::`` in the docstring of a public class,
-or of one of its methods and properties::
+An example is the indented block after a line ``Example::`` in the docstring of a public class,
+method or property. It runs as the body of a function in which ``kv`` is a client, and ``asyncio``
+and all public names of ``kvorum`` are defined. It must import anything else. If it contains
+``await`` or ``async``, ``kv`` is an AsyncClient; otherwise it is a Client.
 
-    Example::
-
-        await kv.put("greeting", "hello")
-        assert (await kv.get("greeting")).value == b"hello"
-
-It is the body of a function: ``kv`` is a client of the cluster, every public name of ``kvorum`` is
-there, and so is ``asyncio``; what else it needs it imports. With ``await`` or ``async`` in it,
-``kv`` is an AsyncClient, without them a Client. Examples run one by one, each in an empty key
-space, and each has EXAMPLE_SECONDS. What an example shows, it asserts: nobody has to believe it.
+Examples run one at a time, each in an empty key space and limited to EXAMPLE_SECONDS. An example
+should assert the behavior that it shows.
 """
 
 import asyncio
@@ -44,20 +39,21 @@ PAGES = (
     "docs/guide/transactions.md",
     "docs/reference/errors.md",
 )
-"""Documents in which every block of Python is an example, but for those behind a comment, which are
-tours (``test_readme.py``). The default endpoints are replaced.
+"""Documents whose Python blocks run as examples, with the default endpoints replaced.
+
+A block that follows an HTML comment is a walkthrough, which ``test_readme.py`` runs instead.
 """
 
 
 def examples_of(documented: object) -> list[str]:
-    """The code of all examples in a docstring."""
+    """Return the code of each example in the docstring of `documented`."""
     text = f"{inspect.getdoc(documented) or ''}\n"
     blocks = re.findall(r"^Example::\n\n((?: {4}.*\n|\n)+)", text, re.MULTILINE)
     return [textwrap.dedent(block).strip() for block in blocks]
 
 
 def all_examples() -> Iterator[tuple[str, str]]:
-    """Where each example stands, and its code. Twins have the docstrings of their originals."""
+    """Yield the location and code of each example, skipping the blocking classes' duplicates."""
     seen: set[str] = set()
     for name in kvorum.__all__:
         public = getattr(kvorum, name)
@@ -104,7 +100,7 @@ NEW_NODE = "10.0.0.4:7400"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One cluster for all examples. It has several partitions: what is shown holds there too."""
+    """Run one cluster for all examples, with several partitions so that they are covered too."""
     options = ["--partitions", "4"]
     with lasting_cluster(tmp_path_factory.mktemp("examples"), options=options) as cluster:
         yield cluster
@@ -112,7 +108,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster]:
-    """One node where rights count."""
+    """Run one node with auth enabled."""
     options = ["--partitions", "4"]
     cluster = GuardedCluster(tmp_path_factory.mktemp("guarded"), 1, options=options)
     cluster.start()
@@ -124,7 +120,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
 
 
 def function_of(code: str, head: str) -> Any:
-    """An example as a function of ``kv``."""
+    """Compile an example into a function that takes ``kv``."""
     names: dict[str, Any] = {name: getattr(kvorum, name) for name in kvorum.__all__}
     names["asyncio"] = asyncio
     source = f"{head} example(kv):\n{textwrap.indent(code, '    ')}"
@@ -133,7 +129,6 @@ def function_of(code: str, head: str) -> Any:
 
 
 async def run_asynchronous(cluster: Cluster, code: str, options: Mapping[str, Any]) -> None:
-    """Runs an example with ``await``."""
     async with (
         AsyncClient(cluster.endpoints, **options) as kv,
         asyncio.timeout(EXAMPLE_SECONDS),
@@ -143,14 +138,13 @@ async def run_asynchronous(cluster: Cluster, code: str, options: Mapping[str, An
 
 
 def run_blocking(cluster: Cluster, code: str, options: Mapping[str, Any]) -> None:
-    """Runs an example without ``await``."""
     with Client(cluster.endpoints, **options) as kv:
         kv.delete_range()
         function_of(code, "def")(kv)
 
 
 async def run(cluster: Cluster, code: str, **options: Any) -> None:
-    """Runs an example with the client that it is written for."""
+    """Run an example with the asynchronous or the blocking client, as its code requires."""
     code = code.replace(kvorum.DEFAULT_ENDPOINTS, cluster.endpoints)
     if re.search(r"\b(await|async)\b", code):
         await run_asynchronous(cluster, code, options)
@@ -182,7 +176,7 @@ def test_every_public_method_has_an_example() -> None:
 
 
 @pytest.mark.parametrize(("place", "code"), NAMESPACED, ids=[place for place, _ in NAMESPACED])
-async def test_the_example_runs_for_a_team_that_may_use_its_namespace_alone(
+async def test_example_runs_with_only_namespace_permissions(
     guarded: GuardedCluster, place: str, code: str
 ) -> None:
     await run(guarded, code, namespace="team", tls=guarded.ca, user="team", password=PASSWORD)

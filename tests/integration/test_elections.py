@@ -1,4 +1,4 @@
-"""Elections and parties on real nodes: who leads and who is here, for everybody to see."""
+"""Leader elections and group membership (parties) on real nodes."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -38,7 +38,7 @@ def value_of(leader: Participant | None) -> str:
     return "nobody" if leader is None else leader.value.decode()
 
 
-async def test_everybody_sees_every_leader_and_every_proclamation(
+async def test_observer_sees_every_leader_and_proclamation(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
     async with cluster.client() as other:
@@ -94,7 +94,7 @@ async def test_the_next_candidate_leads_when_the_leader_dies(
         assert value_of(leader) == "heir"
 
 
-async def test_who_does_not_lead_any_more_cannot_proclaim(kv: AsyncClient) -> None:
+async def test_deposed_leader_cannot_proclaim(kv: AsyncClient) -> None:
     election = kv.election("deposed")
 
     async def lead() -> None:
@@ -122,7 +122,7 @@ async def test_a_leadership_survives_the_nodes_that_granted_it(tmp_path: Path) -
             assert not leadership.lost.is_set()
 
 
-def test_threads_can_lead(cluster: Cluster) -> None:
+def test_election_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         election = kv.election("threads")
         with election.campaign("main") as leadership:
@@ -142,13 +142,13 @@ def names(members: tuple[Participant, ...]) -> list[str]:
 
 
 async def until(party: AsyncIterator[tuple[Participant, ...]], wanted: list[str]) -> None:
-    """Follows a party until exactly these are there."""
+    """Observe `party` until its members are exactly `wanted`."""
     async for members in party:
         if names(members) == wanted:
             return
 
 
-async def test_members_come_and_go(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_party_observer_sees_joins_and_leaves(cluster: Cluster, kv: AsyncClient) -> None:
     async with cluster.client() as other:
         party = kv.party("guests")
         assert isinstance(party, Party)
@@ -164,7 +164,7 @@ async def test_members_come_and_go(cluster: Cluster, kv: AsyncClient) -> None:
         assert await kv.leases() == (), "nothing is left"
 
 
-async def test_a_dead_member_is_gone_after_its_ttl(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_crashed_member_is_removed_after_its_ttl(cluster: Cluster, kv: AsyncClient) -> None:
     party = kv.party("workers", ttl=TTL)
     with Program(cluster, GUEST) as program:
         token = int(await program.line())
@@ -174,7 +174,7 @@ async def test_a_dead_member_is_gone_after_its_ttl(cluster: Cluster, kv: AsyncCl
             await until(party.observe(), ["survivor"])
 
 
-async def test_who_was_away_for_too_long_is_back_by_himself(kv: AsyncClient) -> None:
+async def test_member_rejoins_automatically_after_losing_its_lease(kv: AsyncClient) -> None:
     party = kv.party("workers", ttl=TTL)
     async with party.join("sleeper") as presence:
         token = presence.token
@@ -190,7 +190,7 @@ async def test_who_was_away_for_too_long_is_back_by_himself(kv: AsyncClient) -> 
     assert await party.members() == ()
 
 
-def test_threads_can_join(cluster: Cluster) -> None:
+def test_party_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         party = kv.party("threads")
         with party.join("main") as presence:

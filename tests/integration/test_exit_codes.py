@@ -1,7 +1,7 @@
-"""The exit codes of the reference, whatever becomes of the output: scripts have nothing else.
+"""The documented exit codes stay the same when output cannot be written.
 
-A log on a full disk, or a reader that has gone, must not turn "the lock was lost" into "not found".
-Codes that take a damaged cluster (6, 8, 9) are shown where that is.
+A full disk or a closed pipe must not turn "lock lost" into "not found", because scripts rely on the
+code. Codes that require a degraded cluster (6, 8, 9) are tested with those scenarios.
 """
 
 import sys
@@ -24,7 +24,7 @@ with kvorum.Client(os.environ["KVORUM_ENDPOINTS"]) as kv:
         kv.revoke_lease(lease.id)
 signal.pause()
 '"""
-"""A command under a lock that loses it."""
+"""A command that loses the lock under which it runs."""
 
 CASES = [
     (Exit.OK, "put key value"),
@@ -40,7 +40,7 @@ CASES = [
 
 @pytest.fixture
 def code_of(cluster: Cluster, fork_server: ForkServer) -> CodeOf:
-    """The exit code of a command line with these files behind its output and errors."""
+    """Return a function that runs the CLI with redirected output and returns its exit code."""
     environment = {"KVORUM_ENDPOINTS": cluster.endpoints, "PATH": "/usr/bin:/bin"}
 
     def run(words: list[str], output: Path, errors: Path) -> int:
@@ -51,7 +51,7 @@ def code_of(cluster: Cluster, fork_server: ForkServer) -> CodeOf:
 
 
 @pytest.mark.parametrize(("code", "line"), CASES, ids=[code.name for code, _ in CASES])
-def test_a_code_does_not_depend_on_who_can_be_told(
+def test_exit_code_is_kept_when_output_is_unwritable(
     code: Exit, line: str, kvorum: Shell, code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:
     fine, full, words = tmp_path / "fine", full_disk / "full", line.split()
@@ -61,7 +61,7 @@ def test_a_code_does_not_depend_on_who_can_be_told(
     assert code_of(words, full, full) == (Exit.INPUT_OUTPUT if code == Exit.OK else code)
 
 
-def test_a_lost_lock_is_told_without_words(
+def test_lost_lock_exit_code_is_kept_when_stderr_is_unwritable(
     code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:
     words = ["lock", "lost", "--ttl", "2", "--", "sh", "-c", LOSER]

@@ -1,6 +1,4 @@
-"""Real nodes that are killed, stopped and left behind: nothing acknowledged is lost, nothing
-stale is read.
-"""
+"""Killed, paused and lagging nodes cause no lost writes and no stale reads."""
 
 import asyncio
 import contextlib
@@ -25,7 +23,7 @@ CLIENTS = 8
 
 @contextlib.asynccontextmanager
 async def load(cluster: Cluster, history: History) -> AsyncIterator[None]:
-    """Clients at work around the body; a good number of operations before it and after it."""
+    """Run clients during the block, and for 200 operations before and after it."""
     stop = asyncio.Event()
 
     async def progress(operations: int) -> None:
@@ -51,8 +49,8 @@ async def load(cluster: Cluster, history: History) -> AsyncIterator[None]:
             await asyncio.gather(*workers)
 
 
-async def test_the_leader_is_killed_where_some_speak_grpc(tmp_path: Path) -> None:
-    """Two nodes and all clients; the third node speaks frames, and everybody understands it."""
+async def test_leader_crash_with_mixed_transports_is_linearizable(tmp_path: Path) -> None:
+    """Two nodes and all clients use gRPC. The third node uses the frame transport."""
     history = History()
     cluster = Cluster(tmp_path)
     cluster.transport = "grpc"
@@ -74,8 +72,8 @@ async def test_the_leader_is_killed_where_some_speak_grpc(tmp_path: Path) -> Non
     history.check()
 
 
-async def test_a_cluster_behind_proxies_for_http2_loses_its_leader(tmp_path: Path) -> None:
-    """Nobody reaches a node directly, neither clients nor the others."""
+async def test_leader_crash_behind_http2_proxies_is_linearizable(tmp_path: Path) -> None:
+    """Clients and peers reach each node only through its proxy."""
     cluster = Cluster(tmp_path)
     behind = loopback(3)
     ways = {node.address: place.address for node, place in zip(cluster.nodes, behind, strict=True)}
@@ -104,7 +102,7 @@ async def test_a_cluster_behind_proxies_for_http2_loses_its_leader(tmp_path: Pat
 
 @pytest.mark.parametrize("consensus", PROTOCOLS)
 @pytest.mark.essential
-async def test_the_leader_is_killed_under_load(consensus: str, tmp_path: Path) -> None:
+async def test_leader_crash_under_load_is_linearizable(consensus: str, tmp_path: Path) -> None:
     history = History()
     options = ["--consensus", consensus]
     async with running_cluster(tmp_path, options=options) as cluster, load(cluster, history):
@@ -120,7 +118,7 @@ async def test_the_leader_is_killed_under_load(consensus: str, tmp_path: Path) -
 
 @each_protocol
 @pytest.mark.essential
-async def test_all_nodes_are_killed_and_every_acknowledged_write_is_there(
+async def test_acknowledged_writes_survive_killing_all_nodes(
     consensus: str, tmp_path: Path
 ) -> None:
     acknowledged: dict[bytes, bytes] = {}
@@ -165,7 +163,7 @@ async def test_all_nodes_are_killed_and_every_acknowledged_write_is_there(
 
 @each_protocol
 @pytest.mark.essential
-async def test_a_follower_that_missed_more_than_the_log_holds_gets_a_snapshot(
+async def test_follower_behind_the_compacted_log_receives_a_snapshot(
     consensus: str, tmp_path: Path
 ) -> None:
     small = ["--checkpoint-entries", "50", "--log-tail-entries", "5", "--consensus", consensus]
@@ -192,7 +190,7 @@ async def test_a_follower_that_missed_more_than_the_log_holds_gets_a_snapshot(
 
 
 @pytest.mark.essential
-async def test_a_leader_that_was_stopped_for_three_seconds_answers_nothing_stale(
+async def test_paused_leader_serves_no_stale_reads(
     tmp_path: Path,
 ) -> None:
     history = History()
@@ -205,7 +203,7 @@ async def test_a_leader_that_was_stopped_for_three_seconds_answers_nothing_stale
     history.check()
 
 
-async def test_nodes_restart_one_by_one_under_load_and_leave_within_the_grace(
+async def test_rolling_restart_under_load_exits_cleanly_and_is_linearizable(
     tmp_path: Path,
 ) -> None:
     history = History()
@@ -218,11 +216,11 @@ async def test_nodes_restart_one_by_one_under_load_and_leave_within_the_grace(
     history.check()
 
 
-async def test_two_of_five_keep_a_write_and_four_elect(tmp_path: Path) -> None:
-    """What docs/reference/consensus.md says of ``--write-quorum 2``.
+async def test_write_quorum_two_of_five_needs_four_nodes_to_elect(tmp_path: Path) -> None:
+    """Check the description of ``--write-quorum 2`` in docs/reference/consensus.md.
 
-    Three nodes may be away as long as the leader is not among them, and who leads next has heard of
-    everything that was acknowledged.
+    Three nodes may be down if the leader is not among them, and the next leader has every
+    acknowledged write.
     """
     chosen = ["--replicas", "5", "--consensus", "paxos", "--write-quorum", "2"]
 
@@ -238,7 +236,7 @@ async def test_two_of_five_keep_a_write_and_four_elect(tmp_path: Path) -> None:
         leader.kill()
         for node in others[:2]:
             node.start()
-        # Three of five are a majority, and two of them have never heard of these writes.
+        # Three of five are a majority, but two of them never received these writes.
         with pytest.raises(KvorumError):
             await kv.put("nobody", "leads", timeout=3.0)
         assert not any([await _leads(cluster, node) for node in (witness, *others[:2])])
@@ -254,7 +252,7 @@ async def _leads(cluster: Cluster, node: NodeProcess) -> bool:
 
 
 async def _caught_up(cluster: Cluster) -> None:
-    """Returns once every node has applied what the leader had applied at the call."""
+    """Wait until every node has applied the leader's current applied index."""
     leader = await cluster.leader()
     index = await cluster.applied(leader)
 

@@ -1,4 +1,4 @@
-"""Thousands of connections that want nothing take no room from clients."""
+"""Thousands of idle or malformed connections do not prevent clients from being served."""
 
 import asyncio
 import os
@@ -21,26 +21,28 @@ from tests.kit.cluster import (
 
 CONNECTIONS = 10_000
 MEMORY_KIB_MAX = 150_000
-"""That a node may take more than before."""
+"""The allowed growth of a node's memory."""
 
 
 FILES_MAX = 700
-"""That a node may open: fewer than a flood would take."""
+"""The node's open file limit, which is lower than the flood would need."""
 
 
 def open_files(node: NodeProcess) -> int:
-    """How many files and connections a node has open."""
+    """Return the number of open file descriptors of `node`."""
     return len(os.listdir(f"/proc/{node.pid}/fd"))
 
 
 def memory_kib(node: NodeProcess) -> int:
-    """What a node has in memory."""
+    """Return the resident memory of `node` in KiB."""
     lines = Path(f"/proc/{node.pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
-async def test_clients_old_and_new_work_during_a_flood(is_encrypted: bool, tmp_path: Path) -> None:
+async def test_existing_and_new_clients_work_during_a_flood(
+    is_encrypted: bool, tmp_path: Path
+) -> None:
     authority = Authority(tmp_path / "certificates")
     tls = security(authority) if is_encrypted else False
     launcher = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")

@@ -1,4 +1,4 @@
-"""Leases of real clients on real nodes: kept when leaders change, ended by death or loss."""
+"""Leases on real nodes: they survive failover, and expire after a crash or disconnection."""
 
 import asyncio
 import signal
@@ -44,7 +44,7 @@ with kv.lease(ttl=1.5) as lease:
 
 
 async def log_time_passes(cluster: Cluster, seconds: float) -> None:
-    """Until the partition's own clock, by which leases end, has gone on for so long."""
+    """Wait until the partition's log time, which drives lease expiry, advances by `seconds`."""
 
     async def log_time() -> float:
         status = await cluster.status(await cluster.leader())
@@ -61,7 +61,7 @@ async def log_time_passes(cluster: Cluster, seconds: float) -> None:
         await eventually(has_passed, f"log time went on for {seconds} s")
 
 
-async def test_keys_live_as_long_as_the_body_whoever_leads(tmp_path: Path) -> None:
+async def test_leased_keys_survive_failover_and_are_deleted_on_exit(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         async with kv.lease(ttl=TTL) as lease:
             await kv.put("service/1", "here", lease=lease)
@@ -79,7 +79,7 @@ async def test_keys_live_as_long_as_the_body_whoever_leads(tmp_path: Path) -> No
             await kv.put("service/1", "here", lease=lease)
 
 
-async def test_all_keys_of_a_lease_are_told(kv: AsyncClient) -> None:
+async def test_lease_info_lists_keys_beyond_one_page(kv: AsyncClient) -> None:
     lease = await kv.grant_lease(60)
     assert lease < 1 << SHOWN_LEASE_BITS
     keys = [b"page/%04d" % number for number in range(KEYS_PER_PAGE + 1)]
@@ -90,7 +90,7 @@ async def test_all_keys_of_a_lease_are_told(kv: AsyncClient) -> None:
     assert await kv.revoke_lease(lease) > 0
 
 
-async def test_the_keys_of_a_dead_process_go(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_leased_keys_of_a_killed_process_expire(cluster: Cluster, kv: AsyncClient) -> None:
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLDER, cluster.endpoints], stdout=subprocess.PIPE, text=True
     )
@@ -111,7 +111,7 @@ async def test_the_keys_of_a_dead_process_go(cluster: Cluster, kv: AsyncClient) 
     assert await kv.lease_info(lease) is None
 
 
-async def test_who_is_cut_off_is_told_before_anybody_else_could_know(tmp_path: Path) -> None:
+async def test_disconnected_client_detects_lease_loss_locally(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         lease = kv.lease(ttl=TTL, cancel_on_loss=True)
 
@@ -127,7 +127,7 @@ async def test_who_is_cut_off_is_told_before_anybody_else_could_know(tmp_path: P
         cluster.nodes[0].signal(signal.SIGCONT)
 
 
-async def test_leases_can_be_kept_by_hand(kv: AsyncClient) -> None:
+async def test_lease_can_be_granted_renewed_and_revoked_manually(kv: AsyncClient) -> None:
     lease = await kv.grant_lease(60.0)
     with pytest.raises(LeaseExists):
         await kv.grant_lease(60.0, lease=lease)
@@ -143,7 +143,7 @@ async def test_leases_can_be_kept_by_hand(kv: AsyncClient) -> None:
         await kv.put("by hand", "1", lease=lease)
 
 
-async def test_a_key_can_have_a_time_of_its_own(kv: AsyncClient) -> None:
+async def test_key_with_a_ttl_expires(kv: AsyncClient) -> None:
     await kv.put("cached", "1", ttl=TTL)
     assert await kv.get("cached") is not None
 
@@ -153,7 +153,7 @@ async def test_a_key_can_have_a_time_of_its_own(kv: AsyncClient) -> None:
     await eventually(is_gone, "a key is gone after its ttl")
 
 
-def test_threads_have_leases_as_well(cluster: Cluster) -> None:
+def test_lease_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         with kv.lease(ttl=TTL) as lease:
             assert isinstance(lease, BlockingLease)
@@ -164,7 +164,7 @@ def test_threads_have_leases_as_well(cluster: Cluster) -> None:
         assert kv.count(prefix="thread") == 0
 
 
-async def test_a_client_that_closes_leaves_no_lease(cluster: Cluster) -> None:
+async def test_closing_a_client_revokes_its_leases(cluster: Cluster) -> None:
     kv = cluster.client()
     lease = kv.lease(ttl=60.0)
     await lease.__aenter__()
@@ -174,8 +174,8 @@ async def test_a_client_that_closes_leaves_no_lease(cluster: Cluster) -> None:
         assert await other.lease_info(lease.id) is None
 
 
-async def test_who_wakes_up_from_a_suspend_knows_that_its_lock_is_lost(cluster: Cluster) -> None:
-    """The clock of the loop has stood still, that of the machine has not."""
+async def test_client_detects_a_lost_lock_after_suspend(cluster: Cluster) -> None:
+    """During a suspend, the event loop's clock stops but the boot-time clock continues."""
     asleep = 0.0
 
     class Sleeper(AsyncClient):

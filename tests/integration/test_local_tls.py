@@ -1,6 +1,4 @@
-"""`kvorum up --tls` as somebody uses it who has never made a certificate, and the client library
-against such a cluster.
-"""
+"""`kvorum up --tls` for a user without certificates, and the SDK against that cluster."""
 
 import os
 import re
@@ -19,7 +17,7 @@ from tests.kit.shell import KVORUM
 
 @dataclass(frozen=True)
 class LocalTls:
-    """A cluster of `kvorum up --tls --detach`, and the lines that it has printed to try it."""
+    """A cluster started by `kvorum up --tls --detach`, and the sample commands that it printed."""
 
     data: Path
     endpoints: str
@@ -27,12 +25,12 @@ class LocalTls:
     lines: str
 
     def shell(self, command: str) -> str:
-        """What a command prints in a second shell, whatever directory that is in."""
+        """Run `command` in a new shell that has loaded ``client.env``, and return its output."""
         return in_shell(f". '{self.data}/client.env'; {command}")
 
 
 def in_shell(command: str) -> str:
-    """Its output on a wide terminal, errors included; `kvorum` is this program."""
+    """Run `command` in a shell that defines `kvorum`, and return its output and errors."""
     program = " ".join(f"'{word}'" for word in KVORUM)
     done = subprocess.run(
         ["sh", "-c", f'kvorum() {{ {program} "$@"; }}\n{command}'],
@@ -48,7 +46,7 @@ def in_shell(command: str) -> str:
 
 
 def up(data: Path, *arguments: str) -> str:
-    """What `kvorum up --detach` prints."""
+    """Run `kvorum up --detach` and return its output."""
     return in_shell(f"kvorum up --detach --data '{data}' {' '.join(arguments)}")
 
 
@@ -69,20 +67,20 @@ def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalTls]:
         in_shell(f"kvorum down --data '{data}'")
 
 
-def test_what_up_prints_works_in_a_second_shell(local: LocalTls) -> None:
+def test_commands_printed_by_up_work_in_another_shell(local: LocalTls) -> None:
     command = re.sub(r"\S*kvorum (put|get)", r"kvorum \1", local.lines)
     assert in_shell(command).splitlines()[-1] == "hello"
     assert local.shell("kvorum status").count("healthy") == 3
     assert local.shell("kvorum lock nightly -- sh -c 'echo $KVORUM_TLS_CA'") == f"{local.tls.ca}\n"
 
 
-def test_who_has_not_read_the_file_is_told_what_to_do(local: LocalTls) -> None:
+def test_client_without_tls_options_gets_a_hint(local: LocalTls) -> None:
     told = in_shell(f"kvorum get greeting --endpoints {local.endpoints}")
     assert "this node speaks TLS only: give the CA of its nodes; --tls-ca" in told
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
-async def test_all_that_a_client_does_goes_by_tls(
+async def test_all_client_operations_work_over_tls(
     local: LocalTls, transport: Transport, tmp_path: Path
 ) -> None:
     async with AsyncClient(
@@ -100,7 +98,7 @@ async def test_all_that_a_client_does_goes_by_tls(
         assert await kv.compare_states()
 
 
-async def test_a_certificate_of_another_ca_is_refused_in_words(
+async def test_foreign_or_missing_client_certificate_gets_a_clear_error(
     local: LocalTls, tmp_path: Path
 ) -> None:
     make_ca(tmp_path)
@@ -115,7 +113,9 @@ async def test_a_certificate_of_another_ca_is_refused_in_words(
             await kv.get("greeting")
 
 
-def test_blocking_clients_and_variables(local: LocalTls, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_client_reads_tls_environment_variables(
+    local: LocalTls, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, path in zip(
         ("CA", "CERTIFICATE", "KEY"),
         (local.tls.ca, local.tls.certificate, local.tls.key),
@@ -132,7 +132,7 @@ def test_blocking_clients_and_variables(local: LocalTls, monkeypatch: pytest.Mon
         kv.get("blocking")
 
 
-def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: LocalTls) -> None:
+def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: LocalTls) -> None:
     refused = local.shell("kvorum auth enable --admin boss")
     found = re.search(r"you are '(.*?)' here, who is no user, and would be locked out", refused)
     assert found is not None, refused
@@ -155,8 +155,8 @@ def test_nobody_is_locked_out_by_mistake_and_up_goes_on_without_rights(local: Lo
     assert local.shell("kvorum status").count("healthy") == 3
 
 
-def test_the_cluster_grows_and_changes_its_mind(local: LocalTls) -> None:
-    """The last test here: it ends without TLS."""
+def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
+    """This test must run last, because it reconfigures the module's cluster."""
     another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
     assert "4 nodes" in in_shell(f"{another}; kvorum grow 4 --data '{local.data}'")
     refused = up(local.data, "--no-tls")

@@ -1,4 +1,4 @@
-"""Locks of real clients on real nodes: one holder at a time, in order, whoever dies."""
+"""Locks on real nodes: mutual exclusion and FIFO order, also after crashes."""
 
 import asyncio
 import signal
@@ -38,7 +38,7 @@ with kv.lock("nightly", ttl=1.5) as lock:
 """
 
 
-async def test_one_holder_at_a_time_in_the_order_of_asking(cluster: Cluster) -> None:
+async def test_lock_is_exclusive_and_granted_in_request_order(cluster: Cluster) -> None:
     clients = [cluster.client() for _ in range(4)]
     order: list[int] = []
     tokens: list[int] = []
@@ -74,14 +74,14 @@ async def test_one_holder_at_a_time_in_the_order_of_asking(cluster: Cluster) -> 
         await client.close()
 
 
-async def test_a_cluster_that_is_silent_is_not_held_by_others() -> None:
+async def test_lock_on_an_unreachable_cluster_raises_unavailable() -> None:
     async with AsyncClient(NOBODY, timeout=0.2) as kv:
         with pytest.raises(Unavailable):
             await kv.lock("nightly", timeout=0.1).acquire()
 
 
 async def in_line(kv: AsyncClient, count: int) -> None:
-    """Until so many stand in line, holder included: each has a lease."""
+    """Wait until `count` clients hold or wait for a lock. Each has one lease."""
 
     async def has_come() -> bool:
         return len(await kv.leases()) == count
@@ -109,7 +109,7 @@ async def test_the_lock_of_a_dead_process_is_free_after_its_ttl(
         assert mine.token > token
 
 
-async def test_a_lock_outlives_its_leader(tmp_path: Path) -> None:
+async def test_lock_survives_leader_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         async with kv.lock("nightly", ttl=TTL) as lock:
             token = lock.token
@@ -121,7 +121,7 @@ async def test_a_lock_outlives_its_leader(tmp_path: Path) -> None:
         assert await waiter > token
 
 
-async def test_a_loss_interrupts_the_body(tmp_path: Path) -> None:
+async def test_cancel_on_loss_interrupts_the_block(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         lock = kv.lock("nightly", ttl=TTL, cancel_on_loss=True)
 
@@ -151,7 +151,7 @@ async def test_reentrant_locks_belong_to_a_task(kv: AsyncClient) -> None:
     assert await kv.leases() == (), "nothing is left"
 
 
-async def test_whoever_holds_a_lock_enters_it_through_any_object(kv: AsyncClient) -> None:
+async def test_reentrant_lock_can_be_reentered_through_another_object(kv: AsyncClient) -> None:
     async with asyncio.timeout(10 * TTL):
 
         def lock() -> Lock:
@@ -168,7 +168,7 @@ async def test_whoever_holds_a_lock_enters_it_through_any_object(kv: AsyncClient
         assert await kv.leases() == (), "nothing is left"
 
 
-async def test_without_patience_a_free_lock_is_taken_and_no_other(kv: AsyncClient) -> None:
+async def test_zero_timeout_succeeds_only_without_waiting(kv: AsyncClient) -> None:
     async with kv.lock("impatient", timeout=0):
         with pytest.raises(Locked, match="held by others for 0 s"):
             await kv.lock("impatient", timeout=0).acquire()
@@ -184,7 +184,7 @@ async def test_without_patience_a_free_lock_is_taken_and_no_other(kv: AsyncClien
         pass
 
 
-async def test_who_only_tries_does_not_queue_behind_a_task(kv: AsyncClient) -> None:
+async def test_try_acquire_does_not_wait_behind_another_task(kv: AsyncClient) -> None:
     lock = kv.lock("shared by tasks")
     await lock.acquire()
     waiting = asyncio.create_task(lock.acquire())
@@ -196,8 +196,8 @@ async def test_who_only_tries_does_not_queue_behind_a_task(kv: AsyncClient) -> N
     await lock.release()
 
 
-def test_a_signal_handler_is_refused_what_its_thread_waits_for(cluster: Cluster) -> None:
-    """It would stand behind the very thread that it has interrupted."""
+def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cluster) -> None:
+    """The handler would deadlock, waiting behind the thread that it interrupted."""
     told: list[str] = []
     with Client(cluster.endpoints) as kv, Client(cluster.endpoints) as other:
 
@@ -227,8 +227,8 @@ def test_a_signal_handler_is_refused_what_its_thread_waits_for(cluster: Cluster)
     assert told == ["the same thread waits for the lock 'behind itself' already"]
 
 
-async def test_a_lost_lock_is_not_entered_again(kv: AsyncClient) -> None:
-    """Its holder would wait for itself."""
+async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:
+    """Otherwise the holder would deadlock."""
 
     async with asyncio.timeout(10 * TTL):
         lock = kv.lock("gone", ttl=TTL, reentrant=True)
@@ -243,10 +243,10 @@ async def test_a_lost_lock_is_not_entered_again(kv: AsyncClient) -> None:
             assert lock.held
 
 
-async def test_more_leases_than_one_command_renews(
+async def test_leases_beyond_one_batch_are_all_renewed(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Locks that nobody waits for are renewed together; not one of them is forgotten."""
+    """Uncontended locks are renewed in batches, and no batch may be skipped."""
 
     monkeypatch.setattr(lease_keeper, "LEASES_PER_COMMAND", 20)
     locks = [kv.lock(f"many/{number}", ttl=4 * TTL) for number in range(50)]
@@ -264,7 +264,7 @@ async def test_more_leases_than_one_command_renews(
     assert len(await kv.leases()) == len(locks)
 
 
-def test_threads_take_turns(cluster: Cluster) -> None:
+def test_lock_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv, kv.lock("thread", reentrant=True) as lock:
         assert isinstance(lock, BlockingLock)
         with lock:
@@ -272,7 +272,7 @@ def test_threads_take_turns(cluster: Cluster) -> None:
         assert not kv.lock("thread").try_acquire()
 
 
-async def test_who_gives_up_leaves_the_line(kv: AsyncClient) -> None:
+async def test_cancelled_waiter_leaves_the_queue(kv: AsyncClient) -> None:
     async with kv.lock("left"):
         waiters = [asyncio.create_task(kv.lock("left").acquire()) for _ in range(3)]
         await in_line(kv, 4)

@@ -1,7 +1,7 @@
-"""Whoever stood still for longer than its ttl is told so, whatever it had and however it ends.
+"""A client that stalls for longer than its TTL is notified of the loss, for every recipe.
 
-Nothing can tell a body that blocks its event loop, or a process that is stopped, while it lasts.
-Its end is the last moment at which it can learn that somebody else may have been at work, too.
+A block that stalls its event loop, or a stopped process, cannot be notified during the stall. The
+end of the block is the last chance to report that another client may have held the resource.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ with Client(sys.argv[1]) as kv:
 
 
 class Clock:
-    """That of the machine, which goes on while an event loop is blocked."""
+    """A boot-time clock that tests can advance to simulate a blocked event loop."""
 
     ahead = 0.0
 
@@ -40,7 +40,7 @@ class Clock:
         return boot_time() + self.ahead
 
     def block(self) -> None:
-        """As if the loop had been blocked for longer than a ttl."""
+        """Advance the clock by more than one TTL."""
         self.ahead += 1.5 * TTL
 
 
@@ -51,7 +51,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def sleeper(cluster: Cluster, clock: Clock) -> AsyncClient:
-    """A client whose loop can be blocked."""
+    """Return a client that uses the adjustable clock."""
 
     class Sleeper(AsyncClient):
         _environment = Environment(clock=clock)
@@ -77,9 +77,7 @@ def everything(kv: AsyncClient) -> dict[str, object]:
     }
 
 
-async def test_a_body_that_blocks_its_loop_is_told_at_its_end(
-    kv: AsyncClient, clock: Clock
-) -> None:
+async def test_blocked_event_loop_raises_the_loss_on_exit(kv: AsyncClient, clock: Clock) -> None:
     await kv.queue("a").put("a job")
     await kv.get("a")
     taken = everything(kv)
@@ -94,7 +92,7 @@ async def test_a_body_that_blocks_its_loop_is_told_at_its_end(
             await one.__aexit__(None, None, None)  # type: ignore[attr-defined]
 
 
-def test_a_process_that_was_stopped_is_told(cluster: Cluster) -> None:
+def test_stopped_process_detects_its_lost_lock(cluster: Cluster) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", SLEEPER, cluster.endpoints],
         stdin=subprocess.PIPE,
@@ -112,10 +110,10 @@ def test_a_process_that_was_stopped_is_told(cluster: Cluster) -> None:
         assert "LockLost: " in errors.splitlines()[-1]
 
 
-async def test_who_lost_a_lock_does_not_give_back_that_of_the_next(
+async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
     cluster: Cluster, kv: AsyncClient, clock: Clock
 ) -> None:
-    """Two functions use one lock through objects of their own, and one calls the other."""
+    """Two nested functions use the same lock, each through its own object."""
 
     async with cluster.client() as elsewhere:
         outer, inner = (kv.lock("shared", ttl=TTL, reentrant=True) for _ in range(2))
@@ -146,9 +144,7 @@ async def test_who_lost_a_lock_does_not_give_back_that_of_the_next(
         assert fine is None
 
 
-async def test_a_lost_lock_must_be_released_before_it_is_taken_anew(
-    kv: AsyncClient, clock: Clock
-) -> None:
+async def test_lost_lock_must_be_released_before_reacquiring(kv: AsyncClient, clock: Clock) -> None:
     async with asyncio.timeout(20):
         lock = kv.lock("anew", ttl=TTL)
         await lock.acquire()
@@ -160,9 +156,7 @@ async def test_a_lost_lock_must_be_released_before_it_is_taken_anew(
             assert not lock.lost.is_set()
 
 
-async def test_a_lease_that_is_lost_is_still_that_of_its_body(
-    kv: AsyncClient, clock: Clock
-) -> None:
+async def test_lost_lease_must_be_exited_before_reentering(kv: AsyncClient, clock: Clock) -> None:
     lease = kv.lease(ttl=TTL)
     await lease.__aenter__()
     clock.block()
@@ -192,7 +186,7 @@ def test_a_loss_from_an_earlier_loop_does_not_stop_the_renewals(
     asyncio.run(be_renewed())
 
 
-async def test_a_lock_is_not_given_back_on_another_loop(kv: AsyncClient) -> None:
+async def test_releasing_a_lock_on_another_loop_is_rejected(kv: AsyncClient) -> None:
     async with kv.lock("loops", ttl=TTL) as lock:
         with pytest.raises(WrongLoop):
             await asyncio.to_thread(asyncio.run, lock.release())

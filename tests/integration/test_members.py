@@ -1,6 +1,4 @@
-"""A cluster whose members all change, under load: it grows, shrinks, and in the end none of the
-machines that it began with is left. The verbs are those of the command line, on real processes.
-"""
+"""Membership changes through the CLI on real nodes, up to replacing every node under load."""
 
 import asyncio
 import json
@@ -33,7 +31,7 @@ pytestmark = pytest.mark.timeout(180)
 
 @dataclass(frozen=True)
 class Answer:
-    """What a call of the command line gave."""
+    """The result of a CLI command."""
 
     code: int
     output: str
@@ -41,7 +39,7 @@ class Answer:
 
 
 async def started(cluster: Cluster, *arguments: str) -> asyncio.subprocess.Process:
-    """``kvorum``, as an operator would run it."""
+    """Start ``kvorum`` as a subprocess."""
     return await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",
@@ -56,14 +54,14 @@ async def started(cluster: Cluster, *arguments: str) -> asyncio.subprocess.Proce
 
 
 async def kvorum(cluster: Cluster, *arguments: str) -> Answer:
-    """Runs ``kvorum`` to its end."""
+    """Run ``kvorum`` to completion."""
     words = ("--endpoints", cluster.endpoints, "--timeout", "30", *arguments)
     ended = await asyncio.to_thread(run_program, KVORUM, *words)
     return Answer(ended.returncode, ended.stdout, ended.stderr)
 
 
 async def done(cluster: Cluster, *arguments: str) -> str:
-    """The output of a verb that succeeds."""
+    """Run ``kvorum``, assert that it succeeds, and return its output."""
     answer = await kvorum(cluster, *arguments)
     assert answer.code == 0, answer
     return answer.output
@@ -79,13 +77,13 @@ async def identities(cluster: Cluster) -> dict[str, int]:
 
 
 async def a_follower(cluster: Cluster) -> NodeProcess:
-    """A node that leads nothing."""
+    """Return a node that leads no group."""
     leaders = [await cluster.leader(group) for group in (0, 1)]
     return next(node for node in cluster.nodes if node not in leaders)
 
 
 async def settled(cluster: Cluster, *expected: str) -> None:
-    """Returns once these are the members and every group has followed."""
+    """Wait until the members are `expected` and every group has applied the change."""
 
     async def holds() -> bool:
         now = await membership(cluster)
@@ -98,7 +96,7 @@ async def settled(cluster: Cluster, *expected: str) -> None:
 async def newcomer(
     cluster: Cluster, directory: Path, name: str, place: Place, command: str
 ) -> NodeProcess:
-    """Starts a node with what the command line printed for it."""
+    """Start a node with the `command` that the CLI printed for it."""
     words = command.split()
     members = words[words.index("--join") + 1]
     printed = f"kvorum-server --name {name} --listen {place.address} --join {members}"
@@ -117,7 +115,7 @@ async def add(cluster: Cluster, directory: Path, name: str, *more: str) -> NodeP
 
 
 async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> None:
-    """Replaces a node; the verb waits until that is done, while its command is obeyed."""
+    """Run ``member replace --wait``, and start the new node while the command waits."""
     (place,) = loopback(1)
     process = await started(cluster, "member", "replace", old, name, place.address, "--wait")
     assert process.stdout is not None
@@ -134,14 +132,14 @@ def node_of(cluster: Cluster, name: str) -> NodeProcess:
 
 
 async def gone(cluster: Cluster, name: str) -> None:
-    """A removed node stops by itself; it is no part of the cluster any more."""
+    """Wait for a removed node to exit, and drop it from `cluster`."""
     node = node_of(cluster, name)
     assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
     cluster.nodes.remove(node)
 
 
 @each_protocol
-async def test_every_machine_is_exchanged_under_load_and_nothing_is_lost(
+async def test_replacing_every_node_under_load_is_linearizable(
     consensus: str, tmp_path: Path
 ) -> None:
     history = History()
@@ -173,7 +171,7 @@ async def test_every_machine_is_exchanged_under_load_and_nothing_is_lost(
     assert history.acknowledged > 500
 
 
-async def test_a_client_that_only_watches_follows_the_cluster_to_new_machines(
+async def test_watch_only_client_follows_the_cluster_to_new_nodes(
     tmp_path: Path,
 ) -> None:
     async with (
@@ -182,7 +180,7 @@ async def test_a_client_that_only_watches_follows_the_cluster_to_new_machines(
         listener.watch("k") as watch,
     ):
         (first,) = cluster.nodes
-        first.kill()  # ends the stream for calls, which nothing opens again
+        first.kill()  # closes the request stream, which is never reopened
         first.start()
         async with cluster.client() as kv:
             await kv.put("k", "before")
@@ -194,7 +192,7 @@ async def test_a_client_that_only_watches_follows_the_cluster_to_new_machines(
         assert (await watch.next(timeout=PATIENCE_SECONDS)).value == b"after"
 
 
-async def test_the_verbs_tell_what_is_and_refuse_what_would_break_the_cluster(
+async def test_member_commands_report_state_and_reject_invalid_changes(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
@@ -231,13 +229,13 @@ async def test_the_verbs_tell_what_is_and_refuse_what_would_break_the_cluster(
 
         for name in ("n1", "n2"):
             node_of(cluster, name).kill()
-        # Two of four are left: no quorum, and nothing that needs one is answered.
+        # Two of four nodes are not a quorum, so the removal cannot complete.
         dead = await kvorum(cluster, "member", "remove", "n1", "--timeout", "1")
         assert dead.code in (4, 6)
         assert len(dead.notes.splitlines()) == 1
 
 
-async def test_a_removal_that_would_cost_the_quorum_is_refused_with_the_reason(
+async def test_removal_that_would_lose_quorum_is_rejected_with_a_reason(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
@@ -260,7 +258,7 @@ async def test_a_removal_that_would_cost_the_quorum_is_refused_with_the_reason(
         assert sorted(await identities(cluster)) == ["n1", "n2", "n3"]
 
 
-async def test_a_machine_that_lost_its_disk_comes_back_under_its_name(tmp_path: Path) -> None:
+async def test_node_with_a_lost_disk_rejoins_under_the_same_name(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as kv:
             await kv.put("k", "kept")
@@ -282,7 +280,7 @@ async def test_a_machine_that_lost_its_disk_comes_back_under_its_name(tmp_path: 
         assert changed == {lost.name}
 
 
-async def test_a_removed_node_that_is_started_again_is_no_member(tmp_path: Path) -> None:
+async def test_removed_node_exits_when_restarted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         node = await a_follower(cluster)
         await done(cluster, "member", "remove", node.name)

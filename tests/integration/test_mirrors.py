@@ -1,4 +1,4 @@
-"""What recipes share: places, what they see of each other, and patience."""
+"""The building blocks of recipes: contenders, mirrors of their keys, and wait timeouts."""
 
 import asyncio
 from collections.abc import Iterator
@@ -17,18 +17,18 @@ from tests.kit.cluster import Cluster, lasting_cluster
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node, so that nobody is behind who could still know what was compacted."""
+    """Run a single node, so that no lagging replica can serve compacted history."""
     with lasting_cluster(tmp_path_factory.mktemp("cluster"), count=1) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def client(kv: AsyncClient) -> RecipeClient:
-    """What recipes see of a client."""
+    """Return the client interface that recipes use."""
     return kv._recipes
 
 
-async def test_a_mirror_shows_every_change_of_a_place(client: RecipeClient) -> None:
+async def test_mirror_shows_every_contender_change(client: RecipeClient) -> None:
     prefix = recipe_prefix("test", "mirror")
     async with aclosing(mirrored(client, prefix)) as states:
         assert await anext(states) == {}
@@ -47,7 +47,7 @@ async def test_a_mirror_shows_every_change_of_a_place(client: RecipeClient) -> N
     await second.leave()
 
 
-async def test_who_was_away_for_too_long_looks_again(kv: AsyncClient, client: RecipeClient) -> None:
+async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeClient) -> None:
     prefix = recipe_prefix("test", "compacted")
     async with aclosing(mirrored(client, prefix)) as states:
         assert await anext(states) == {}
@@ -61,10 +61,10 @@ async def test_who_was_away_for_too_long_looks_again(kv: AsyncClient, client: Re
     assert there.is_held is False
 
 
-def test_patience_ends_with_what_went_on_for_so_long() -> None:
+def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:
     async def wait(timeout: float | None, error: BaseException | None = None) -> None:
         async with wait_timeout(timeout, Locked, "the door was locked") as begin:
-            await asyncio.sleep(0.01)  # nobody is in the way
+            await asyncio.sleep(0.01)  # not waiting for another client yet
             begin()
             if error is not None:
                 raise error

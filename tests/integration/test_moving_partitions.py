@@ -1,6 +1,4 @@
-"""Partitions of real processes: they spread over the nodes as these join, drain and leave, while
-clients write to all of them.
-"""
+"""Partitions are rebalanced under load as nodes join, drain and leave."""
 
 import asyncio
 import contextlib
@@ -22,7 +20,7 @@ OPTIONS = ("--partitions", str(PARTITIONS), "--preferred-leader-wait-ms", "200")
 
 @contextlib.asynccontextmanager
 async def counting(cluster: Cluster, counts: Counter[str]) -> AsyncIterator[None]:
-    """Adds to keys of all partitions, one after the other, until the end of the block."""
+    """Increment keys in all partitions, one at a time, until the block ends."""
     over = asyncio.Event()
 
     async def add_up() -> None:
@@ -41,13 +39,13 @@ async def counting(cluster: Cluster, counts: Counter[str]) -> AsyncIterator[None
 
 
 async def held(cluster: Cluster) -> dict[str, int]:
-    """How many partitions each member shall hold, as the command line lists them."""
+    """Return the number of partitions assigned to each member, from ``member list``."""
     listed = json.loads(await done(cluster, "member", "list", "--output", "json"))
     return {one["name"]: one["partitions"] for one in listed["members"]}
 
 
 async def led(cluster: Cluster) -> list[int]:
-    """How many partitions each node leads."""
+    """Return the number of partitions that each node leads."""
     statuses = [await cluster.status(node) for node in cluster.nodes]
     return [
         sum(group.role == "leader" and group.group > 0 for group in status.groups)
@@ -56,7 +54,7 @@ async def led(cluster: Cluster) -> list[int]:
     ]
 
 
-async def test_partitions_follow_the_nodes_and_nothing_is_lost(tmp_path: Path) -> None:
+async def test_partitions_rebalance_without_losing_writes(tmp_path: Path) -> None:
     counts: Counter[str] = Counter()
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         async with counting(cluster, counts):

@@ -1,5 +1,6 @@
-"""Clients with a namespace beside others, on three partitions. That each method works in one is
-shown by the examples of its docstring (``test_docstring_examples``).
+"""Isolation between namespaces on a cluster with three partitions.
+
+``test_docstring_examples`` checks that each SDK method works in a namespace.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -21,19 +22,19 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 @pytest.fixture
 async def team(cluster: Cluster) -> AsyncIterator[AsyncClient]:
-    """A client in a namespace."""
+    """Yield a client in the namespace ``team-a``."""
     async with AsyncClient(cluster.endpoints, namespace="team-a") as client:
         yield client
 
 
 @pytest.fixture
 async def neighbour(cluster: Cluster) -> AsyncIterator[AsyncClient]:
-    """A client in the next one, which has the same names, and more than they."""
+    """Yield a client whose namespace has ``team-a`` as a string prefix."""
     async with AsyncClient(cluster.endpoints, namespace="team-ab") as client:
         yield client
 
 
-async def test_two_namespaces_see_nothing_of_each_other(
+async def test_namespaces_are_isolated(
     team: AsyncClient, neighbour: AsyncClient, kv: AsyncClient
 ) -> None:
     await kv.put("team-a", "no key of the namespace")
@@ -55,7 +56,7 @@ async def test_two_namespaces_see_nothing_of_each_other(
     assert [item.key async for item in kv.scan()] == [b"team-a", b"team-ab/x"]
 
 
-async def test_a_txn_and_its_answers_are_of_the_namespace(
+async def test_txn_keys_and_results_are_relative_to_the_namespace(
     team: AsyncClient, kv: AsyncClient
 ) -> None:
     await team.put("{t}a", "1")
@@ -78,7 +79,7 @@ async def test_a_txn_and_its_answers_are_of_the_namespace(
     assert await kv.count(prefix="{t}") == 1
 
 
-async def test_errors_name_keys_and_items_as_their_user_does(team: AsyncClient) -> None:
+async def test_errors_report_keys_without_the_namespace(team: AsyncClient) -> None:
     await team.put("x", "1")
     with pytest.raises(Conflict, match=r"^b'x' is at revision") as conflict:
         await team.compare_and_set("x", "2", expected=None)
@@ -102,7 +103,7 @@ async def test_a_transaction_over_partitions_stays_in_the_namespace(
     assert await team.partition_of("x") == await kv.partition_of("team-a/x")
 
 
-async def test_a_recipe_is_the_one_of_the_whole_name(
+async def test_recipe_in_a_namespace_equals_its_qualified_name(
     team: AsyncClient, neighbour: AsyncClient, kv: AsyncClient
 ) -> None:
     for name in ("nightly", "{user/7}/edit"):
@@ -132,7 +133,7 @@ async def test_a_lease_shows_its_keys_in_the_namespace(
     assert [item.key async for item in team.scan()] == [b"without"]
 
 
-def test_threads_and_verbs_have_namespaces_too(
+def test_blocking_client_and_cli_support_namespaces(
     cluster: Cluster, kvorum: Shell, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with Client(cluster.endpoints, namespace="team-a/web") as kv:

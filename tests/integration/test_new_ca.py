@@ -1,6 +1,4 @@
-"""A running cluster changes to another CA, step by step as in docs/operate/security.md, and serves
-all the while.
-"""
+"""CA rotation without downtime, following the steps in docs/operate/security.md."""
 
 import shutil
 from functools import partial
@@ -12,7 +10,7 @@ from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
 
 
 def install(source: Path, target: Path) -> None:
-    """Replaces a file as careful people do: nobody sees half of it."""
+    """Replace `target` atomically with a copy of `source`."""
     target.parent.mkdir(exist_ok=True)
     fresh = target.with_suffix(".new")
     shutil.copy(source, fresh)
@@ -20,13 +18,13 @@ def install(source: Path, target: Path) -> None:
 
 
 def options(place: Path) -> list[str]:
-    """Of a node that has its files there."""
+    """Return the TLS options for a node whose files are in `place`."""
     files = {"ca": "ca.pem", "certificate": "own.pem", "key": "own.key"}
     return [word for name, file in files.items() for word in (f"--tls-{name}", str(place / file))]
 
 
 async def can_ask(address: str, tls: TLS) -> bool:
-    """Whether a node takes a certificate, and has one that is taken."""
+    """Return whether the node at `address` and a client with `tls` accept each other."""
     async with AsyncClient(address, tls=tls, timeout=5) as kv:
         try:
             return bool(await kv.status(address))
@@ -35,26 +33,26 @@ async def can_ask(address: str, tls: TLS) -> bool:
 
 
 async def all_can_be_asked(cluster: Cluster, tls: TLS, what: str) -> None:
-    """Returns once each node and this client take each other's certificate."""
+    """Wait until every node and a client with `tls` accept each other's certificates."""
     for node in cluster.nodes:
         await eventually(partial(can_ask, node.address, tls), f"{node.name} {what}")
 
 
 async def all_are_connected(kv: AsyncClient) -> bool:
-    """Whether each node has a stream with each other one."""
+    """Return whether every node is connected to every other node."""
     members = [member for status in (await kv.cluster_status()).nodes for member in status.members]
     return len(members) == 9 and all(member.connected for member in members)
 
 
 async def last_step(cluster: Cluster, tls: TLS) -> bytes | None:
-    """What was written last, once all nodes speak with each other."""
+    """Wait until all nodes are connected, and return the value of the key ``step``."""
     async with AsyncClient(cluster.endpoints, tls=tls, timeout=PATIENCE_SECONDS) as kv:
         await eventually(partial(all_are_connected, kv), "all nodes speak with each other")
         item = await kv.get("step")
         return None if item is None else item.value
 
 
-async def test_a_running_cluster_gets_a_new_ca(tmp_path: Path) -> None:
+async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
     old, new, both = tmp_path / "old", tmp_path / "new", tmp_path / "both.pem"
     cluster = Cluster(tmp_path)
     for directory in (old, new):

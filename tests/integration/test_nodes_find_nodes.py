@@ -1,6 +1,4 @@
-"""Nodes that are told nothing but the name of SRV records: they found a cluster, or join one that
-runs, and never need DNS again.
-"""
+"""Nodes configured with only an SRV name bootstrap or join a cluster, then no longer need DNS."""
 
 import asyncio
 import shutil
@@ -24,13 +22,13 @@ from tests.kit.cluster import (
 
 
 def known(nodes: Sequence[NodeProcess]) -> ZoneView:
-    """What DNS says when it names these nodes."""
+    """Return a DNS zone that lists `nodes`."""
     places = [(node.name, *node.address.split(":")) for node in nodes]
     return ZoneView(tuple(KnownNode(name, host, int(port)) for name, host, port in places))
 
 
 def discovering(directory: Path, names: Sequence[str], server: str) -> list[NodeProcess]:
-    """Nodes that all have the same command line."""
+    """Return nodes that discover each other through the DNS server at `server`."""
     arguments = ["--discovery-srv", f"srv://{server}/_kvorum._tcp.kvorum.test"]
     return [
         NodeProcess(name, place, directory, arguments)
@@ -39,7 +37,7 @@ def discovering(directory: Path, names: Sequence[str], server: str) -> list[Node
 
 
 async def says(node: NodeProcess, words: str) -> None:
-    """Returns once a node has logged some words."""
+    """Wait until the log of `node` contains `words`."""
 
     async def has_said() -> bool:
         assert node.running, node.log
@@ -48,7 +46,7 @@ async def says(node: NodeProcess, words: str) -> None:
     await eventually(has_said, f"{node.name} says {words!r}")
 
 
-async def test_a_cluster_begins_when_dns_names_all_of_it(tmp_path: Path) -> None:
+async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     server_address = f"127.0.0.1:{port}"
     cluster = Cluster(tmp_path)
@@ -72,8 +70,8 @@ async def test_a_cluster_begins_when_dns_names_all_of_it(tmp_path: Path) -> None
         cluster.end()
 
 
-async def test_a_machine_that_never_came_can_be_replaced_in_dns(tmp_path: Path) -> None:
-    """Two nodes wait for a third one; then DNS names another."""
+async def test_node_that_never_started_can_be_replaced_in_dns(tmp_path: Path) -> None:
+    """Two nodes wait for a third, and then DNS lists a different third node."""
 
     (port,) = free_ports(1)
     server_address = f"127.0.0.1:{port}"
@@ -111,8 +109,8 @@ async def test_a_node_that_waits_for_dns_can_be_stopped(tmp_path: Path) -> None:
         node.end()
 
 
-async def test_the_same_command_joins_a_cluster_that_runs(tmp_path: Path) -> None:
-    """A new machine, and one that has lost its disk; the members themselves are the DNS servers."""
+async def test_discovery_joins_a_running_cluster(tmp_path: Path) -> None:
+    """Covers a new node and a node that lost its disk. A member acts as the DNS server."""
 
     (port,) = free_ports(1)
     server_address = f"127.0.0.1:{port}"
@@ -142,8 +140,8 @@ async def test_the_same_command_joins_a_cluster_that_runs(tmp_path: Path) -> Non
         cluster.end()
 
 
-async def test_a_node_may_listen_elsewhere_than_where_others_reach_it(tmp_path: Path) -> None:
-    """As in a container, or on all addresses of a machine; until an operator says otherwise."""
+async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: Path) -> None:
+    """This is common in containers. The advertised address holds until an operator moves it."""
 
     cluster = Cluster(tmp_path)
     reached = cluster.initial.replace("127.0.0.1", "localhost")
@@ -165,7 +163,7 @@ async def test_a_node_may_listen_elsewhere_than_where_others_reach_it(tmp_path: 
             async def has_described_itself() -> bool:
                 return all(one.supported_level == FEATURE_LEVEL for one in await client.members())
 
-            # Until a node sees its first words in the catalog it repeats them, address and all.
+            # A node repeats its first report, with its address, until the catalog has it.
             await eventually(has_described_itself, "the catalog knows what the nodes support")
             index = await cluster.applied(await cluster.leader(CATALOG_GROUP), CATALOG_GROUP)
 
@@ -174,7 +172,7 @@ async def test_a_node_may_listen_elsewhere_than_where_others_reach_it(tmp_path: 
 
             await eventually(has_seen_it, "n2 knows that")
             await client.move_member("n2", second.address)
-            # It stays so although the node keeps telling the cluster what it was started as.
+            # The move persists although the node's reports still carry its startup options.
             await asyncio.sleep(3 * REPORT_TICKS * Config().tick_ms / 1000)
             assert await address() == second.address
     finally:

@@ -1,8 +1,7 @@
-"""Real nodes with more to do than they can, or that stand still for a while: nobody is elected for
-it, and who asks for little gets it.
+"""Overloaded or briefly paused nodes cause no elections, and light clients are still served.
 
-Nothing here judges how fast anything is. What is asserted is that terms stay as they are and that
-operations succeed, however long a busy machine takes.
+These tests do not measure speed. They assert only that terms stay the same and that operations
+succeed, however slow the machine is.
 """
 
 import asyncio
@@ -24,8 +23,11 @@ PATIENT = [
     *("--election-ticks-min", "60", "--election-ticks-max", "120"),
     *("--preferred-leader-wait-ms", "10min"),
 ]
-"""Machines that run tests are shared: a node may well get no processor for half a second. And the
-catalog is not handed to the leader of the partition, which would begin a term."""
+"""Options that prevent unrelated term changes.
+
+On a shared test machine, a node may get no CPU time for half a second. Moving the catalog to its
+preferred leader would also start a new term.
+"""
 
 FLOODS = 3
 IN_FLIGHT = 300
@@ -33,7 +35,7 @@ LARGE = b"v" * 8192
 
 
 async def terms(cluster: Cluster) -> dict[int, int]:
-    """The highest term of each group, as all nodes say."""
+    """Return the highest term that any node reports for each group."""
     found: dict[int, int] = {}
     for node in cluster.nodes:
         status = await cluster.status(node)
@@ -43,14 +45,14 @@ async def terms(cluster: Cluster) -> dict[int, int]:
 
 
 async def settled(cluster: Cluster) -> dict[int, int]:
-    """The terms, once every group has a leader."""
+    """Wait until every group has a leader, and return the terms."""
     for group in (0, 1):
         await cluster.leader(group)
     return await terms(cluster)
 
 
 async def flood(kv: AsyncClient, number: int, stop: asyncio.Event) -> None:
-    """Large puts and counts of everything, with far more in flight than the node's limit."""
+    """Send large puts and full counts, with far more in flight than the node's limit."""
 
     async def forever(worker: int) -> None:
         while not stop.is_set():
@@ -63,7 +65,7 @@ async def flood(kv: AsyncClient, number: int, stop: asyncio.Event) -> None:
     await asyncio.gather(*(forever(worker) for worker in range(IN_FLIGHT)))
 
 
-async def test_a_flood_changes_no_leader_and_starves_nobody(tmp_path: Path) -> None:
+async def test_overload_causes_no_election_and_starves_no_client(tmp_path: Path) -> None:
     limits = ["--pending-commands-max", "512", "--apply-commands-max", "512", *PATIENT]
 
     async with running_cluster(tmp_path, options=limits) as cluster:
@@ -100,7 +102,7 @@ async def _writes_go_on(cluster: Cluster, count: int) -> None:
             await kv.put(b"k", b"%d" % number)
 
 
-async def test_a_follower_that_stood_still_elects_nobody(tmp_path: Path) -> None:
+async def test_paused_follower_causes_no_election(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, options=PATIENT) as cluster:
         before = await settled(cluster)
         leaders = [await cluster.leader(group) for group in (0, 1)]
@@ -116,7 +118,7 @@ async def test_a_follower_that_stood_still_elects_nobody(tmp_path: Path) -> None
         assert await settled(cluster) == before
 
 
-async def test_a_leader_that_stood_still_for_less_than_an_election_stays_leader(
+async def test_leader_paused_below_the_election_timeout_stays_leader(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path, options=PATIENT) as cluster:
@@ -126,7 +128,7 @@ async def test_a_leader_that_stood_still_for_less_than_an_election_stays_leader(
         assert await settled(cluster) == before
 
 
-async def test_a_client_that_closes_its_side_gets_its_answers(tmp_path: Path) -> None:
+async def test_half_closed_stream_receives_all_replies(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1) as cluster:
         address = cluster.nodes[0].address
         async with grpc.aio.insecure_channel(address) as channel:

@@ -1,4 +1,4 @@
-"""A cluster with several partitions, of which no node holds all, as its clients see it."""
+"""Client behavior on a partitioned cluster in which no node holds every partition."""
 
 import json
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ def kvorum(cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]) -> Shel
     return Shell(cluster.endpoints, capsysbinary)
 
 
-def test_a_watch_of_the_cli_goes_on_where_its_command_failed(kvorum: Shell) -> None:
+def test_cli_watch_resumes_where_its_command_failed(kvorum: Shell) -> None:
     keys = [f"resumed/{number}" for number in range(12)]
     for key in keys:
         kvorum("put", key, "x")
@@ -66,7 +66,7 @@ async def test_a_tag_keeps_keys_together(kv: AsyncClient) -> None:
         await kv.txn(then=[Put(key, "x") for key in KEYS])
 
 
-async def test_one_endpoint_is_enough_and_every_node_dies_without_loss(cluster: Cluster) -> None:
+async def test_client_with_one_endpoint_survives_node_crashes(cluster: Cluster) -> None:
     async with AsyncClient(cluster.nodes[0].address, timeout=30) as kv:
         status = await kv.cluster_status()
         assert len(status.nodes) == len(cluster.nodes), "each names the others"
@@ -80,7 +80,7 @@ async def test_one_endpoint_is_enough_and_every_node_dies_without_loss(cluster: 
             victim.start()
 
 
-def test_an_operator_sees_where_keys_are(cluster: Cluster, kvorum: Shell) -> None:
+def test_cli_shows_and_compacts_the_partition_of_a_key(cluster: Cluster, kvorum: Shell) -> None:
     assert kvorum("ring").startswith(f"{PARTITIONS} partitions with 3 replicas each")
     answer = kvorum.json("ring", "user/42")
     assert kvorum("ring", "user/42").startswith(f"partition {answer['group']}, leader n")

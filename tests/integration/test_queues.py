@@ -1,4 +1,4 @@
-"""Queues on real nodes: every job is done, in order, whoever dies on the way."""
+"""Queues on real nodes: every job is processed, in order, even if consumers or nodes crash."""
 
 import asyncio
 from pathlib import Path
@@ -30,7 +30,7 @@ with kv.queue("mail", ttl=1.5).take() as job:
 """
 
 
-async def test_jobs_come_in_their_order(kv: AsyncClient) -> None:
+async def test_jobs_are_delivered_in_fifo_order(kv: AsyncClient) -> None:
     queue = kv.queue("ordered")
     assert isinstance(queue, Queue)
     first = await queue.put("0")
@@ -47,7 +47,7 @@ async def test_jobs_come_in_their_order(kv: AsyncClient) -> None:
         assert queue.take().value
 
 
-async def test_a_job_comes_back_to_its_place_when_its_body_fails(kv: AsyncClient) -> None:
+async def test_failed_job_is_redelivered_in_its_original_position(kv: AsyncClient) -> None:
     queue = kv.queue("failing")
     await queue.put_many(["poison", "honey"])
 
@@ -63,7 +63,7 @@ async def test_a_job_comes_back_to_its_place_when_its_body_fails(kv: AsyncClient
     assert [await work(), await work()] == ["poison 3", "honey 1"]
 
 
-async def test_the_job_of_a_dead_consumer_comes_back(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_job_of_a_crashed_consumer_is_redelivered(cluster: Cluster, kv: AsyncClient) -> None:
     queue = kv.queue("mail", ttl=TTL)
     identity = await queue.put("letter")
     with Program(cluster, VICTIM) as victim:
@@ -76,7 +76,7 @@ async def test_the_job_of_a_dead_consumer_comes_back(cluster: Cluster, kv: Async
 
 
 async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: AsyncClient) -> None:
-    """More of them than follow the queue, and then more jobs than one look shows."""
+    """Uses more consumers than FOLLOWERS, and then more jobs than one read returns."""
 
     async with cluster.client() as other:
         queue = kv.queue("idle")
@@ -120,7 +120,7 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
         assert await queue.size() == KEYS_READ
 
 
-async def test_no_job_is_forgotten_when_consumers_and_leaders_die(tmp_path: Path) -> None:
+async def test_no_job_is_lost_when_consumers_and_leaders_crash(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         jobs = [f"{number:03}" for number in range(120)]
         programs = [Program(cluster, CONSUMER) for _ in range(4)]
@@ -146,7 +146,7 @@ async def test_no_job_is_forgotten_when_consumers_and_leaders_die(tmp_path: Path
                 program.kill()
 
 
-async def test_who_lost_a_job_is_told(tmp_path: Path) -> None:
+async def test_consumer_that_loses_its_job_raises_lease_lost(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         queue = kv.queue("lost", ttl=TTL, cancel_on_loss=True)
         await queue.put("slow")
@@ -164,8 +164,8 @@ async def test_who_lost_a_job_is_told(tmp_path: Path) -> None:
         assert await queue.size() == 0
 
 
-async def test_nobody_gets_a_job_that_is_lost_already(tmp_path: Path) -> None:
-    """The cluster counts anew after a restart, and takes a lease for alive that its client lost."""
+async def test_take_never_returns_a_job_that_is_already_lost(tmp_path: Path) -> None:
+    """A restart resets lease timers, so the cluster keeps a lease that the client gave up."""
 
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         queue = kv.queue("away", ttl=TTL)
@@ -186,7 +186,7 @@ async def test_nobody_gets_a_job_that_is_lost_already(tmp_path: Path) -> None:
         assert await queue.size() == 0
 
 
-async def test_a_job_that_somebody_else_has_is_not_done_twice_by_the_queue(
+async def test_job_with_a_revoked_lease_stays_in_the_queue(
     kv: AsyncClient,
 ) -> None:
     queue = kv.queue("revoked")
@@ -207,7 +207,7 @@ async def test_a_job_that_somebody_else_has_is_not_done_twice_by_the_queue(
         assert job.token > tokens[0]
 
 
-def test_threads_can_work(cluster: Cluster) -> None:
+def test_queue_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         queue = kv.queue("threads")
         identity = queue.put("one")
@@ -220,7 +220,7 @@ def test_threads_can_work(cluster: Cluster) -> None:
 
 
 async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: AsyncClient) -> None:
-    """More jobs are being worked on than one look shows, and each task goes further by itself."""
+    """More jobs are in progress than one read returns, so each task must page on its own."""
 
     async with cluster.client() as other:
         busy, shared = kv.queue("shared"), other.queue("shared")
@@ -238,7 +238,7 @@ async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: Asy
             assert job.value == b"one more", "free jobs are found behind all that are taken"
 
 
-async def test_one_job_object_is_for_one_body(kv: AsyncClient) -> None:
+async def test_context_object_cannot_be_entered_concurrently(kv: AsyncClient) -> None:
     await kv.queue("one").put_many(["a", "b"])
     job, lease = kv.queue("one").take(), kv.lease()
     for taking in (job, lease, kv.party("one").join(), kv.view()):

@@ -1,8 +1,8 @@
-"""The tours of the README and of the documentation are run, and give the output that is shown.
+"""Run the walkthroughs in the README and the docs, and compare the output with the page.
 
-The blocks that follow a ``tour`` comment are taken as they stand; only the default ports are
-replaced by those of the test's own cluster. The one that follows ``growth`` starts a cluster of its
-own; there ``...`` stands for anything.
+Blocks after a ``tour`` comment run unchanged, except that the test cluster's ports replace the
+default ones. The block after ``growth`` starts its own cluster, and ``...`` in its output matches
+any text.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.timeout(120)
 
 
 def tour_block(page: str, language: str, comment: str = "tour") -> str:
-    """The fenced block of this language behind a comment."""
+    """Return the fenced `language` block that follows the HTML comment `comment` in `page`."""
     pattern = rf"<!-- {comment}:[^>]*-->\n```{language}\n(.*?)```"
     blocks = re.findall(pattern, (ROOT / page).read_text(), re.DOTALL)
     assert len(blocks) == 1, f"one {language} block of {page} is the {comment}"
@@ -31,7 +31,7 @@ def tour_block(page: str, language: str, comment: str = "tour") -> str:
 
 
 def output_after(page: str, block: str) -> str:
-    """The fenced block of plain text that follows another block."""
+    """Return the first plain text block after `block` in `page`."""
     rest = (ROOT / page).read_text().split(block, 1)[1]
     match = re.search(r"```text\n(.*?)```", rest, re.DOTALL)
     assert match is not None
@@ -39,7 +39,7 @@ def output_after(page: str, block: str) -> str:
 
 
 def run(command: list[str] | str, endpoints: str, directory: Path) -> str:
-    """Standard output and error of a command, in the order they were written."""
+    """Run `command` and return its interleaved standard output and standard error."""
     scripts = Path(sys.executable).parent
     environment = os.environ | {
         "PATH": f"{scripts}{os.pathsep}{os.environ['PATH']}",
@@ -62,7 +62,7 @@ def run(command: list[str] | str, endpoints: str, directory: Path) -> str:
 
 
 def steps(block: str) -> list[tuple[str, str]]:
-    """Commands of a console block, each with the output that is shown under it."""
+    """Split a console block into pairs of command and expected output."""
     parts = re.split(r"^\$ (.*)\n", block, flags=re.MULTILINE)
     return list(zip(parts[1::2], parts[2::2], strict=True))
 
@@ -75,7 +75,7 @@ def steps(block: str) -> list[tuple[str, str]]:
     ],
     ids=["README", "docs"],
 )
-async def test_the_tour_in_the_shell_and_from_python(
+async def test_shell_and_python_walkthroughs_match_the_docs(
     shell: str, steps_min: int, program: str, consensus: str, tmp_path: Path
 ) -> None:
     commands = steps(tour_block(shell, "console").replace("127.0.0.1:9", NOBODY))
@@ -95,7 +95,7 @@ async def test_the_tour_in_the_shell_and_from_python(
 
 
 @pytest.mark.timeout(300)
-def test_a_cluster_grows_from_three_nodes_to_five_at_work(tmp_path: Path) -> None:
+def test_growth_walkthrough_matches_the_docs(tmp_path: Path) -> None:
     port = str(free_ports(5)[0])
     endpoints = ""
     story = steps(

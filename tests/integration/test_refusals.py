@@ -1,4 +1,4 @@
-"""Bad input and broken machines: each refusal is one line that says what to do; nothing is lost."""
+"""Invalid options and broken data directories cause a one-line error and no data loss."""
 
 import asyncio
 import re
@@ -38,7 +38,7 @@ SEGMENT_BYTES = 8192
 
 
 def refusal(node: NodeProcess) -> str:
-    """The one line with which a process ends that cannot or must not run."""
+    """Wait for `node` to exit with an error, and return its one-line message."""
     code = node.wait()
     assert code in (1, 2), node.log
     return the_line(node.log)
@@ -51,17 +51,17 @@ def the_line(output: str) -> str:
 
 
 def refused(*arguments: str) -> str:
-    """What ``kvorum-server`` says on standard error, in one line and nothing else."""
+    """Run ``kvorum-server``, assert that it fails with one line, and return that line."""
     ended = run_program(SERVER, *arguments)
     assert ended.returncode in (1, 2)
     assert ended.stderr.count("\n") == 1, ended.stderr
     return the_line(ended.stderr)
 
 
-# --- Options and places ---
+# --- Options and addresses ---
 
 
-async def test_limits_that_cannot_work_together_are_changed_and_told(tmp_path: Path) -> None:
+async def test_conflicting_limits_are_adjusted_and_logged(tmp_path: Path) -> None:
     options = ("--append-bytes-max", "64MiB")
     async with (
         running_cluster(tmp_path, 1, options=options) as cluster,
@@ -72,7 +72,7 @@ async def test_limits_that_cannot_work_together_are_changed_and_told(tmp_path: P
         assert "append_bytes_max is 64MiB, 15296KiB is used" in node.log
 
 
-async def test_numbers_that_are_too_large_for_their_fields_are_changed(tmp_path: Path) -> None:
+async def test_options_too_large_for_their_fields_are_clamped(tmp_path: Path) -> None:
     most = "9" * 18
     options = (
         *("--weight", most, "--session-window", most, "--session-idle-ms", f"{most}h"),
@@ -87,7 +87,7 @@ async def test_numbers_that_are_too_large_for_their_fields_are_changed(tmp_path:
         assert node.log.count("limit changed") == 4
 
 
-def test_a_variable_of_an_image_is_worth_a_warning(tmp_path: Path) -> None:
+def test_unknown_environment_variable_causes_only_a_warning(tmp_path: Path) -> None:
     ended = run_program(SERVER, "--data", str(tmp_path / "data"), KVORUM_VERSION="1.2")
     warning, line = ended.stderr.splitlines()
     assert "KVORUM_VERSION is not an option and is ignored" in warning
@@ -109,15 +109,17 @@ def test_a_variable_of_an_image_is_worth_a_warning(tmp_path: Path) -> None:
         (["--data", "x" * 300], "cannot use x.*: File name too long"),
     ],
 )
-def test_what_cannot_start_says_why(arguments: list[str], line: str, tmp_path: Path) -> None:
+def test_invalid_options_fail_with_a_reason(
+    arguments: list[str], line: str, tmp_path: Path
+) -> None:
     given = ["--data", str(tmp_path / "data"), *arguments]
     if "--data" in arguments:
         given += ["--initial-cluster", "n1=127.0.0.1:7400"]
     assert re.search(line, refused(*given))
 
 
-def test_a_founding_that_fails_is_told_in_one_line(tmp_path: Path) -> None:
-    """The first tick is due by then, and the disk is closed before the event loop ends."""
+def test_failed_bootstrap_prints_one_line(tmp_path: Path) -> None:
+    """The first tick is already due, and the disk is closed before the event loop stops."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     place = ("--data", str(tmp_path), "--listen", address, "--initial-cluster", f"n1={address}")
     ended = run_program(SERVER, *place, "--partitions", str(2**32))
@@ -129,7 +131,7 @@ def test_help_lists_every_option() -> None:
     assert [name for name in Config.__slots__ if flag_of(name) not in shown] == []
 
 
-def test_a_port_in_use(tmp_path: Path) -> None:
+def test_port_in_use_is_reported(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -140,12 +142,12 @@ def test_a_port_in_use(tmp_path: Path) -> None:
     assert f"cannot listen on {address}: the port is in use" in line
 
 
-# --- A data directory that is not what it should be ---
+# --- Invalid data directories ---
 
 
 @pytest.fixture(scope="module")
 def kept(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """A cluster of one node that was stopped after some writes, with several segments of log."""
+    """Return a stopped single-node cluster whose log has several segments."""
     cluster = Cluster(
         tmp_path_factory.mktemp("kept"),
         1,
@@ -169,7 +171,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
 
 @pytest.fixture
 def node(kept: Cluster, tmp_path: Path) -> Iterator[NodeProcess]:
-    """A process for a copy of that directory."""
+    """Yield a node, not yet started, with a copy of the data directory of `kept`."""
     (original,) = kept.nodes
     copy = NodeProcess(
         "n1",
@@ -187,7 +189,7 @@ def segments(node: NodeProcess) -> list[Path]:
 
 
 def written(node: NodeProcess) -> list[Path]:
-    """Segments that hold something; the spares behind them are blank."""
+    """Return the segments that contain records, without the blank spare ones."""
     return [path for path in segments(node) if path.read_bytes()[PREFIX_BYTES:].strip(b"\0")]
 
 
@@ -197,26 +199,26 @@ def value_at(node: NodeProcess, key: str) -> bytes | None:
         return None if item is None else item.value
 
 
-def test_another_initial_cluster_than_the_one_it_began_with(node: NodeProcess) -> None:
+def test_changed_initial_cluster_is_rejected(node: NodeProcess) -> None:
     node.start("--initial-cluster", "n1=127.0.0.1:1,n2=127.0.0.1:2")
     line = refusal(node)
     assert "initial_cluster disagrees with the data in" in line
     assert f"which began as n1={node.address}; name these nodes" in line
 
 
-def test_another_protocol_than_the_one_it_began_with(node: NodeProcess) -> None:
+def test_changed_consensus_protocol_is_rejected(node: NodeProcess) -> None:
     node.start("--consensus", "paxos")
     line = f"consensus is paxos, but the cluster of {node.data} has raft, which cannot be changed"
     assert line in refusal(node)
 
 
-def test_the_directory_of_another_node(node: NodeProcess, kept: Cluster) -> None:
+def test_data_directory_of_another_node_is_rejected(node: NodeProcess, kept: Cluster) -> None:
     node.name = "n2"
     node.start("--initial-cluster", f"{kept.initial},n2=127.0.0.1:1")
     assert "disagrees with the data in" in refusal(node)
 
 
-def test_a_directory_in_use(node: NodeProcess, kept: Cluster) -> None:
+def test_data_directory_in_use_is_rejected(node: NodeProcess, kept: Cluster) -> None:
     node.start()
     assert value_at(node, "key 0") == b"v" * 1000
     line = refused(
@@ -226,8 +228,8 @@ def test_a_directory_in_use(node: NodeProcess, kept: Cluster) -> None:
     assert value_at(node, "key 39") == b"v" * 1000
 
 
-def test_a_flipped_bit_in_the_log(node: NodeProcess) -> None:
-    path = written(node)[-2]  # the last one may hold next to nothing
+def test_corrupt_log_is_reported_and_left_unchanged(node: NodeProcess) -> None:
+    path = written(node)[-2]  # the last segment may be almost empty
     data = bytearray(path.read_bytes())
     offset = PREFIX_BYTES + 100
     data[offset] ^= 1
@@ -239,7 +241,7 @@ def test_a_flipped_bit_in_the_log(node: NodeProcess) -> None:
     assert path.read_bytes() == data, "what is damaged is left as it was found"
 
 
-def test_a_missing_segment(node: NodeProcess) -> None:
+def test_missing_log_segment_is_reported(node: NodeProcess) -> None:
     missing = segments(node)[1]
     missing.unlink()
     node.start()
@@ -248,12 +250,12 @@ def test_a_missing_segment(node: NodeProcess) -> None:
     )
 
 
-def test_a_torn_tail_is_cut_without_a_fuss(node: NodeProcess) -> None:
+def test_torn_log_tail_is_truncated(node: NodeProcess) -> None:
     torn = b"half of a write that nobody knew"
     path = written(node)[-1]
     data = bytearray(path.read_bytes())
     begin = len(data.rstrip(b"\0")) + 8
-    if begin + len(torn) > len(data):  # what does not fit begins the next segment
+    if begin + len(torn) > len(data):  # a write that does not fit starts the next segment
         path = segments(node)[segments(node).index(path) + 1]
         data = bytearray(path.read_bytes())
         begin = PREFIX_BYTES + 8
@@ -264,7 +266,7 @@ def test_a_torn_tail_is_cut_without_a_fuss(node: NodeProcess) -> None:
     assert "torn tail cut" in node.log
 
 
-def test_a_log_of_a_newer_format(node: NodeProcess) -> None:
+def test_newer_log_format_is_rejected(node: NodeProcess) -> None:
     path = written(node)[-1]
     data = path.read_bytes()
     newer = LOG_FORMAT + 1
@@ -275,7 +277,7 @@ def test_a_log_of_a_newer_format(node: NodeProcess) -> None:
     assert line in refusal(node)
 
 
-def test_a_state_of_a_newer_format(node: NodeProcess) -> None:
+def test_newer_state_format_is_rejected(node: NodeProcess) -> None:
     engine = RocksEngine(node.data / "state", Config())
     engine.write({FORMAT_KEY: (2).to_bytes(4, "big")})
     engine.flush()
@@ -286,13 +288,13 @@ def test_a_state_of_a_newer_format(node: NodeProcess) -> None:
     assert "upgrade" in line
 
 
-def test_a_state_that_was_deleted(node: NodeProcess) -> None:
+def test_deleted_state_is_reported(node: NodeProcess) -> None:
     shutil.rmtree(node.data / "state")
     node.start()
     assert re.search(r"the state of group \d ends at entry 0, but a checkpoint at", refusal(node))
 
 
-async def test_a_full_disk_refuses_writes_and_nothing_else(node: NodeProcess) -> None:
+async def test_full_disk_rejects_puts_but_allows_reads_and_deletes(node: NodeProcess) -> None:
     node.start("--disk-reserve-bytes", str(10**17))
     async with AsyncClient(node.address, timeout=PATIENCE_SECONDS) as client:
 
@@ -319,7 +321,7 @@ async def test_a_full_disk_refuses_writes_and_nothing_else(node: NodeProcess) ->
 # --- Nodes that must not form a cluster ---
 
 
-async def test_an_initial_cluster_that_disagrees_between_nodes(tmp_path: Path) -> None:
+async def test_node_exits_when_initial_clusters_differ(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     texts = {"n1": f"n1={first},n2={second}", "n2": f"n2={second},n1={first}"}
     nodes = [
@@ -336,7 +338,7 @@ async def test_an_initial_cluster_that_disagrees_between_nodes(tmp_path: Path) -
             node.end()
 
 
-async def test_two_nodes_with_one_identity(tmp_path: Path) -> None:
+async def test_node_exits_when_identities_are_duplicated(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 2)
     first, second = cluster.nodes
     try:
@@ -368,10 +370,10 @@ async def eventually_in(node: NodeProcess, text: str) -> None:
     await eventually(is_logged, f"{node.name} logs {text!r}")
 
 
-async def test_an_emptied_member_and_a_member_of_another_cluster_are_sent_away(
+async def test_emptied_member_and_member_of_another_cluster_are_rejected(
     tmp_path: Path,
 ) -> None:
-    """And a stopped leader hands over, while the others keep every acknowledged write."""
+    """Also checks that a leader hands over on SIGTERM and that no acknowledged write is lost."""
 
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.put("before", "1")
@@ -404,7 +406,7 @@ async def test_an_emptied_member_and_a_member_of_another_cluster_are_sent_away(
 
 
 def found_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> None:
-    """Gives a node the directory of the same node in another cluster of the same text."""
+    """Write a data directory for `node` from another cluster with the same initial members."""
     initial = InitialCluster.parse(cluster.initial)
     disk = FileDisk(node.data / "log")
     log, recovered = WriteAheadLog.open(
@@ -434,7 +436,7 @@ def found_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> None:
 
 
 async def hand_over(cluster: Cluster) -> None:
-    """SIGTERM to the leader: it is gone within five seconds, and another one leads."""
+    """Stop the leader with SIGTERM; assert that it exits within 5 s and that writes continue."""
     leader = await cluster.leader()
     leader.signal(signal.SIGTERM)
     began = time.monotonic()

@@ -1,7 +1,7 @@
-"""The disasters of the page on repair, from the first to the last command, as it has them.
+"""Run the disaster recovery procedures of docs/operate/backup-and-repair.md as written.
 
-Only the ports are others. In the outputs ``...`` stands for anything, and CLUSTER_ID for the id
-that an earlier command has shown.
+Only the ports differ. In the expected output, ``...`` matches any text, and CLUSTER_ID matches the
+cluster ID, which later commands reuse.
 """
 
 import os
@@ -28,19 +28,19 @@ pytestmark = pytest.mark.timeout(300)
 
 
 def expected(output: str) -> re.Pattern[str]:
-    """What a command has to print."""
+    """Compile the documented `output` of a command into a pattern."""
     pattern = re.escape(output.rstrip("\n")).replace(re.escape("..."), ".*")
     return re.compile(pattern.replace("CLUSTER_ID", "(?P<id>[0-9a-f]{32})") + r"\n?", re.DOTALL)
 
 
 def end_all(directory: Path) -> None:
-    """What a story that has failed may have left running."""
+    """Kill the nodes that a failed test left running in `directory`."""
     for file in directory.glob("**/*.pid"):
         with suppress(ProcessLookupError, ValueError):
             os.kill(int(file.read_text()), signal.SIGKILL)
 
 
-def test_there_are_three_disasters() -> None:
+def test_docs_contain_three_recovery_procedures() -> None:
     assert len(REHEARSALS) == 3
 
 
@@ -51,7 +51,7 @@ def test_there_are_three_disasters() -> None:
         for name in REHEARSALS
     ],
 )
-def test_a_disaster_ends_well(disaster: str, tmp_path: Path) -> None:
+def test_recovery_procedure_matches_the_docs(disaster: str, tmp_path: Path) -> None:
     first = free_ports(PORTS)[0]
     text = re.sub(r"\b75(0\d)\b", lambda port: str(first + int(port[1])), REHEARSALS[disaster])
     endpoints = cluster_id = ""

@@ -42,7 +42,7 @@ for number in range(10**9):
     assert len({item.value for item in found.values()}) == 1, found
     print(number, flush=True)
 """
-"""A program of the old client library that goes on and on, and ends if anything is wrong."""
+"""An endless workload for the old SDK that exits on any error."""
 
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
@@ -53,17 +53,18 @@ def release(request: pytest.FixtureRequest) -> Release:
 
 @pytest.fixture(scope="module")
 def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The modules of the release."""
+    """Build the release and return the directory of its modules."""
     return build_release(release, tmp_path_factory.mktemp("release"))
 
 
 async def replace(cluster: Cluster, node: NodeProcess, modules: Path | None) -> None:
-    """Stops a node and starts it with the program of a release, None for today's; returns when it
-    has caught up. Today's uses the transport of the cluster for its peers, which the release before
-    does not know.
+    """Restart `node` with `modules` (None for the current code) and wait until it catches up.
+
+    The current code uses the cluster's transport for its peers. The old release runs without that
+    option.
     """
     if node.modules is not None and cluster.transport == "grpc":
-        node.kill()  # release 0.1 waits for streams of gRPC for ever
+        node.kill()  # release 0.1 waits indefinitely for gRPC streams
     else:
         node.signal(signal.SIGTERM)
         assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
@@ -84,7 +85,7 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path | None) -> 
 
 
 async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
-    """Has the node lead the catalog, which no leader gives back by itself."""
+    """Make `node` the leader of the catalog, whose leadership does not move back automatically."""
     async with cluster.client() as kv:
 
         async def leads() -> bool:
@@ -145,7 +146,7 @@ async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
 
 @pytest.mark.parametrize("transport", get_args(Transport))
 @each_protocol
-async def test_a_cluster_is_upgraded_under_load_and_back_and_for_good(
+async def test_rolling_upgrade_and_rollback_under_load_fail_no_request(
     consensus: str, transport: Transport, release: Release, old: Path, tmp_path: Path
 ) -> None:
     history = History()

@@ -1,4 +1,4 @@
-"""Repair of real nodes: a lost majority, a damaged log, and the tools for stopped nodes."""
+"""Repair of real nodes: a lost majority, a corrupt log, and the offline tools."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ WRITES = 200
 
 
 def tool(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """``kvorum-server`` with a subcommand."""
+    """Run a ``kvorum-server`` subcommand."""
     return run_program(SERVER, *arguments)
 
 
@@ -56,13 +56,13 @@ async def in_log(node: NodeProcess, pattern: str) -> None:
 
 
 def joining(name: str, directory: Path, members: Iterable[NodeProcess]) -> NodeProcess:
-    """A new node that knows a cluster."""
+    """Return a new node that is configured to join `members`."""
     (place,) = loopback(1)
     addresses = ",".join(node.address for node in members)
     return NodeProcess(name, place, directory, ["--join", addresses])
 
 
-async def test_a_lost_majority_is_recovered_on_the_survivor_which_grows_again(
+async def test_survivor_recovers_from_a_lost_majority_and_adds_members(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
@@ -121,7 +121,7 @@ async def identity_of_cluster(node: NodeProcess) -> str:
 
 
 @pytest.mark.essential
-async def test_a_node_with_a_damaged_log_is_quarantined_and_replaced(tmp_path: Path) -> None:
+async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await fill(cluster)
         victim = cluster.nodes[0]
@@ -158,7 +158,7 @@ async def test_a_node_with_a_damaged_log_is_quarantined_and_replaced(tmp_path: P
         assert "Traceback" not in victim.log
 
 
-async def test_three_damaged_nodes_found_no_empty_cluster(tmp_path: Path) -> None:
+async def test_three_corrupt_nodes_do_not_bootstrap_an_empty_cluster(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await fill(cluster)
         for node in cluster.nodes:
@@ -177,14 +177,14 @@ async def test_three_damaged_nodes_found_no_empty_cluster(tmp_path: Path) -> Non
 
 
 def damage(node: NodeProcess) -> None:
-    """Flips a bit of the first write of the log, which everything else rests on."""
+    """Flip a bit in the first record of the log, on which all later records depend."""
     path = sorted((node.data / "log").glob("*.wal"))[0]
     content = bytearray(path.read_bytes())
     content[100] ^= 1
     path.write_bytes(content)
 
 
-async def test_the_tools_refuse_a_running_node_and_explain_themselves(tmp_path: Path) -> None:
+async def test_offline_tools_reject_a_running_node_and_print_help(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         recover = ["recover", "--force-new-cluster", "--yes", "x"]

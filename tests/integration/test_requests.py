@@ -1,4 +1,4 @@
-"""What clients may send, by gRPC alone: the client library would stop most of it earlier."""
+"""Server-side request validation, tested over raw gRPC because the SDK validates first."""
 
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -37,8 +37,8 @@ def put(key: bytes, value: bytes) -> wire.Submission:
     return wire.Submission(put=wire.Put(key=key, value=value))
 
 
-async def test_a_node_serves_what_is_right_and_refuses_what_is_wrong(tmp_path: Path) -> None:
-    """One process for all of it: after each wrong request it must go on serving the right ones."""
+async def test_node_serves_valid_requests_and_rejects_invalid_ones(tmp_path: Path) -> None:
+    """All checks share one node, which must keep serving after each invalid request."""
 
     async with running_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
@@ -69,7 +69,7 @@ async def what_was_written_is_read(channel: grpc.aio.Channel) -> None:
 
 
 async def limits_are_typed(channel: grpc.aio.Channel) -> None:
-    """Larger than the client library would ever send."""
+    """Send requests that exceed the server's limits, and check the error codes."""
     limits = Config()
     results = await execute(
         channel,
@@ -127,7 +127,7 @@ async def read(call: "Call") -> ServerFrame:
 
 
 async def replies_of(call: "Call") -> Sequence[Replies]:
-    """The next replies; the hello comes again whenever a leader changes."""
+    """Return the next replies, skipping the hello that is resent on each leader change."""
     while (frame := await read(call)).HasField("hello"):
         continue
     return frame.replies

@@ -1,4 +1,4 @@
-"""Access control on every way into a node: the table of ``transport/call_guard.py``, by row."""
+"""Access control on every entry point: each row of the table in ``transport/call_guard.py``."""
 
 import asyncio
 import json
@@ -42,7 +42,7 @@ REQUESTS = {
     "Auth/WhoAmI": WhoAmIRequest(),
     "Peer/Exchange": PeerFrame(hello=PeerHello(name="n2")),
 }
-"""What each method is asked; a star stands for the services below."""
+"""A sample request for each method. Wildcard rows for whole services are tested separately."""
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +58,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
 
 @pytest.fixture(scope="module")
 def tokens(guarded: GuardedCluster) -> dict[str, str]:
-    """What proves who a user is, by name; that of nobody is empty."""
+    """Return a token for each user name. The anonymous user has an empty name and token."""
 
     async def log_in(user: str) -> str:
         address = guarded.nodes[0].address
@@ -77,7 +77,7 @@ def tokens(guarded: GuardedCluster) -> dict[str, str]:
 
 
 def expected(taken: object, user: str) -> str:
-    """With which status a call of this user ends that takes this; empty: it is served."""
+    """Return the status that `user` gets from a method that requires `taken`; empty if allowed."""
     if taken is Anybody.WITH_NODE_CERTIFICATE:
         return "UNAUTHENTICATED"
     if taken is Anybody.AT_ALL:
@@ -95,7 +95,7 @@ WHO = ("", "nothing", "members", "backup", "status", "root")
 @pytest.mark.parametrize("user", WHO)
 @pytest.mark.parametrize("method", REQUESTS)
 @pytest.mark.parametrize("dial", [stream.dial, grpc_stream.dial], ids=["frames", "grpc"])
-async def test_each_method_takes_its_right(
+async def test_each_method_enforces_its_permission(
     dial: object, method: str, user: str, guarded: GuardedCluster, tokens: dict[str, str]
 ) -> None:
     address = guarded.nodes[0].address
@@ -111,7 +111,7 @@ async def test_each_method_takes_its_right(
     assert status == expected(TAKES[method], user)
 
 
-async def test_who_is_refused_by_grpc_hears_why_whenever_it_speaks(
+async def test_grpc_rejection_has_its_reason_regardless_of_timing(
     guarded: GuardedCluster,
 ) -> None:
     async def speak(after: float) -> None:
@@ -128,12 +128,12 @@ async def test_who_is_refused_by_grpc_hears_why_whenever_it_speaks(
             await speak(attempt / 20_000)
 
 
-def test_every_row_of_the_table_is_tried() -> None:
+def test_every_row_of_the_access_table_is_covered() -> None:
     services = {"Store/*", "grpc.health.v1.Health/*", "grpc.reflection.v1alpha.ServerReflection/*"}
     assert set(TAKES) == {*REQUESTS, *services, *PATHS}
 
 
-# --- By HTTP ---
+# --- HTTP ---
 
 PATHS = ("/livez", "/readyz", "/metrics", "/api/cluster", "/api/keys", "/")
 
@@ -141,7 +141,7 @@ PATHS = ("/livez", "/readyz", "/metrics", "/api/cluster", "/api/keys", "/")
 def fetch(
     guarded: GuardedCluster, path: str, *, data: bytes | None = None, **headers: str
 ) -> tuple[int, str, str]:
-    """Status, text and cookie of an answer."""
+    """Request `path` and return the status, body and cookie of the response."""
     url = f"https://{guarded.nodes[0].address}{path}"
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     request = urllib.request.Request(url, data=data, headers=named)
@@ -155,18 +155,18 @@ def fetch(
 
 @pytest.mark.parametrize("user", WHO)
 @pytest.mark.parametrize("path", PATHS)
-def test_each_page_takes_its_right(
+def test_each_http_path_enforces_its_permission(
     path: str, user: str, guarded: GuardedCluster, tokens: dict[str, str]
 ) -> None:
     codes = {"": 200, "UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403}
     wanted = codes[expected(TAKES[path], user)]
     if path == "/api/keys" and user not in ("", "backup", "root"):
-        wanted = 403  # any user may ask; these may read nothing
+        wanted = 403  # open to any user, but these have no read permission
     status, text, _ = fetch(guarded, path, Authorization=f"Bearer {tokens[user]}")
     assert (status, path) == (wanted, path), text
 
 
-def test_a_page_keeps_its_user_in_a_cookie(guarded: GuardedCluster) -> None:
+def test_dashboard_login_sets_a_secure_same_origin_cookie(guarded: GuardedCluster) -> None:
     def log_in(password: str, **headers: str) -> tuple[int, str, str]:
         given = json.dumps({"user": "root", "password": password}).encode()
         return fetch(guarded, "/login", data=given, Content_Type="application/json", **headers)
@@ -184,7 +184,7 @@ def test_a_page_keeps_its_user_in_a_cookie(guarded: GuardedCluster) -> None:
     assert fetch(guarded, "/api/cluster", Cookie=shown, Host="evil.example")[0] == 403
 
 
-def test_prometheus_may_send_a_password_each_time(guarded: GuardedCluster) -> None:
+def test_metrics_accept_basic_auth(guarded: GuardedCluster) -> None:
     import base64
 
     given = base64.b64encode(f"status:{PASSWORD}".encode()).decode()
@@ -195,7 +195,7 @@ def test_prometheus_may_send_a_password_each_time(guarded: GuardedCluster) -> No
     assert fetch(guarded, "/metrics", Authorization=f"Basic {wrong}")[0] == 401
 
 
-# --- By gRPC, from other languages ---
+# --- gRPC from other languages ---
 
 
 @pytest.fixture
@@ -214,7 +214,7 @@ async def channel(guarded: GuardedCluster) -> AsyncIterator[grpc.aio.Channel]:
         ("root", b"team/a", None),
     ],
 )
-async def test_the_store_acts_for_its_caller(
+async def test_store_service_uses_the_permissions_of_the_caller(
     user: str,
     key: bytes,
     status: grpc.StatusCode | None,
@@ -232,7 +232,7 @@ async def test_the_store_acts_for_its_caller(
     assert found is status
 
 
-def test_a_shell_logs_in_without_files_of_ours(guarded: GuardedCluster) -> None:
+def test_documented_grpcurl_login_works_through_reflection(guarded: GuardedCluster) -> None:
     page = (ROOT / "docs/guide/other-languages.md").read_text(encoding="utf-8")
     commands = re.findall(r"\$ grpcurl -cacert.*? -d '(.*?)' \S+ (\S+)/(\w+)$", page, re.MULTILINE)
     assert [method for *_, method in commands] == ["Login", "Get"]

@@ -1,4 +1,4 @@
-"""Locks with room for more than one: readers and writers, and semaphores, on real nodes."""
+"""Read-write locks and semaphores on real nodes."""
 
 import asyncio
 
@@ -25,7 +25,7 @@ with kv.semaphore("api", permits=2, ttl=1.5).permit() as permit:
 
 
 async def in_line(kv: AsyncClient, count: int) -> None:
-    """Until so many stand in line or hold something: each has a lease."""
+    """Wait until `count` clients hold or wait for a lock. Each has one lease."""
 
     async def have_come() -> bool:
         return len(await kv.leases()) == count
@@ -36,9 +36,7 @@ async def in_line(kv: AsyncClient, count: int) -> None:
 # --- Readers and writers ---
 
 
-async def test_a_writer_who_waits_is_before_later_readers(
-    cluster: Cluster, kv: AsyncClient
-) -> None:
+async def test_waiting_writer_precedes_later_readers(cluster: Cluster, kv: AsyncClient) -> None:
     async with cluster.client() as other:
         order: list[str] = []
         inside: set[str] = set()
@@ -65,7 +63,7 @@ async def test_a_writer_who_waits_is_before_later_readers(
         assert await kv.leases() == (), "nothing is left"
 
 
-async def test_a_dead_reader_keeps_writers_out_for_its_ttl(
+async def test_crashed_reader_blocks_writers_until_its_ttl_expires(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
     catalog = kv.read_write_lock("catalog", ttl=TTL, timeout=0.2)
@@ -84,7 +82,7 @@ async def test_a_dead_reader_keeps_writers_out_for_its_ttl(
 # --- Semaphores ---
 
 
-async def test_never_more_than_the_permits_and_everybody_in_turn(cluster: Cluster) -> None:
+async def test_semaphore_limits_holders_and_is_fair(cluster: Cluster) -> None:
     clients = [cluster.client() for _ in range(4)]
     inside = 0
     most = 0
@@ -108,7 +106,7 @@ async def test_never_more_than_the_permits_and_everybody_in_turn(cluster: Cluste
         await client.close()
 
 
-async def test_the_permit_of_a_dead_process_comes_back(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_permit_of_a_crashed_process_is_released(cluster: Cluster, kv: AsyncClient) -> None:
     api = kv.semaphore("api", permits=2, ttl=TTL)
     assert isinstance(api, Semaphore)
     with Program(cluster, WORKER) as one, Program(cluster, WORKER) as other:
@@ -120,7 +118,7 @@ async def test_the_permit_of_a_dead_process_comes_back(cluster: Cluster, kv: Asy
             assert not await api.permit().try_acquire()
 
 
-def test_who_disagrees_counts_for_himself(cluster: Cluster) -> None:
+def test_each_semaphore_object_applies_its_own_permit_count(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         small, large = kv.semaphore("size", permits=1), kv.semaphore("size", permits=2)
         with small.permit():
@@ -134,7 +132,7 @@ def test_who_disagrees_counts_for_himself(cluster: Cluster) -> None:
             assert small.permit().try_acquire() is False
 
 
-async def test_the_holder_is_who_came_first_of_all(kv: AsyncClient) -> None:
+async def test_holder_returns_the_earliest_contender(kv: AsyncClient) -> None:
     reading = kv.read_write_lock("held", owner="a reader").read()
     writing = kv.read_write_lock("held", owner="a writer").write()
     async with reading:

@@ -1,4 +1,4 @@
-"""The ceiling of the benchmark is made of our own parts, and goes on working when they change."""
+"""The benchmark's ceiling server is built from kvorum components and must keep working."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ from bench.yardsticks import Ceiling
 from kvorum import AsyncClient, Conflict
 
 
-async def test_the_skeleton_takes_every_kind_of_write(tmp_path: Path) -> None:
+async def test_ceiling_server_accepts_every_kind_of_write(tmp_path: Path) -> None:
     ceiling = Ceiling(tmp_path)
     try:
         await ceiling.start()

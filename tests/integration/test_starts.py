@@ -1,6 +1,6 @@
-"""Starts after a bad night: disks that are not there, directories that are gone, new addresses.
+"""Node startup with unmounted disks, missing directories and changed addresses.
 
-Nothing is founded over what is there, and whoever has its data comes back with them.
+A node never bootstraps over existing data, and a node that still has its data rejoins with it.
 """
 
 import shutil
@@ -26,7 +26,7 @@ OPTIONS = ["--checkpoint-entries", "50", "--log-tail-entries", "5", "--segment-b
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    """Three nodes that have written checkpoints, and were stopped."""
+    """Yield three stopped nodes that have written checkpoints."""
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         await fill(cluster)
         stop(cluster)
@@ -34,7 +34,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 async def fill(cluster: Cluster) -> None:
-    """Writes something, and returns when every node has it."""
+    """Write some keys and wait until every node has applied them."""
     async with cluster.client() as kv:
         for number in range(200):
             await kv.put(f"key {number}", "v" * 100)
@@ -62,20 +62,20 @@ def stop(cluster: Cluster) -> None:
 
 
 def last_words(node: NodeProcess) -> str:
-    """The one line with which a node ends that cannot start or go on."""
+    """Wait for `node` to exit with an error, and return its one-line message."""
     assert node.wait() == 1, node.log
     (line,) = [line for line in node.log.splitlines() if line.startswith("kvorum-server: ")]
     return line
 
 
 def moved(cluster: Cluster) -> str:
-    """Every node gets another address; the text that names them."""
+    """Give every node a new address, and return the matching ``--initial-cluster`` value."""
     for node, place in zip(cluster.nodes, loopback(len(cluster.nodes)), strict=True):
         node.address = place.address
     return ",".join(f"{node.name}={node.address}" for node in cluster.nodes)
 
 
-async def test_logs_that_are_not_mounted_cost_nothing(cluster: Cluster) -> None:
+async def test_unmounted_log_directory_stops_the_node_without_data_loss(cluster: Cluster) -> None:
     for node in cluster.nodes:
         (node.data / "log").rename(node.data.with_suffix(".away"))
         (node.data / "log").mkdir()
@@ -88,7 +88,7 @@ async def test_logs_that_are_not_mounted_cost_nothing(cluster: Cluster) -> None:
     assert await has_everything(cluster.endpoints)
 
 
-async def test_the_state_of_another_node_is_not_touched(cluster: Cluster) -> None:
+async def test_state_of_another_node_is_rejected(cluster: Cluster) -> None:
     one, other, _ = cluster.nodes
     (one.data / "state").rename(one.data / "own")
     shutil.copytree(other.data / "state", one.data / "state")
@@ -100,8 +100,8 @@ async def test_the_state_of_another_node_is_not_touched(cluster: Cluster) -> Non
     assert await has_everything(one.address)
 
 
-async def test_a_log_that_is_older_than_the_state_is_damage(cluster: Cluster) -> None:
-    """As in a copy of a running node's directory; the node comes back as a new one."""
+async def test_log_older_than_the_state_is_quarantined(cluster: Cluster) -> None:
+    """Copying a running node's directory can cause this. The node rejoins as a new member."""
     node, *others = cluster.nodes
     old = node.data.with_suffix(".old")
     shutil.copytree(node.data / "log", old)
@@ -126,7 +126,7 @@ async def test_a_log_that_is_older_than_the_state_is_damage(cluster: Cluster) ->
     assert "but its state has entry" in node.log
 
 
-async def test_a_directory_that_is_deleted_stops_its_node(tmp_path: Path) -> None:
+async def test_node_exits_when_its_directory_is_deleted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1, options=OPTIONS) as cluster:
         (node,) = cluster.nodes
         shutil.rmtree(node.data)
@@ -134,7 +134,7 @@ async def test_a_directory_that_is_deleted_stops_its_node(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("way", ["initial-cluster", "join"])
-async def test_a_cluster_whose_addresses_have_all_changed(cluster: Cluster, way: str) -> None:
+async def test_cluster_restarts_after_all_addresses_change(cluster: Cluster, way: str) -> None:
     text = moved(cluster)
     for node in cluster.nodes:
         node.start(f"--{way}", text if way == "initial-cluster" else cluster.endpoints)
@@ -150,7 +150,7 @@ async def test_a_cluster_whose_addresses_have_all_changed(cluster: Cluster, way:
 
 
 async def test_a_cluster_that_moved_can_move_back(cluster: Cluster) -> None:
-    """As when a migration is rolled back: each time with the text that was right then."""
+    """Simulates a rolled-back migration, with the matching ``--initial-cluster`` each time."""
     homes = [node.address for node in cluster.nodes]
     first_text = ",".join(f"{node.name}={node.address}" for node in cluster.nodes)
     text = moved(cluster)
@@ -172,7 +172,7 @@ async def test_a_cluster_that_moved_can_move_back(cluster: Cluster) -> None:
 
 
 async def test_two_nodes_that_exchange_their_addresses_find_each_other(cluster: Cluster) -> None:
-    """Nobody is there to tell them: the third one is down."""
+    """The third node is down, so it cannot provide the new addresses."""
     first, second, _ = cluster.nodes
     first.address, second.address = second.address, first.address
     first.start()
@@ -180,8 +180,8 @@ async def test_two_nodes_that_exchange_their_addresses_find_each_other(cluster: 
     assert await has_everything(f"{first.address},{second.address}")
 
 
-async def test_nobody_takes_the_address_of_another_member(cluster: Cluster) -> None:
-    """As from a unit file that was copied: clients would look for one node at the other."""
+async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster: Cluster) -> None:
+    """A copied unit file can cause this, and clients would then contact the wrong node."""
     first, second, _ = cluster.nodes
     homes = {node.name: node.address for node in cluster.nodes}
     for node in cluster.nodes:
@@ -197,7 +197,7 @@ async def test_nobody_takes_the_address_of_another_member(cluster: Cluster) -> N
 
 @pytest.mark.slow
 async def test_the_address_of_a_dead_member_can_be_taken(cluster: Cluster) -> None:
-    """It has had ten seconds to say that it is there."""
+    """The address is released after its owner has been unreachable for ten seconds."""
     dead, heir, third = cluster.nodes
     heir.start("--advertise", dead.address)
     third.start()
@@ -212,7 +212,7 @@ async def test_the_address_of_a_dead_member_can_be_taken(cluster: Cluster) -> No
 
 
 async def test_a_member_that_listens_elsewhere_is_found_again(cluster: Cluster) -> None:
-    """It is started with its new address, and nobody else is told anything."""
+    """Only the moved node is configured with its new address."""
     for node in cluster.nodes:
         if node is not cluster.nodes[-1]:
             node.start()
@@ -230,8 +230,8 @@ async def test_a_member_that_listens_elsewhere_is_found_again(cluster: Cluster) 
     assert await has_everything(last.address)
 
 
-async def test_nobody_is_founded_on_who_is_gone(tmp_path: Path) -> None:
-    """A node was there, and has left before the last one came: the cluster waits for it."""
+async def test_bootstrap_does_not_use_the_identity_of_a_departed_node(tmp_path: Path) -> None:
+    """One node connects and exits before the last one starts, so the cluster waits for it."""
 
     cluster = Cluster(tmp_path)
     first, second, third = cluster.nodes

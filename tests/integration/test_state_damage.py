@@ -1,4 +1,4 @@
-"""Real nodes whose state is damaged or gone while they are down: they come back as themselves."""
+"""A node whose state is corrupted or deleted rebuilds it and keeps its identity."""
 
 import asyncio
 import shutil
@@ -16,7 +16,7 @@ KEYS = 120
 
 
 async def fill(cluster: Cluster, name: str) -> None:
-    """Some hundred kilobytes, in many entries: several checkpoints are taken."""
+    """Write a few hundred kilobytes in many entries, enough for several checkpoints."""
     async with cluster.client() as client:
         for first in range(0, KEYS, 10):
             numbers = range(first, first + 10)
@@ -26,16 +26,16 @@ async def fill(cluster: Cluster, name: str) -> None:
 
 
 async def alarms(cluster: Cluster, node: NodeProcess) -> tuple[str, ...]:
-    """What a node complains of; None of that when it does not answer."""
+    """Return the alarms of `node`, or an empty tuple if it does not respond."""
     status = await cluster.status(node)
     return () if status is None else status.alarms
 
 
 async def cuts_its_logs(cluster: Cluster, node: NodeProcess) -> bool:
-    """Whether some writes have brought the checkpoints that let a node cut every log.
+    """Write more data, and return whether `node` has compacted the log of every group.
 
-    A checkpoint covers all groups, but only writes bring one near: when the catalog elects its
-    leader after the last write, its few entries stay as they are until there are more.
+    A checkpoint covers all groups, but only writes trigger one. If the catalog elects its leader
+    after the last write, its entries stay in the log until more writes follow.
     """
     await fill(cluster, "before")
     status = await cluster.status(node)
@@ -43,12 +43,12 @@ async def cuts_its_logs(cluster: Cluster, node: NodeProcess) -> bool:
 
 
 def tables(node: NodeProcess) -> list[Path]:
-    """The engine's files of rows."""
+    """Return the storage engine's SST files."""
     return sorted((node.data / "state").glob("*.sst"))
 
 
 def flip_bits(path: Path) -> None:
-    """Every hundredth byte, so that no block is left whole."""
+    """Corrupt every hundredth byte in the first half of the file, so that many blocks are hit."""
     data = bytearray(path.read_bytes())
     for offset in range(0, len(data) // 2, 100):
         data[offset] ^= 1
@@ -76,7 +76,7 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
 ) -> None:
     async def is_whole(cluster: Cluster, node: NodeProcess) -> bool:
         if not node.running:
-            # It met the damage while it ran, noted it and stopped; its supervisor starts it again.
+            # The node found the corruption, recorded it and exited. Restart it like a supervisor.
             assert node.wait() == 1
             node.start()
             return False
@@ -118,13 +118,13 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
         assert await alarms(cluster, victim) == ()
 
 
-async def test_a_comparison_is_of_the_states_that_there_are_when_it_is_asked_for(
+async def test_compare_states_always_checks_the_current_state(
     tmp_path: Path,
 ) -> None:
-    """Also of nodes that apply the entry of an older comparison again, and between two leaders."""
+    """This must also hold after nodes replay an older comparison entry, and during failover."""
 
     async def compare(cluster: Cluster, after: int) -> int:
-        """Every finding is of an entry beyond ``after``; the newest of these entries."""
+        """Assert that each group is compared at an index above `after`; return the lowest index."""
         async with cluster.client() as client:
             compared = await client.compare_states()
         assert [one.group for one in compared] == [0, 1]

@@ -1,4 +1,4 @@
-"""``kvorum.v1.Store`` as those use it who know nothing of kvorum: plain gRPC, at any node."""
+"""The ``kvorum.v1.Store`` service, called on any node through plain gRPC without the SDK."""
 
 import asyncio
 import contextlib
@@ -58,7 +58,7 @@ class Caller:
     async def ask(
         self, request: Message, answer: type[M], timeout: float | None = PATIENCE_SECONDS
     ) -> M:
-        """One call; its method is named like its request."""
+        """Make a unary call. The method name is derived from the request type."""
         method = type(request).__name__.removesuffix("Request")
         call = self.channel.unary_unary(f"/kvorum.v1.Store/{method}", None, answer.FromString)
         found = await call(request.SerializeToString(), timeout=timeout, wait_for_ready=True)
@@ -66,14 +66,14 @@ class Caller:
         return found
 
     def stream(self, request: Message, answer: type[M]) -> "grpc.aio.UnaryStreamCall[Any, M]":
-        """One call that is answered by a stream."""
+        """Make a server-streaming call."""
         method = type(request).__name__.removesuffix("Request")
         call = self.channel.unary_stream(f"/kvorum.v1.Store/{method}", None, answer.FromString)
         return call(request.SerializeToString())
 
 
 def code_of(error: grpc.aio.AioRpcError) -> str:
-    """What programs read in a refusal."""
+    """Return the kvorum error code from the trailing metadata."""
     metadata = cast(Iterable[tuple[str, str]], error.trailing_metadata())
     return dict(metadata)["kvorum-error"]
 
@@ -82,7 +82,7 @@ def code_of(error: grpc.aio.AioRpcError) -> str:
 
 
 def objects_in(text: str) -> Iterator[Any]:
-    """JSON objects, one after the other."""
+    """Yield each of the concatenated JSON objects in `text`."""
     while text := text.strip():
         found, end = json.JSONDecoder().raw_decode(text)
         yield found
@@ -90,11 +90,11 @@ def objects_in(text: str) -> Iterator[Any]:
 
 
 def without_progress(message: Any) -> Any:
-    """How far a watch has come beyond its last change is a matter of moments."""
+    """Drop the revisions from a watch's resume position, because they depend on timing."""
     return message | {"resume": list(message["resume"])} if "resume" in message else message
 
 
-async def test_the_commands_of_the_manual_do_what_it_says(tmp_path: Path) -> None:
+async def test_grpcurl_commands_match_the_docs(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 1) as cluster:
         commands = COMMAND.findall(PAGE)
         assert len(commands) == PAGE.count("$ grpcurl -plaintext")
@@ -130,10 +130,10 @@ async def test_node_js_retry_loop_remembers_an_unknown_outcome(
     assert printed.splitlines() == ["3 false", "3 true"]
 
 
-# --- At any node ---
+# --- Calls on any node ---
 
 
-async def test_every_node_takes_every_call(cluster: Cluster) -> None:
+async def test_every_node_accepts_every_call(cluster: Cluster) -> None:
     for number, node in enumerate(cluster.nodes, 1):
         async with Caller(node) as caller:
             key = b"{store}/%d" % number
@@ -176,7 +176,7 @@ async def test_a_lease_is_granted_kept_and_revoked(cluster: Cluster) -> None:
         assert refused.value.code() is grpc.StatusCode.NOT_FOUND
 
 
-async def test_a_large_range_comes_in_messages_that_every_client_takes(cluster: Cluster) -> None:
+async def test_large_scan_is_split_below_the_grpc_message_limit(cluster: Cluster) -> None:
     async with Caller(cluster.nodes[0]) as caller:
         for number in range(6):
             large = api.PutRequest(key=b"large/%d" % number, value=b"v" * 1_000_000)
@@ -187,8 +187,8 @@ async def test_a_large_range_comes_in_messages_that_every_client_takes(cluster: 
         assert max(sizes) < 4 << 20
 
 
-async def test_in_a_crowd_nobody_is_cancelled_who_has_not_given_up(cluster: Cluster) -> None:
-    """gRPC keeps few calls that nobody has begun to serve, and drops the others without a word."""
+async def test_burst_of_calls_is_served_or_rejected_as_busy(cluster: Cluster) -> None:
+    """gRPC queues only a limited number of unserved calls and silently cancels the rest."""
     async with Caller(cluster.nodes[0]) as caller:
         asked = [caller.ask(api.GetRequest(key=b"k"), wire.GetResult, 100) for _ in range(4000)]
         answers = await asyncio.gather(*asked, return_exceptions=True)
@@ -197,7 +197,7 @@ async def test_in_a_crowd_nobody_is_cancelled_who_has_not_given_up(cluster: Clus
         assert len(errors) < len(answers)
 
 
-async def test_a_request_id_needs_the_level_that_remembers_it(tmp_path: Path) -> None:
+async def test_request_id_requires_feature_level_3(tmp_path: Path) -> None:
     async with (
         new_cluster(tmp_path, 1, "--initial-level", "2") as cluster,
         Caller(cluster.nodes[0]) as caller,
@@ -208,7 +208,7 @@ async def test_a_request_id_needs_the_level_that_remembers_it(tmp_path: Path) ->
         assert (await caller.ask(api.GetRequest(key=b"k"), wire.GetResult)).ByteSize() <= 12
 
 
-async def test_what_a_watch_has_missed_comes_when_it_goes_on_elsewhere(cluster: Cluster) -> None:
+async def test_watch_resumed_on_another_node_delivers_missed_changes(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
     async with Caller(first) as here, Caller(second) as there:
         await here.ask(api.PutRequest(key=b"w/0", value=b"present"), wire.PutResult)
@@ -235,11 +235,11 @@ async def test_what_a_watch_has_missed_comes_when_it_goes_on_elsewhere(cluster: 
         assert changes[1].previous.value == b"present"
 
 
-# --- When nodes die ---
+# --- Node failures ---
 
 
-async def test_a_request_is_applied_once_through_whichever_node_it_comes(tmp_path: Path) -> None:
-    """Before and after the death of its leader, and after a restart of all."""
+async def test_request_id_is_applied_once_through_any_node(tmp_path: Path) -> None:
+    """This must hold across a leader crash and a restart of all nodes."""
     async with new_cluster(tmp_path, 3, "--partitions", "2") as cluster:
         visits = [api.IncrementRequest(key=b"n", request_id=f"visit {n}") for n in range(3)]
 
@@ -266,7 +266,7 @@ async def test_a_request_is_applied_once_through_whichever_node_it_comes(tmp_pat
             assert code_of(refused.value) == "REQUEST_ID_REUSED"
 
 
-async def test_without_a_leader_a_node_says_so_before_the_deadline(tmp_path: Path) -> None:
+async def test_node_without_a_leader_reports_it_before_the_deadline(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         last, *others = cluster.nodes
         async with Caller(last) as caller:
@@ -289,7 +289,7 @@ async def test_without_a_leader_a_node_says_so_before_the_deadline(tmp_path: Pat
             ):
                 with pytest.raises(grpc.aio.AioRpcError, match="no leader") as refused:
                     await caller.ask(request, answer, timeout=5)
-                # It goes on asking, and the last question may be under way when time is over.
+                # The node keeps retrying, and the last attempt may be in flight at the deadline.
                 assert refused.value.code() in (
                     grpc.StatusCode.UNAVAILABLE,
                     grpc.StatusCode.DEADLINE_EXCEEDED,

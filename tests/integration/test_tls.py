@@ -1,4 +1,4 @@
-"""Clusters over TLS: nodes and clients by frames and by gRPC, and the way there from plain TCP."""
+"""Clusters with TLS on both transports, and the migration from plaintext to TLS."""
 
 import asyncio
 import shutil
@@ -17,20 +17,22 @@ from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports
 
 
 def flags(authority: Authority, name: str) -> list[str]:
-    """The options of a node with TLS."""
+    """Issue a certificate for the node `name` and return its TLS options."""
     files = authority.node(name)
     return ["--tls-certificate", files.certificate, "--tls-key", files.key, "--tls-ca", files.ca]
 
 
 def security(authority: Authority) -> TLS:
-    """What a user of the cluster has."""
+    """Issue a user certificate and return the client's TLS settings."""
     files = authority.user("ann")
     return TLS(files.ca, files.certificate, files.key)
 
 
 @pytest.mark.parametrize("transport", get_args(Transport))
 @pytest.mark.essential
-async def test_a_cluster_over_tls(transport: Transport, tmp_path: Path) -> None:
+async def test_tls_cluster_serves_tls_clients_and_rejects_plaintext(
+    transport: Transport, tmp_path: Path
+) -> None:
     authority = Authority(tmp_path / "certificates")
     cluster = Cluster(tmp_path, options=["--peer-transport", transport])
     cluster.transport, cluster.client_tls = transport, security(authority)
@@ -51,7 +53,7 @@ async def test_a_cluster_over_tls(transport: Transport, tmp_path: Path) -> None:
 
 @pytest.mark.timeout(300)
 async def test_a_running_cluster_changes_to_tls_under_load(tmp_path: Path) -> None:
-    """Clients speak plain first and TLS later, and none of them has an error."""
+    """Clients use plaintext first and TLS later, and no call fails."""
     authority = Authority(tmp_path / "certificates")
     cluster = Cluster(tmp_path, options=["--partitions", "3"])
     history = History()
@@ -86,8 +88,8 @@ async def test_a_running_cluster_changes_to_tls_under_load(tmp_path: Path) -> No
     assert not history.errors
 
 
-async def test_a_node_joins_by_dns_and_comes_back_after_its_removal(tmp_path: Path) -> None:
-    """Its certificate stays the same; what it was told before it is let in changes."""
+async def test_tls_node_joins_by_dns_and_rejoins_after_removal(tmp_path: Path) -> None:
+    """The node uses the same certificate before and after its removal."""
     authority = Authority(tmp_path / "certificates")
     (port,) = free_ports(1)
     server = f"127.0.0.1:{port}"

@@ -1,4 +1,4 @@
-"""Transactions over the partitions of a real cluster: what clients see and leave behind."""
+"""Cross-partition transactions on a real cluster: isolation, atomicity and cleanup."""
 
 import asyncio
 from collections.abc import Iterator
@@ -49,7 +49,7 @@ with kv.transaction(timeout=3) as t:
 
 @pytest.fixture(scope="module")
 def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes with four partitions."""
+    """Run three nodes with four partitions."""
     directory = tmp_path_factory.mktemp("transactions")
     with lasting_cluster(directory, options=["--partitions", "4"]) as cluster:
         yield cluster
@@ -57,12 +57,12 @@ def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(lasting: Cluster) -> Cluster:
-    """It, empty."""
+    """Return the module's cluster with all data deleted."""
     return lasting.emptied()
 
 
 async def write_all(kv: AsyncClient, value: str) -> str:
-    """Puts a value into every account; the id of the transaction."""
+    """Write `value` to every account in one transaction, and return the transaction ID."""
     async with kv.transaction() as t:
         for key in ACCOUNTS:
             t.put(key, value)
@@ -70,7 +70,7 @@ async def write_all(kv: AsyncClient, value: str) -> str:
 
 
 async def read_all(kv: AsyncClient) -> list[bytes]:
-    """What there is in all accounts at one moment."""
+    """Return a consistent snapshot of all account values."""
 
     async def read(t: Transaction) -> list[bytes]:
         return [item.value async for item in t.scan(prefix="account/")]
@@ -79,11 +79,11 @@ async def read_all(kv: AsyncClient) -> list[bytes]:
 
 
 async def total(kv: AsyncClient) -> int:
-    """The money in all accounts."""
+    """Return the sum of all balances."""
     return sum(map(int, await read_all(kv)))
 
 
-async def test_money_is_neither_made_nor_lost(cluster: Cluster, kv: AsyncClient) -> None:
+async def test_concurrent_transfers_preserve_the_total(cluster: Cluster, kv: AsyncClient) -> None:
     await kv.put_many(dict.fromkeys(ACCOUNTS, "100"))
 
     async def transfer(own: AsyncClient, giver: str, taker: str) -> None:
@@ -112,8 +112,8 @@ async def test_money_is_neither_made_nor_lost(cluster: Cluster, kv: AsyncClient)
     assert await total(kv) == 100 * len(ACCOUNTS)
 
 
-async def test_two_who_have_read_what_the_other_writes_do_not_both_commit(kv: AsyncClient) -> None:
-    """Write skew: one doctor has to stay on call."""
+async def test_write_skew_is_prevented(kv: AsyncClient) -> None:
+    """At least one doctor must stay on call."""
     await kv.put_many({"on call/ann": "yes", "on call/bob": "yes"})
 
     async def leave(name: str, other: str, both_have_read: asyncio.Barrier) -> None:
@@ -131,7 +131,7 @@ async def test_two_who_have_read_what_the_other_writes_do_not_both_commit(kv: As
     assert await kv.count(prefix="on call/") >= 1
 
 
-async def test_nobody_puts_a_key_where_a_transaction_saw_none(kv: AsyncClient) -> None:
+async def test_phantom_write_causes_a_conflict(kv: AsyncClient) -> None:
     async def book() -> None:
         async with kv.transaction() as t:
             assert [item async for item in t.scan(prefix="room 7/")] == []
@@ -143,7 +143,7 @@ async def test_nobody_puts_a_key_where_a_transaction_saw_none(kv: AsyncClient) -
     assert await kv.get("bookings") is None
 
 
-async def test_who_only_reads_sees_one_moment(kv: AsyncClient) -> None:
+async def test_read_only_transaction_with_an_inconsistent_snapshot_fails(kv: AsyncClient) -> None:
     await write_all(kv, "old")
 
     async def read() -> None:
@@ -157,8 +157,8 @@ async def test_who_only_reads_sees_one_moment(kv: AsyncClient) -> None:
         await read()
 
 
-async def test_a_commit_shows_whole_or_not_at_all(kv: AsyncClient) -> None:
-    """Plain reads that begin after one saw the new value see it everywhere."""
+async def test_commit_becomes_visible_atomically(kv: AsyncClient) -> None:
+    """Once a plain read has seen the new value, later reads see it in every partition."""
 
     async def write() -> None:
         for number in range(20):
@@ -172,7 +172,7 @@ async def test_a_commit_shows_whole_or_not_at_all(kv: AsyncClient) -> None:
     await writing
 
 
-async def test_an_increment_needs_no_reading_and_keeps_its_bounds(kv: AsyncClient) -> None:
+async def test_increment_needs_no_read_and_enforces_bounds(kv: AsyncClient) -> None:
     await kv.put("account/0", "5")
 
     async def pay(amount: int) -> None:
@@ -187,7 +187,7 @@ async def test_an_increment_needs_no_reading_and_keeps_its_bounds(kv: AsyncClien
     assert [item.value for item in items.values() if item is not None] == [b"2", b"3"]
 
 
-async def test_an_exception_inside_writes_nothing(kv: AsyncClient) -> None:
+async def test_exception_in_the_block_writes_nothing(kv: AsyncClient) -> None:
     t = kv.transaction()
 
     async def fail() -> None:
@@ -204,7 +204,7 @@ async def test_an_exception_inside_writes_nothing(kv: AsyncClient) -> None:
         assert t.id
 
 
-async def test_cancelled_at_any_moment_it_is_whole_or_nothing(kv: AsyncClient) -> None:
+async def test_cancelled_transaction_is_atomic(kv: AsyncClient) -> None:
     for delay in range(12):
         writing = asyncio.create_task(write_all(kv, str(delay)))
         for _ in range(delay * 3):
@@ -215,8 +215,10 @@ async def test_cancelled_at_any_moment_it_is_whole_or_nothing(kv: AsyncClient) -
         assert (len(values), len(set(values))) in {(0, 0), (len(ACCOUNTS), 1)}
 
 
-async def test_a_client_that_leaves_lets_go_first(cluster: Cluster, kv: AsyncClient) -> None:
-    """Its transactions have 30 seconds: whoever waited for their end would be told so."""
+async def test_closing_client_releases_its_transaction_locks(
+    cluster: Cluster, kv: AsyncClient
+) -> None:
+    """The transactions time out after 30 s, so a leftover lock would make a 15 s put fail."""
     for delay in range(6):
         async with cluster.client() as leaving:
             writing = asyncio.create_task(write_all(leaving, "never"))
@@ -229,7 +231,7 @@ async def test_a_client_that_leaves_lets_go_first(cluster: Cluster, kv: AsyncCli
     assert set(await read_all(kv)) == {b"mine"}
 
 
-async def test_nobody_waits_long_for_a_client_that_dies_before_it_decides(
+async def test_transaction_of_a_crashed_client_is_aborted(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
     with Program(cluster, DIES_BEFORE_IT_DECIDES) as program:
@@ -242,12 +244,12 @@ async def test_nobody_waits_long_for_a_client_that_dies_before_it_decides(
     assert {item.value async for item in kv.scan()} == {b"mine"}
 
 
-async def test_the_outcome_can_be_asked_for_later(kv: AsyncClient) -> None:
+async def test_outcome_can_be_queried_after_commit(kv: AsyncClient) -> None:
     expected: Outcome = "committed"
     assert await kv.transaction_outcome(await write_all(kv, "1")) == expected
 
 
-async def test_over_several_partitions_a_client_needs_sessions(
+async def test_cross_partition_transaction_requires_sessions(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
     async with AsyncClient(cluster.endpoints, sessions=False) as careless:
@@ -258,7 +260,7 @@ async def test_over_several_partitions_a_client_needs_sessions(
     assert {item.key async for item in kv.scan()} == {b"alone"}
 
 
-def test_threads_have_transactions_too(cluster: Cluster) -> None:
+def test_transactions_work_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
         kv.delete_range()
         with kv.transaction() as t:
@@ -271,7 +273,7 @@ def test_threads_have_transactions_too(cluster: Cluster) -> None:
         assert {item.key: item.value for item in kv.scan()} == {b"a": b"1", b"b": b"2", b"c": b"1"}
 
 
-async def test_locks_are_gone_when_everything_is_over(kv: AsyncClient) -> None:
+async def test_locks_are_released_after_commit(kv: AsyncClient) -> None:
     await write_all(kv, "1")
 
     async def is_free() -> bool:
@@ -332,7 +334,7 @@ def test_a_txn_may_span_partitions(
     assert len(kvorum("scan", "--prefix", "many/").splitlines()) == 600
 
 
-def test_transactions_that_go_on_are_listed_and_explained(
+def test_cli_lists_shows_and_resolves_pending_transactions(
     cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     kvorum = Shell(cluster.endpoints, capsysbinary)
@@ -348,8 +350,8 @@ def test_transactions_that_go_on_are_listed_and_explained(
     assert "has ended" in kvorum("transactions", "show", identity, code=Exit.NOT_FOUND)
 
 
-async def test_what_was_committed_is_there_for_who_begins_to_watch(kv: AsyncClient) -> None:
-    """Also where a partition has not heard of the commit yet."""
+async def test_new_watch_sees_a_committed_transaction(kv: AsyncClient) -> None:
+    """This must hold even for a partition that has not yet received the commit decision."""
     await write_all(kv, "first")
     async with kv.view(prefix="account/") as view:
         for number in range(30):

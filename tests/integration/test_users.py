@@ -1,4 +1,4 @@
-"""Users of a real cluster: what they may do, what a failed node does to them, and ways back in."""
+"""Users on a real cluster: permissions, node failures, and recovery of lost access."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,7 @@ from tests.kit.fork_server import SERVER
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
 
-async def test_a_right_that_is_taken_away_is_gone_on_every_node(tmp_path: Path) -> None:
+async def test_revoked_permission_is_enforced_on_every_node(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path) as cluster, cluster.client() as root:
         clients = [
             AsyncClient(
@@ -56,7 +56,7 @@ async def test_a_right_that_is_taken_away_is_gone_on_every_node(tmp_path: Path) 
             await client.close()
 
 
-async def test_a_token_outlives_the_node_that_gave_it(tmp_path: Path) -> None:
+async def test_token_stays_valid_after_its_issuing_node_crashes(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path) as cluster, cluster.client_of("team") as team:
         for _ in range(2):
             leader = await leader_of(cluster)
@@ -78,7 +78,7 @@ async def leader_of(cluster: GuardedCluster):  # type: ignore[no-untyped-def]
                     return node
 
 
-async def test_another_password_ends_what_the_old_one_has_opened(tmp_path: Path) -> None:
+async def test_password_change_invalidates_existing_connections(tmp_path: Path) -> None:
     async with (
         guarded_cluster(tmp_path, 1) as cluster,
         cluster.client() as root,
@@ -101,7 +101,7 @@ async def test_another_password_ends_what_the_old_one_has_opened(tmp_path: Path)
             await again.put("team/a", "3")
 
 
-async def test_nobody_can_lock_out_others_by_guessing(tmp_path: Path) -> None:
+async def test_password_rate_limit_does_not_lock_out_certificate_users(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path, 1) as cluster:
         reasons = set()
         for number in range(15):
@@ -115,11 +115,11 @@ async def test_nobody_can_lock_out_others_by_guessing(tmp_path: Path) -> None:
                     reasons.add(str(error).partition(" from")[0])
         assert "no user of this name has this password" in reasons
         assert any("too many wrong passwords" in reason for reason in reasons)
-        async with cluster.certified("team") as team:  # from the same address, even
+        async with cluster.certified("team") as team:  # from the same address
             await team.put("team/a", "1")
 
 
-async def test_who_has_the_disk_of_a_node_gets_back_in(tmp_path: Path) -> None:
+async def test_offline_token_restores_access(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         node.kill()
@@ -136,7 +136,7 @@ async def test_who_has_the_disk_of_a_node_gets_back_in(tmp_path: Path) -> None:
             assert (await root.accounts()).enabled
 
 
-async def test_a_backup_brings_its_users_along(tmp_path: Path) -> None:
+async def test_restored_backup_includes_users(tmp_path: Path) -> None:
     file = tmp_path / "saved.kvorum"
     async with guarded_cluster(tmp_path / "old", 1) as cluster:
         async with cluster.client_of("team") as team:
@@ -167,7 +167,7 @@ async def test_a_backup_brings_its_users_along(tmp_path: Path) -> None:
         restored.end()
 
 
-async def test_the_audit_log_has_logins_refusals_and_acts(tmp_path: Path) -> None:
+async def test_audit_log_records_logins_rejections_and_operations(tmp_path: Path) -> None:
     log = tmp_path / "audit.log"
     options = ("--audit-log", str(log), "--audit-prefixes", "team/money")
     async with guarded_cluster(tmp_path, 1, options=options) as cluster:
@@ -195,7 +195,7 @@ async def test_the_audit_log_has_logins_refusals_and_acts(tmp_path: Path) -> Non
     assert PASSWORD not in log.read_text()
 
 
-async def test_a_survivor_says_how_it_is_and_serves_its_users_when_recovered(
+async def test_survivor_reports_status_and_keeps_users_after_recovery(
     tmp_path: Path,
 ) -> None:
     async with guarded_cluster(tmp_path) as cluster:
@@ -233,7 +233,7 @@ async def test_a_survivor_says_how_it_is_and_serves_its_users_when_recovered(
                 await nobody.get("team/a")
 
 
-async def test_nothing_is_lost_while_rights_begin_and_cease_to_count(tmp_path: Path) -> None:
+async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
     async with (
         guarded_cluster(tmp_path) as cluster,
         cluster.certified("root") as root,

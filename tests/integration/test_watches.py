@@ -1,4 +1,4 @@
-"""Watches of real processes, by gRPC alone: a follower serves, dies, and another node goes on."""
+"""Watches over raw gRPC on real nodes, including failover from one follower to another."""
 
 import asyncio
 import contextlib
@@ -16,22 +16,22 @@ WATCHES = 10_000
 
 
 class Stream:
-    """A stream of watches; ``told`` has what each of them was told so far."""
+    """A watch stream. ``told`` holds the events received so far for each watch."""
 
     def __init__(self, call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
         self._call = call
         self.told: dict[int, list[WatchEvent]] = {}
         self.revision = 0
-        """Up to which all watches have had everything."""
+        """The revision up to which all watches have received every event."""
 
     async def say(self, *created: WatchCreate, progress: Sequence[int] = ()) -> None:
-        """A frame to the node."""
+        """Send a frame that creates watches or requests progress notifications."""
         hello = ClientHello(wire_version=1)
         frame = WatchFrame(hello=hello, created=created, progress=progress)
         await self._call.write(frame.SerializeToString())
 
     async def listen(self) -> bool:
-        """Takes the next frame; False when the stream has ended."""
+        """Process the next frame. Return False if the stream has ended."""
         async with asyncio.timeout(PATIENCE_SECONDS):
             data = await self._call.read()
         if not isinstance(data, bytes):
@@ -47,7 +47,7 @@ class Stream:
 
 @contextlib.asynccontextmanager
 async def watching(node: NodeProcess, *created: WatchCreate) -> AsyncIterator[Stream]:
-    """A stream that stands, with its first watches."""
+    """Open a stream with the `created` watches, and yield it once it is established."""
     async with grpc.aio.insecure_channel(node.address) as channel:
         stream = Stream(channel.stream_stream(WATCH, None, None)(None))
         await stream.say(*created)
@@ -56,7 +56,7 @@ async def watching(node: NodeProcess, *created: WatchCreate) -> AsyncIterator[St
         yield stream
 
 
-async def test_a_watch_goes_on_elsewhere_when_its_node_dies(tmp_path: Path) -> None:
+async def test_watch_resumes_on_another_node_after_a_crash(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         first, second = (node for node in cluster.nodes if node is not leader)
@@ -79,8 +79,8 @@ async def test_a_watch_goes_on_elsewhere_when_its_node_dies(tmp_path: Path) -> N
         assert [event.item.value for event in seen] == [b"%d" % number for number in range(51)]
 
 
-async def test_a_client_that_reads_nothing_for_a_while_misses_nothing(tmp_path: Path) -> None:
-    """Twenty megabytes, of which the node may keep a hundredth for it, go out when it reads."""
+async def test_stalled_reader_misses_no_events(tmp_path: Path) -> None:
+    """The client receives all 20 MB, although the node may buffer only 200 kB for it."""
 
     options = (
         *("--client-outbox-bytes-max", "200000", "--turn-reply-bytes-max", "1000"),
@@ -100,8 +100,8 @@ async def test_a_client_that_reads_nothing_for_a_while_misses_nothing(tmp_path: 
             assert told == list(range(400))
 
 
-async def test_ten_thousand_watches_on_one_node(tmp_path: Path) -> None:
-    """Each is told of its own key and of the one that all watch; the node serves everybody else."""
+async def test_one_node_serves_ten_thousand_watches(tmp_path: Path) -> None:
+    """Each single-key watch receives only its own key, and the range watch receives all keys."""
 
     async with running_cluster(tmp_path, 1) as cluster, cluster.client() as client:
         (node,) = cluster.nodes

@@ -1,4 +1,4 @@
-"""A node whose cluster asks nobody who he is."""
+"""Access control objects for a node with auth disabled."""
 
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.clients.logins import Logins

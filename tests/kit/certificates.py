@@ -43,16 +43,16 @@ class Authority:
     def node(
         self, name: str, hosts: Sequence[str] = HERE, *, file: str = "", days: int = 90
     ) -> TlsFiles:
-        """A certificate for a node at these hosts; expired when ``days`` are negative."""
+        """Issue a node certificate for `hosts`. It is already expired if `days` is negative."""
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         return self._issue(file or name, name, [*hosts, node_host(name)], usages, days)
 
     def server(self, *hosts: str) -> TlsFiles:
-        """A certificate for some server that is no node."""
+        """Issue a certificate for a server that is not a node."""
         return self._issue(hosts[0], hosts[0], hosts, [ExtendedKeyUsageOID.SERVER_AUTH], 90)
 
     def user(self, name: str, *, days: int = 90) -> TlsFiles:
-        """A certificate for a user."""
+        """Issue a client certificate for the user `name`."""
         return self._issue(f"user-{name}", name, [], [ExtendedKeyUsageOID.CLIENT_AUTH], days)
 
     def workload(self, file: str, *names: str) -> TlsFiles:

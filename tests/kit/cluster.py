@@ -1,9 +1,7 @@
-"""A real cluster for tests: node processes on loopback, free ports, ended by process id whatever
-happens.
+"""Real clusters for tests: node processes on free loopback ports, always killed at the end.
 
-Nothing here waits by sleeping for a guess: a test says what must become true and how long it may
-take at most; the time limits are generous, because machines are shared, and only a hang reaches
-them.
+Tests wait for conditions instead of sleeping. The timeouts are generous because test machines are
+shared, so only a hang should reach them.
 """
 
 import asyncio
@@ -29,15 +27,15 @@ POLL_SECONDS = 0.02
 
 
 PORTS = range(20_000, 32_000)
-"""Below those that a system gives to whoever connects somewhere."""
+"""Ports below the operating system's ephemeral range."""
 
 _first_ports = itertools.cycle(PORTS)
 for _ in range(os.getpid() * 61 % len(PORTS)):
-    next(_first_ports)  # processes that test at the same time are in different places
+    next(_first_ports)  # concurrent test processes start at different ports
 
 
 def free_ports(count: int) -> range:
-    """So many ports in a row that nobody listens on, and that this process has not had lately."""
+    """Return `count` consecutive free ports that this process has not used recently."""
     while True:
         ports = range(first := next(_first_ports), first + count)
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
@@ -51,11 +49,11 @@ def free_ports(count: int) -> range:
 _deaf = socket.socket()
 _deaf.bind(("", free_ports(1)[0]))
 NOBODY = f"127.0.0.1:{_deaf.getsockname()[1]}"
-"""An address that refuses everybody: this process has its port, and does not listen."""
+"""An address that refuses connections, because this process binds it but does not listen."""
 
 
 async def eventually(condition: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Returns once ``condition`` holds; fails with ``what`` when patience ends."""
+    """Wait until `condition` is true. On timeout, fail with a message that includes `what`."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not await condition():
         assert time.monotonic() < deadline, f"still not: {what}"
@@ -64,27 +62,27 @@ async def eventually(condition: Callable[[], Awaitable[bool]], what: str) -> Non
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a node runs: its ``host:port``, and the command that puts its process there, if any."""
+    """Where a node runs: its ``host:port`` and an optional command prefix that launches it."""
 
     address: str
     launcher: tuple[str, ...] = ()
 
 
 def loopback(count: int) -> list[Place]:
-    """Places on this machine."""
+    """Return `count` places on free loopback ports."""
     return [Place(f"127.0.0.1:{port}") for port in free_ports(count)]
 
 
 def python_path(modules: Path | None = None) -> str:
-    """Where a process finds its modules: in ``modules`` first, of another release perhaps."""
+    """Return a PYTHONPATH value that starts with `modules`, if given, to run another release."""
     return os.pathsep.join([str(modules)] * (modules is not None) + sys.path)
 
 
 class NodeProcess:
-    """One ``kvorum-server`` process and what it needs to be started again."""
+    """One ``kvorum-server`` process, with the arguments needed to restart it."""
 
     fork_server: ClassVar[ForkServer | None] = None
-    """Who has nodes that start faster; None: each is a program of its own."""
+    """The fork server that speeds up startup. If None, each node starts a new interpreter."""
 
     def __init__(self, name: str, place: Place, directory: Path, arguments: Sequence[str]) -> None:
         self.name = name
@@ -94,11 +92,11 @@ class NodeProcess:
         self.log_path = directory / f"{name}.log"
         self._arguments = list(arguments)
         self.modules: Path | None = None
-        """Where the program is that it runs; None: this one."""
+        """The module directory of the release to run, or None for the current code."""
         self._process: subprocess.Popen[bytes] | Forked | None = None
 
     def start(self, *more: str) -> None:
-        """Starts the process; its output is appended to the log."""
+        """Start the process with the extra arguments `more`, appending its output to the log."""
         assert not self.running
         arguments = ["--name", self.name, "--data", str(self.data), "--listen", self.address]
         arguments += [*self._arguments, *more]
@@ -120,37 +118,37 @@ class NodeProcess:
 
     @property
     def running(self) -> bool:
-        """Whether the process lives."""
+        """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def pid(self) -> int:
-        """The process id."""
+        """The process ID."""
         assert self._process is not None
         return self._process.pid
 
     def signal(self, number: signal.Signals) -> None:
-        """Sends a signal, by process id."""
+        """Send a signal to the process."""
         assert self._process is not None
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """kill -9, and waits until the process is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self.wait()
 
     def wait(self) -> int:
-        """The exit code, once there is one."""
+        """Wait for the process to exit and return its exit code."""
         assert self._process is not None
         return self._process.wait(PATIENCE_SECONDS)
 
     @property
     def log(self) -> str:
-        """All that the node has written so far."""
+        """The node's output so far."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def end(self) -> None:
-        """Leaves nothing running."""
+        """Kill the process if it is running or paused."""
         if self.running:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGKILL)
@@ -160,13 +158,13 @@ class NodeProcess:
 def run_program(
     program: str, *arguments: str, **variables: str
 ) -> subprocess.CompletedProcess[str]:
-    """Runs SERVER or KVORUM to its end, where there is a fork server."""
+    """Run SERVER or KVORUM to completion. Requires the fork server."""
     assert NodeProcess.fork_server is not None
     return NodeProcess.fork_server.run(program, *arguments, **variables)
 
 
 class Cluster:
-    """Nodes n1..nN that know each other."""
+    """Nodes n1 to nN that are configured as one cluster."""
 
     def __init__(
         self,
@@ -182,9 +180,9 @@ class Cluster:
             f"{name}={place.address}" for name, place in zip(names, places, strict=True)
         )
         self.transport: Transport = "frames"
-        """Over what clients speak with the nodes."""
+        """The transport that clients use."""
         self.client_tls: TLS | None = None
-        """The certificates of clients, where nodes speak TLS."""
+        """The TLS settings of clients, if the nodes use TLS."""
         arguments = ["--initial-cluster", self.initial, "--replicas", str(min(3, count)), *options]
         self.nodes = [
             NodeProcess(name, place, directory, arguments)
@@ -193,28 +191,28 @@ class Cluster:
 
     @property
     def endpoints(self) -> str:
-        """All addresses, as the SDK takes them."""
+        """The comma-separated addresses of all nodes."""
         return ",".join(node.address for node in self.nodes)
 
     def start(self) -> None:
-        """Starts every node that does not run."""
+        """Start every node that is not running."""
         for node in self.nodes:
             if not node.running:
                 node.start()
 
     def end(self) -> None:
-        """Leaves nothing running."""
+        """Kill all nodes."""
         for node in self.nodes:
             node.end()
 
     def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
-        """A client of the whole cluster."""
+        """Return a client with all nodes as endpoints."""
         return AsyncClient(
             self.endpoints, timeout=timeout, transport=self.transport, tls=self.client_tls
         )
 
     async def status(self, node: NodeProcess) -> NodeStatus | None:
-        """What a node says of itself; None when it does not answer."""
+        """Return the status of `node`, or None if it does not respond."""
         async with AsyncClient(
             node.address, timeout=1.0, transport=self.transport, tls=self.client_tls
         ) as client:
@@ -224,12 +222,12 @@ class Cluster:
                 return None
 
     async def ready(self) -> None:
-        """Returns once a write goes through."""
+        """Wait until a write succeeds."""
         async with self.client() as client:
             await client.put("ready", "yes")
 
     def emptied(self) -> Self:
-        """Without the keys and leases that earlier tests have left."""
+        """Delete all keys and leases, and return the cluster."""
         with Client(self.endpoints, timeout=PATIENCE_SECONDS) as kv:
             for lease in kv.leases():
                 with contextlib.suppress(LeaseNotFound):
@@ -238,7 +236,7 @@ class Cluster:
         return self
 
     async def leader(self, group: int = 1) -> NodeProcess:
-        """The running node that leads a group, as it says itself."""
+        """Wait until a running node reports that it leads `group`, and return that node."""
         found: list[NodeProcess] = []
 
         async def one_leads() -> bool:
@@ -254,7 +252,7 @@ class Cluster:
         return found[0]
 
     async def applied(self, node: NodeProcess, group: int = 1) -> int:
-        """The applied index of a group on a node; 0 when it does not answer."""
+        """Return the applied index of `group` on `node`, or 0 if the node does not respond."""
         status = await self.status(node)
         if status is None:
             return 0
@@ -265,9 +263,7 @@ class Cluster:
 async def running_cluster(
     directory: Path, count: int = 3, *, options: Sequence[str] = (), ready: bool = True
 ) -> AsyncIterator[Cluster]:
-    """A cluster, after its first write unless not wanted; gone at the end, also when the test
-    fails.
-    """
+    """Run a cluster for the duration of the block. If `ready`, first wait for a write."""
     cluster = Cluster(directory, count, options=options)
     try:
         cluster.start()
@@ -282,7 +278,7 @@ async def running_cluster(
 def lasting_cluster(
     directory: Path, count: int = 3, *, options: Sequence[str] = ()
 ) -> Iterator[Cluster]:
-    """A cluster for all stories of a module that break nothing."""
+    """Run a cluster that several non-destructive tests share."""
     cluster = Cluster(directory, count, options=options)
     cluster.start()
     try:
@@ -291,11 +287,11 @@ def lasting_cluster(
     finally:
         cluster.end()
         for node in cluster.nodes:
-            shutil.rmtree(node.data, ignore_errors=True)  # nothing else clears up for a module
+            shutil.rmtree(node.data, ignore_errors=True)  # no other cleanup removes this data
 
 
 class Program:
-    """A process of its own that uses the library: a few lines of Python with a client ``kv``."""
+    """A subprocess that runs Python `code` with a blocking client named ``kv``."""
 
     def __init__(self, cluster: Cluster, code: str, *, modules: Path | None = None) -> None:
         source = (
@@ -308,12 +304,12 @@ class Program:
         )
 
     async def line(self) -> str:
-        """The next line that it prints."""
+        """Return the next line of output."""
         assert self._process.stdout is not None
         return (await asyncio.to_thread(self._process.stdout.readline)).strip()
 
     def kill(self) -> None:
-        """kill -9: it has no time to say goodbye. Idempotent."""
+        """Kill the process with SIGKILL, if it is still running."""
         if self._process.returncode is None:
             self._process.kill()
             self._process.communicate()

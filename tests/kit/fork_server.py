@@ -1,8 +1,7 @@
-"""Programs that need not import everything first: they are forked from a process that has.
+"""A fork server that starts nodes and CLI commands without the cost of imports.
 
-Most of the processor time that a node or a command takes to start goes into its imports. What is
-forked is a process with its own id, arguments and environment like any other; but its parent is the
-fork server, which therefore has to be asked for the exit code.
+Imports take most of the CPU time at startup. A forked process has its own ID, arguments and
+environment, but its parent is the fork server, so its exit code must be requested from there.
 """
 
 import json
@@ -23,7 +22,7 @@ PATIENCE_SECONDS = 90.0
 
 
 class Forked:
-    """One process; what tests use of ``subprocess.Popen``."""
+    """A forked process, with the subset of ``subprocess.Popen`` that tests use."""
 
     def __init__(self, fork_server: "ForkServer", pid: int) -> None:
         self.pid = pid
@@ -37,26 +36,26 @@ class Forked:
         os.close(self._descriptor)
 
     def poll(self, timeout: float = 0.0) -> int | None:
-        """The exit code, if there is one in time."""
+        """Return the exit code, or None if the process is still running after `timeout`."""
         if self.returncode is None and self._end.poll(timeout * 1000):
             self.returncode = self._server.code_of(self)
         return self.returncode
 
     def wait(self, timeout: float) -> int:
-        """The exit code, once there is one."""
+        """Wait for the process to exit and return its exit code."""
         if self.poll(timeout) is None:
             raise subprocess.TimeoutExpired(f"process {self.pid}", timeout)
         assert self.returncode is not None
         return self.returncode
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Sends a signal, unless the process has ended."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
 
 class ForkServer:
-    """The process that has everything imported. Its children end when it does, or this process."""
+    """The process that holds the imports. Its children are killed when the tests end."""
 
     def __enter__(self) -> Self:
         environment = {"PYTHONPATH": os.pathsep.join(sys.path), "GRPC_VERBOSITY": "NONE"}
@@ -82,7 +81,7 @@ class ForkServer:
         output: Path,
         errors: Path | None = None,
     ) -> Forked:
-        """Starts SERVER or KVORUM; what it writes is appended to files."""
+        """Start SERVER or KVORUM, appending its output to the files `output` and `errors`."""
         request = [program, arguments, environment, str(output), str(errors or output)]
         with self._lock:
             return Forked(self, self._ask(request))
@@ -90,7 +89,7 @@ class ForkServer:
     def run(
         self, program: str, *arguments: str, **variables: str
     ) -> subprocess.CompletedProcess[str]:
-        """Runs SERVER or KVORUM to its end."""
+        """Run SERVER or KVORUM to completion."""
         with TemporaryDirectory() as directory:
             output, errors = Path(directory, "output"), Path(directory, "errors")
             environment = os.environ | variables
@@ -101,7 +100,7 @@ class ForkServer:
             )
 
     def code_of(self, ended: Forked) -> int:
-        """The exit code of a process that has ended."""
+        """Return the exit code of a process that has exited."""
         with self._lock:
             return self._ask(ended.pid) if ended.returncode is None else ended.returncode
 
@@ -114,7 +113,7 @@ class ForkServer:
 
 
 def serve() -> str:
-    """Answers requests; returns in every process that is to be a program, with its name."""
+    """Serve requests. Return only in a forked child, with the name of the module to run."""
     children: set[int] = set()
     for line in sys.stdin:
         request = json.loads(line)
@@ -134,7 +133,7 @@ def serve() -> str:
 
 
 def become(arguments: list[str], environment: dict[str, str], output: str, errors: str) -> None:
-    """Makes this process what a new one would be."""
+    """Set up the standard streams, arguments and environment of a forked child."""
     nothing, writer = os.pipe()
     os.close(writer)
     files = [os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND) for path in (output, errors)]

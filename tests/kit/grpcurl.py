@@ -1,4 +1,4 @@
-"""What ``grpcurl`` does: it asks a node what its messages are, and speaks JSON with the user."""
+"""A substitute for ``grpcurl``: JSON requests and responses through gRPC server reflection."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -21,7 +21,7 @@ def told_by_reflection(
     request: str,
     metadata: tuple[tuple[str, str], ...] = (),
 ) -> Iterator[Any]:
-    """The answers to a request, which is JSON as they are."""
+    """Send the JSON `request` and yield each response as a dictionary."""
     pool = DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
     described = pool.FindServiceByName(service).methods_by_name[method]
     asked = json_format.Parse(request, GetMessageClass(described.input_type)())

@@ -1,4 +1,4 @@
-"""A cluster over TLS where rights count, and users who have one right each, or none."""
+"""A cluster with TLS and auth enabled, and users with one permission each or none."""
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
@@ -15,9 +15,11 @@ CAPABILITIES = ("members", "backup", "users", "status")
 
 
 class GuardedCluster(Cluster):
-    """``root`` may do everything, ``nothing`` may do nothing, ``team`` may do all below ``team/``;
-    there is a user for each capability, of its name. All have the same password, and may have
-    certificates.
+    """A cluster with auth enabled and a fixed set of users.
+
+    ``root`` has all permissions, ``nothing`` has none, and ``team`` may read and write under
+    ``team/``. Each capability has a user with the same name. All users share PASSWORD and can also
+    log in with a certificate.
     """
 
     def __init__(self, directory: Path, count: int = 3, *, options: Sequence[str] = ()) -> None:
@@ -28,29 +30,29 @@ class GuardedCluster(Cluster):
         self.client_tls = self._certificate("root")
 
     def start(self) -> None:
-        """Starts every node that does not run."""
+        """Start every node that is not running."""
         for node in self.nodes:
             if not node.running:
                 node.start(*self.flags(node.name))
 
     def flags(self, name: str) -> list[str]:
-        """The options for TLS of a node."""
+        """Issue a certificate for the node `name` and return its TLS options."""
         files = self.authority.node(name)
         tls = ["--tls-certificate", files.certificate, "--tls-key", files.key, "--tls-ca", files.ca]
         return [*tls, "--tls-client-certificates", "optional"]
 
     def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
-        """That of ``root``."""
+        """Return a client that logs in as ``root``."""
         return self.client_of("root", timeout=timeout)
 
     def client_of(self, user: str, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
-        """A client of a user with its password."""
+        """Return a client that logs in as `user` with a password."""
         return AsyncClient(
             self.endpoints, timeout=timeout, tls=self.ca, user=user, password=PASSWORD
         )
 
     def certified(self, user: str) -> AsyncClient:
-        """A client of whoever has this certificate."""
+        """Return a client that authenticates as `user` with a certificate."""
         return AsyncClient(self.endpoints, timeout=PATIENCE_SECONDS, tls=self._certificate(user))
 
     def _certificate(self, user: str) -> TLS:
@@ -58,7 +60,7 @@ class GuardedCluster(Cluster):
         return TLS(files.ca, files.certificate, files.key)
 
     async def ready(self) -> None:
-        """Returns once rights count."""
+        """Create the users and roles, and enable auth."""
         async with self.certified("root") as kv:
             while (await kv.membership()).level < USERS_LEVEL:
                 pass  # A cluster with `--initial-level 4` reaches that level through its log.
@@ -81,7 +83,7 @@ class GuardedCluster(Cluster):
 async def guarded_cluster(
     directory: Path, count: int = 3, *, options: Sequence[str] = ()
 ) -> AsyncIterator[GuardedCluster]:
-    """A cluster where rights count; gone at the end, also when the test fails."""
+    """Run a cluster with auth enabled for the duration of the block."""
     cluster = GuardedCluster(directory, count, options=options)
     try:
         cluster.start()

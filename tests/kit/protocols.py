@@ -1,4 +1,4 @@
-"""Real processes with each consensus protocol."""
+"""A pytest marker that runs a test with each consensus protocol."""
 
 import pytest
 
@@ -11,4 +11,4 @@ each_protocol = pytest.mark.parametrize(
         for name in PROTOCOLS
     ],
 )
-"""The default one in ``make test``; the simulator tells the same stories with all of them."""
+"""``make test`` runs only the default protocol, because the simulator covers all of them."""

@@ -1,7 +1,7 @@
-"""Verbs of the command line against a cluster.
+"""Helpers that run CLI commands against a cluster.
 
-They run in the process of the test, because a process for each would spend its time on starting;
-``started`` is for those that go on while other things happen.
+Commands run in the test process to save startup time. Use ``started`` for a command that must run
+in the background.
 """
 
 import json
@@ -22,13 +22,13 @@ KVORUM = (sys.executable, "-c", "from kvorum_cli.main import main; main()")
 
 @dataclass(frozen=True)
 class Shell:
-    """Runs verbs against the cluster and says what came out."""
+    """Runs CLI commands against a cluster and captures their output."""
 
     endpoints: str
     capture: pytest.CaptureFixture[bytes]
 
     def __call__(self, *arguments: str, code: int = 0) -> str:
-        """What a verb printed, after checking its exit code; a failure prints exactly one line."""
+        """Run a command and check its exit code. Return its output, or its one-line error."""
         self.capture.readouterr()
         assert run(["--endpoints", self.endpoints, *arguments]) == code
         out, error = self.capture.readouterr()
@@ -39,7 +39,7 @@ class Shell:
         return error.decode()
 
     def json(self, *arguments: str, code: int | None = 0) -> dict[str, object]:
-        """The one object that a verb printed for programs; ``code`` None: with whatever code."""
+        """Run a command and return its JSON output. If `code` is None, accept any exit code."""
         self.capture.readouterr()
         ended = run(["--endpoints", self.endpoints, *arguments, "--output", "json"])
         assert code is None or ended == code
@@ -50,7 +50,7 @@ class Shell:
 
 @contextmanager
 def started(endpoints: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """A verb in a process of its own; ended with the test."""
+    """Run a command in a subprocess, and terminate it when the block ends."""
     process = subprocess.Popen(
         [*KVORUM, "--endpoints", endpoints, *arguments],
         stdout=subprocess.PIPE,
@@ -68,13 +68,13 @@ def started(endpoints: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
 
 
 def line_of(process: subprocess.Popen[str]) -> str:
-    """The next line that a process prints."""
+    """Return the next line of output from `process`."""
     assert process.stdout is not None
     return process.stdout.readline().rstrip("\n")
 
 
 def children_of(process: subprocess.Popen[str]) -> set[int]:
-    """The processes that a verb has started and that are still there."""
+    """Return the IDs of the child processes of `process`."""
     listed = subprocess.run(
         ["ps", "-A", "-o", "ppid=,pid="], capture_output=True, text=True, check=True
     )

@@ -1,4 +1,4 @@
-"""A TLS handshake without sockets: what two ends say of each other's certificates."""
+"""An in-memory TLS handshake, for testing certificate verification without sockets."""
 
 import ssl
 from dataclasses import dataclass
@@ -8,14 +8,14 @@ from kvorum_proto.net.certificate_names import Names, names_in
 
 @dataclass(frozen=True)
 class Handshake:
-    """Whom each end has seen. Raises SSLError where one end refuses the other."""
+    """The names that each side found in the other side's certificate."""
 
     client: Names
     node: Names
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Handshake:
-    """Connects two ends in memory."""
+    """Perform a handshake in memory. Raise SSLError if either side rejects the other."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialling = client.wrap_bio(to_client, to_server, server_hostname=host)
     listening = server.wrap_bio(to_server, to_client, server_side=True)

@@ -1,11 +1,9 @@
-"""A few consensus objects, their disks and the network between them, all moved by hand.
+"""A manually stepped cluster of consensus cores, with simulated disks and network.
 
-Nothing happens by itself here: a message lies in ``network`` until somebody delivers, drops or
-repeats it, and a write lies in a node's ``writes`` until it is synced or a crash takes it. The
-scripts and the randomised contract suite drive the same cluster. On every step it checks what must
-hold for any protocol: one leader per
-term, one payload per committed index, a commit index that never falls, nothing delivered that is
-not durable.
+A message stays in ``network`` until it is delivered or dropped, and a write stays in a node's
+``writes`` until it is synced or lost in a crash. The golden scripts and the randomized contract
+tests both use this cluster. Each step checks the invariants of every protocol: one leader per term,
+one payload per committed index, a monotonic commit index, and no delivery before durability.
 """
 
 from collections import deque
@@ -32,7 +30,7 @@ Sent = tuple[ReplicaId, ReplicaId, ConsensusMessage]
 
 @dataclass(slots=True)
 class Write:
-    """What one Ready gave to the disk, and the promises that wait for it."""
+    """The disk write of one Ready, with the messages that must wait for it."""
 
     ready: Ready
     term: int
@@ -40,20 +38,20 @@ class Write:
 
     @property
     def is_empty(self) -> bool:
-        """Nothing to write: its promises wait for the writes before it only."""
+        """Whether there is nothing to write, so the messages wait only for earlier writes."""
         return not (self.ready.entries or self.ready.hard_state or self.installed)
 
 
 @dataclass(slots=True)
 class Disk:
-    """What a crash leaves of a replica."""
+    """The durable state of a replica."""
 
     start: SnapshotMeta
     hard_state: HardState = HardState()
     entries: list[Entry] = field(default_factory=list)
 
     def apply(self, write: Write) -> None:
-        """Makes a write durable."""
+        """Make `write` durable."""
         if write.installed is not None:
             self.start, self.entries = write.installed, []
         if write.ready.hard_state is not None:
@@ -65,12 +63,12 @@ class Disk:
             self.entries[first - self.start.index - 1 :] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
-        """Lets go of what is in the checkpoint."""
+        """Discard the entries covered by the checkpoint `start`."""
         self.entries = [entry for entry in self.entries if entry.index > start.index]
         self.start = start
 
     def holds(self, entry: Entry) -> bool:
-        """Whether a committed entry is durable here, or in what was cut."""
+        """Return whether a committed entry is durable here, in the log or the checkpoint."""
         if entry.index <= self.start.index:
             return True
         place = entry.index - self.start.index - 1
@@ -94,15 +92,15 @@ class Node:
         self.consensus: ConsensusCore | None = None
         self.writes: deque[Write] = deque()
         self.held = False
-        """Writes wait for an explicit sync."""
+        """Whether writes wait for an explicit sync."""
         self.installed: SnapshotMeta | None = None
         self.applied: list[Entry] = []
         self.lost = False
-        """What was applied is lost, and the disk knows it."""
+        """Whether the applied state is lost. This flag survives a restart."""
 
 
 class Cluster:
-    """``tell`` receives a line for everything worth telling."""
+    """The replicas and their network. ``tell`` receives a line for each notable event."""
 
     def __init__(
         self,
@@ -125,16 +123,16 @@ class Cluster:
         self._tell = tell
 
     def add(self, replica: ReplicaId, disk: Disk) -> None:
-        """Adds a replica with what is on its disk, and starts it."""
+        """Add a replica with the contents of `disk`, and start it."""
         self.nodes[replica] = Node(replica, disk)
         self.start(replica)
 
     def running(self) -> list[Node]:
-        """The nodes that are up, in ascending order."""
+        """Return the running nodes in ascending order."""
         return [node for node in self.nodes.values() if node.consensus is not None]
 
     def consensus(self, replica: ReplicaId) -> ConsensusCore:
-        """The consensus object of a node that is up."""
+        """Return the consensus core of a running node."""
         consensus = self.nodes[replica].consensus
         assert consensus is not None, f"n{replica} is down"
         return consensus
@@ -142,7 +140,7 @@ class Cluster:
     # --- Crash and restart ---
 
     def start(self, replica: ReplicaId) -> None:
-        """Starts a node from its disk; what was applied is applied again from the log's start."""
+        """Start a node from its disk. Entries are applied again from the start of the log."""
         node = self.nodes[replica]
         assert node.consensus is None, f"n{replica} is up"
         node.boot += 1
@@ -164,7 +162,7 @@ class Cluster:
         )
 
     def crash(self, replica: ReplicaId) -> None:
-        """Takes a node down; what was not synced is gone, messages on the way are not."""
+        """Crash a node. Unsynced writes are lost, but messages in flight are not."""
         node = self.nodes[replica]
         node.consensus = None
         node.installed = None
@@ -175,7 +173,7 @@ class Cluster:
     # --- Turns ---
 
     def drain(self, replica: ReplicaId) -> None:
-        """Takes everything out of a node: sends what may leave, queues what must be written."""
+        """Process all pending output of a node: send its messages and queue its writes."""
         node = self.nodes[replica]
         while node.consensus is not None and node.consensus.has_ready():
             ready = node.consensus.ready()
@@ -202,7 +200,7 @@ class Cluster:
             node.consensus.check_invariants()
 
     def sync(self, replica: ReplicaId, count: int | None = None) -> None:
-        """Makes the oldest writes (all without ``count``) durable, sends what waited for them."""
+        """Sync the oldest `count` writes (all by default) and send the messages they held back."""
         node = self.nodes[replica]
         assert node.consensus is not None
         for _ in range(len(node.writes) if count is None else count):
@@ -244,7 +242,7 @@ class Cluster:
     # --- The network ---
 
     def send(self, source: ReplicaId, target: ReplicaId, message: ConsensusMessage) -> None:
-        """Puts a message on the way, unless the two are cut off from each other."""
+        """Add a message to the network, unless that direction is blocked."""
         if (source, target) in self.blocked:
             self._tell("lost", f"n{source} ✗ n{target} {describe(message)}")
             return
@@ -252,7 +250,7 @@ class Cluster:
         self._tell("send", f"n{source} → n{target} {describe(message)}")
 
     def deliver(self, sent: Sent) -> None:
-        """Hands a message over; a node that is down or does not exist never gets it."""
+        """Deliver a message. It is dropped if the target is down or does not exist."""
         source, target, message = sent
         node = self.nodes.get(target)
         if node is not None and node.consensus is not None:
@@ -264,11 +262,11 @@ class Cluster:
             self.drain(target)
 
     def holders(self, entry: Entry) -> set[ReplicaId]:
-        """The replicas, up or down, on whose disks a committed entry is safe."""
+        """Return the replicas, running or not, on whose disks a committed entry is durable."""
         return {node.replica for node in self.nodes.values() if node.disk.holds(entry)}
 
     def partition(self, *sides: set[ReplicaId]) -> None:
-        """Only replicas on the same side reach each other."""
+        """Block all messages except those between replicas on the same side."""
         everybody = set(self.nodes)
         self.blocked = {
             (source, target)
@@ -278,7 +276,7 @@ class Cluster:
         }
 
     def install(self, source: ReplicaId, target: ReplicaId) -> bool:
-        """Gives ``target`` a snapshot of what ``source`` has applied."""
+        """Install a snapshot of the applied state of `source` on `target`."""
         sender, receiver = self.nodes[source], self.nodes[target]
         index = self.consensus(source).status().applied
         term = self.committed[index].term
@@ -294,7 +292,7 @@ class Cluster:
         return True
 
     def rebuild(self, source: ReplicaId, target: ReplicaId) -> bool:
-        """Gives ``target``, whose state is lost, what ``source`` has applied; its log stays."""
+        """Restore the lost state of `target` from `source`, keeping the log of `target`."""
         index = self.consensus(source).status().applied
         term, stamp = self.committed[index].term, self.committed[index].stamp
         configuration = self.consensus(source).configuration_at(index)
@@ -308,17 +306,17 @@ class Cluster:
         return True
 
     def compact(self, replica: ReplicaId, index: int) -> None:
-        """Cuts the log of a node, in memory and on disk."""
+        """Compact a node's log up to `index`, in memory and on disk."""
         self.nodes[replica].disk.cut(self.consensus(replica).compact(index))
 
 
 def birth(configuration: Configuration) -> SnapshotMeta:
-    """Where the log of an initial member starts."""
+    """Return the log start of an initial member."""
     return SnapshotMeta(0, 0, 0, configuration)
 
 
 def describe(message: ConsensusMessage) -> str:
-    """A message in one line; places of the log are written index@term."""
+    """Format a message as one line, with log positions as index@term."""
     words = [type(message).__name__]
     for name in message.__match_args__:
         value = getattr(message, name)
@@ -352,7 +350,7 @@ def describe(message: ConsensusMessage) -> str:
 
 
 def span(entries: tuple[Entry, ...] | list[Entry]) -> str:
-    """The places of some entries, index@term each.
+    """Format the position of each entry as index@term.
 
     >>> span(())
     '-'

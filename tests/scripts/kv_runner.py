@@ -1,4 +1,4 @@
-"""Runs golden stories about a partition: blocks of commands, three dashes, and what came of them.
+"""Run golden scripts for one partition. Each block has commands, ``---`` and expected output.
 
     # A comment. Blocks are separated by empty lines.
     put greeting hello
@@ -7,14 +7,15 @@
     put greeting hello -> revision 2
     get greeting -> hello @2 created 2 version 1
 
-``wait`` lets log time pass, ``tick`` applies what the leader finds due then, ``level`` sets the
-feature level.
+``wait`` advances log time, ``tick`` applies the lease expiries that are then due, and ``level``
+sets the feature level.
 
-A line is a command of its own entry; what stands between " ; " shares one entry. A command that is
-proposed takes ``session=``, ``sequence=`` and ``below=``, or ``request=``; a session is named by
-its order of opening. The lines of a transaction follow it, indented: ``if``, ``then`` and ``else``,
-and transactions nest. Bytes are written as in Python. ``UPDATE_GOLDEN=1 pytest tests/scripts``
-writes what happened into the files; the difference is then read like code."""
+Each line is one log entry, and commands separated by " ; " share an entry. A proposed command
+accepts ``session=``, ``sequence=`` and ``below=``, or ``request=``. Sessions are numbered in the
+order of opening. A transaction is followed by indented ``if``, ``then`` and ``else`` lines, and can
+be nested. Bytes use Python escapes. ``UPDATE_GOLDEN=1 pytest tests/scripts`` writes the actual
+output into the scripts; review that diff like code.
+"""
 
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -74,15 +75,15 @@ RELATIONS = {
 
 
 class Teller(Protocol):
-    """Who understands the words of a story."""
+    """An interpreter for the commands of a script."""
 
     def run(self, command: list[str]) -> list[str]:
-        """What a command makes happen, line by line."""
+        """Run `command` and return its output lines."""
         ...
 
 
 def run_script(text: str, runner: Teller) -> str:
-    """The script with what really happened."""
+    """Run a script and return it with the actual output in place of the expected output."""
     blocks = []
     for block in text.strip("\n").split("\n\n"):
         commands = block.split("\n---")[0].rstrip("\n")
@@ -97,7 +98,7 @@ def run_script(text: str, runner: Teller) -> str:
 
 
 def commands_of(lines: list[str]) -> Iterator[list[str]]:
-    """Commands with the indented lines that belong to them; comments are left out."""
+    """Yield each command with its indented lines, skipping comments."""
     command: list[str] = []
     for line in lines:
         if line.startswith("#"):
@@ -111,14 +112,14 @@ def commands_of(lines: list[str]) -> Iterator[list[str]]:
 
 
 class Runner:
-    """One machine, its sessions and the words of the scripts."""
+    """Runs script commands on one state machine and tracks its sessions."""
 
     def __init__(self) -> None:
         self.harness = Harness(CONFIG)
         self.sessions: list[int] = []
 
     def run(self, command: list[str]) -> list[str]:
-        """What a command makes happen, line by line."""
+        """Run `command` and return its output lines."""
         verb, *words = command[0].split(" ")
         match verb:
             case "get" | "range" | "lease" | "leases":
@@ -154,7 +155,7 @@ class Runner:
                 return self.apply(command)
 
     def tick(self) -> str:
-        """Applies what is due at this log time, as the next entry and with the same stamp."""
+        """Apply the lease expiry that is due, as the next entry at the same log time."""
         commands = self.harness.machine.maintenance(self.harness.stamp)
         due = next((one for one in commands if one.HasField("lease_expire")), None)
         if due is None:
@@ -164,7 +165,7 @@ class Runner:
         return f"expire {leases}: {shown(result)}"
 
     def apply(self, command: list[str]) -> list[str]:
-        """Proposes an entry and tells the result of each of its commands."""
+        """Apply one entry and return the result of each of its commands."""
         texts = command[0].split(" ; ")
         submissions = []
         for text in texts:
@@ -184,7 +185,7 @@ class Runner:
         return lines
 
     def submission(self, words: list[str], lines: list[str]) -> Submission:
-        """The command that a line names."""
+        """Parse a command into a submission."""
         options = dict(word.split("=", 1) for word in words[1:] if is_option(word))
         submission = Submission()
         if "request" in options:
@@ -218,24 +219,24 @@ class Runner:
         return submission
 
 
-# --- Reading scripts ---
+# --- Parsing scripts ---
 
 
 def is_option(word: str) -> bool:
-    """Whether a word is name=value; values and keys in scripts have no such form."""
+    """Return whether `word` has the form name=value, which script keys and values never do."""
     name, equals, _ = word.partition("=")
     return bool(equals) and name.isidentifier()
 
 
 def raw(word: str) -> bytes:
-    """The bytes that a word stands for; a dash stands for none."""
+    """Decode `word` to bytes. A dash means empty bytes."""
     if word == "-":
         return b""
     return word.encode().decode("unicode_escape").encode("latin-1")
 
 
 def transaction(lines: list[str]) -> Txn:
-    """A transaction from its indented lines."""
+    """Parse a transaction from its indented lines."""
     txn = Txn()
     depth = len(lines[0]) - len(lines[0].lstrip()) if lines else 0
     place = 0
@@ -256,7 +257,7 @@ def transaction(lines: list[str]) -> Txn:
 
 
 def compare(words: list[str]) -> Compare:
-    """``target key [..end] relation value``."""
+    """Parse ``target key [..end] relation value``."""
     target, key, *rest = words
     found = Compare(key=raw(key))
     if rest[0].startswith(".."):
@@ -270,7 +271,7 @@ def compare(words: list[str]) -> Compare:
 
 
 def operation(words: list[str], lines: list[str]) -> Operation:
-    """An operation; its options are words after it."""
+    """Parse an operation and the options that follow it."""
     verb, *rest = words
     options = dict(word.split("=", 1) for word in rest if is_option(word))
     plain = [word for word in rest if not is_option(word)]
@@ -308,14 +309,18 @@ def operation(words: list[str], lines: list[str]) -> Operation:
 
 
 def set_flags(message: Put | DeleteRange | Range, flags: list[str]) -> None:
-    """Sets the fields that the words name."""
+    """Set each field named in `flags` to True."""
     for flag in flags:
         setattr(message, flag, True)
 
 
 def query(verb: str, words: list[str]) -> Query:
-    """``get key [at=]``, ``range key end [limit=] [at=] [flags]``, ``lease id [limit=] [key=]`` or
-    ``leases [after=] [limit=]``.
+    """Parse a query in one of these forms:
+
+    * ``get key [at=]``
+    * ``range key end [limit=] [at=] [flags]``
+    * ``lease id [limit=] [key=]``
+    * ``leases [after=] [limit=]``
     """
     options = dict(word.split("=", 1) for word in words if is_option(word))
     plain = [word for word in words if not is_option(word)]
@@ -332,16 +337,16 @@ def query(verb: str, words: list[str]) -> Query:
     return Query(range=found)
 
 
-# --- Showing results ---
+# --- Formatting results ---
 
 
 def text(value: bytes) -> str:
-    """Bytes as Python writes them, without quotes; nothing is a dash."""
+    """Format bytes with Python escapes and no quotes. Empty bytes become a dash."""
     return repr(value)[2:-1] or "-"
 
 
 def item(found: Item) -> str:
-    """One item of an answer."""
+    """Format an item."""
     return (
         f"{text(found.value)} @{found.mod_revision} created {found.create_revision} "
         f"version {found.version}{f' lease {found.lease}' if found.lease else ''}"
@@ -349,7 +354,7 @@ def item(found: Item) -> str:
 
 
 def lease(found: LeaseInfo) -> str:
-    """One lease of an answer."""
+    """Format a lease."""
     kind = "private " if found.private else ""
     state = ", ending" if found.ending else ""
     return (
@@ -358,7 +363,7 @@ def lease(found: LeaseInfo) -> str:
 
 
 def shown(result: Result) -> str:
-    """A result in one line."""
+    """Format a result as one line."""
     match result.WhichOneof("result"):
         case "error":
             return f"{ErrorCode.Name(result.error.code)}: {result.error.message}"
@@ -414,7 +419,7 @@ def shown(result: Result) -> str:
 
 
 def shown_lease(answer: LeaseResult) -> str:
-    """A lease and the page of its keys."""
+    """Format a lease and one page of its keys."""
     if not answer.HasField("lease"):
         return "not found"
     keys = f": {' '.join(map(text, answer.keys))}" if answer.keys else ""
@@ -423,7 +428,7 @@ def shown_lease(answer: LeaseResult) -> str:
 
 
 def nested(result: Result, indent: str) -> list[str]:
-    """The results inside a transaction, indented."""
+    """Format the results inside a transaction as indented lines."""
     lines = []
     for one in result.txn.results:
         lines.append(f"{indent}{shown(one)}")
@@ -432,5 +437,5 @@ def nested(result: Result, indent: str) -> list[str]:
 
 
 def row(key: bytes, value: bytes) -> str:
-    """A row as it stands in the engine, without its space."""
+    """Format an engine row without its space prefix."""
     return f"{Table(key[4]).name.lower()} {text(key[5:])} -> {text(value)}"

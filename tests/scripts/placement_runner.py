@@ -1,15 +1,15 @@
-"""Runs golden stories about where partitions are, with these words:
+"""Run golden scripts for partition placement, with these commands:
 
-    found NODES PARTITIONS      a new cluster of n1, n2...; three replicas, two moves at once
+    found NODES PARTITIONS      bootstrap n1, n2, ... with three replicas and two concurrent moves
     join NAME, remove NAME, drain NAME, fill NAME
     away NAME, lost NAME, back NAME
-    plan                        the leader of the catalog proposes, and the catalog takes it
-    follow                      groups do what their placements say, if newcomers are there
-    settle                      both, until there is nothing to do
-    who                         who votes in each partition, the preferred leader first
+    plan                        run the planner and apply its changes to the catalog
+    follow                      move groups to their placements, if the new nodes are available
+    settle                      repeat plan and follow until nothing changes
+    who                         list the voters of each partition, preferred leader first
 
-``plan`` shows who comes and who goes; a group that stays as it is and gets another preferred leader
-is shown with that one alone.
+``plan`` prints the added and removed replicas. If only the preferred leader of a group changes, it
+prints just that node.
 """
 
 from collections.abc import Iterable
@@ -19,13 +19,13 @@ from tests.unit.server.placement.planner_setup import PlannedCluster
 
 
 class PlacementRunner:
-    """One cluster and the words of the stories."""
+    """Runs placement commands on one cluster."""
 
     def __init__(self) -> None:
         self.cluster = PlannedCluster()
 
     def run(self, command: list[str]) -> list[str]:
-        """What a command makes happen, line by line."""
+        """Run `command` and return its output lines."""
         verb, *words = command[0].split(" ")
         cluster = self.cluster
         match verb:
@@ -59,12 +59,12 @@ class PlacementRunner:
         return []
 
     def held(self) -> Iterable[tuple[GroupId, list[NodeId]]]:
-        """The seats of each partition."""
+        """Yield each partition with the identities of its replicas."""
         for group, placement in sorted(self.cluster.roster.placements.items())[1:]:
             yield group, [seat.identity for seat in placement.seats]
 
     def plan(self) -> list[str]:
-        """The commands of the planner, applied and shown."""
+        """Apply the planner's changes and return one line for each."""
         lines = []
         for change in self.cluster.plan():
             before = dict(self.held())[change.group]
@@ -77,10 +77,10 @@ class PlacementRunner:
 
 
 def identity(name: str) -> NodeId:
-    """That of node n4 is 44."""
+    """Return the identity of a node: 44 for n4."""
     return 11 * int(name[1:])
 
 
 def names(identities: Iterable[NodeId]) -> str:
-    """The nodes of these identities."""
+    """Return the space-separated node names of `identities`."""
     return " ".join(f"n{identity // 11}" for identity in identities)

@@ -1,4 +1,4 @@
-"""Runs golden scripts: blocks of commands, a line of three dashes, and what they make happen.
+"""Run golden consensus scripts. Each block has commands, ``---`` and the expected output.
 
     # A comment. Blocks are separated by empty lines.
     campaign 1
@@ -6,14 +6,14 @@
     ---
     n1@1 leader: elected
 
-``UPDATE_GOLDEN=1 pytest tests/scripts`` writes what happened into the scripts; the difference is
-then read like code. Each command of :class:`Runner` is a method whose docstring is its manual: the
-command ``drop from=1 to=2`` calls ``drop(from_="1", to="2")``. After the word ``quietly`` messages
-are not shown, after ``silently`` nothing is.
+``UPDATE_GOLDEN=1 pytest tests/scripts`` writes the actual output into the scripts; review that diff
+like code. Each command is a method of :class:`Runner` and is documented there: ``drop from=1 to=2``
+calls ``drop(from_="1", to="2")``. The prefix ``quietly`` hides messages, and ``silently`` hides all
+events.
 
-Everything but time and deliveries happens by itself: a node is drained after each command, and its
-writes are synced at once unless it is on ``hold``. Election timeouts are not random: node n waits
-``election_ticks_min + n - 1`` ticks, so that a script knows who comes first.
+Only time and message delivery are manual. Nodes are drained after each command, and their writes
+are synced immediately unless they are on ``hold``. Election timeouts are deterministic: node n
+waits ``election_ticks_min + n - 1`` ticks.
 """
 
 from collections.abc import Callable
@@ -29,27 +29,27 @@ CONFIG = Config(heartbeat_ticks=2, election_ticks_min=10, election_ticks_max=20)
 
 ALL = frozenset({"role", "send", "lost", "commit", "read", "snapshot", "crash"})
 SHOWN = {"quietly": ALL - {"send", "lost"}, "silently": frozenset[str]()}
-"""What a command shows whose line begins with such a word."""
+"""The event kinds that are shown for a command with each prefix."""
 
 
 class ByReplica:
-    """Randomness of which each replica gets its own number every time."""
+    """A deterministic source of randomness that gives each replica a fixed value."""
 
     def __init__(self, replica: ReplicaId) -> None:
         self._replica = replica
 
     def randrange(self, start: int, stop: int, /) -> int:
-        """``start`` for replica 1, one more for each next, round and round."""
+        """Return `start` for replica 1 and one more for each further replica, wrapping around."""
         return start + (self._replica - 1) % (stop - start)
 
 
 def numbers(text: str) -> tuple[int, ...]:
-    """The numbers of ``1,2,3``; a dash is none."""
+    """Parse a list such as ``1,2,3``. A dash means an empty list."""
     return tuple(int(number) for number in text.split(",") if number not in ("", "-"))
 
 
 def entries_of(terms: str) -> list[Entry]:
-    """A log whose entries have these terms."""
+    """Return a log whose entries have the comma-separated `terms`."""
     return [
         Entry(index, term, EntryKind.COMMANDS, 0, 1, b"")
         for index, term in enumerate(numbers(terms), 1)
@@ -59,7 +59,7 @@ def entries_of(terms: str) -> list[Entry]:
 def configuration_of(
     voters: str, outgoing: str = "-", learners: str = "-", write_quorum: str = "0"
 ) -> Configuration:
-    """A configuration in which replica n lives on node 10 + n."""
+    """Return a configuration in which replica n is on node 10 + n."""
     halves = numbers(voters), numbers(outgoing), numbers(learners)
     everybody = sorted({replica for half in halves for replica in half})
     members = tuple(Member(replica, 10 + replica) for replica in everybody)
@@ -68,7 +68,7 @@ def configuration_of(
 
 
 class Runner:
-    """One script's cluster and the verbs that move it."""
+    """The cluster of one script and the commands that drive it."""
 
     def __init__(self, protocol: str) -> None:
         self._protocol = protocol
@@ -78,7 +78,7 @@ class Runner:
         self._cluster = self._new_cluster(CONFIG)
 
     def run(self, line: str) -> list[str]:
-        """Runs one command; what it made happen, line by line."""
+        """Run one command and return its output lines."""
         self._lines = []
         name, *words = line.split()
         self._shown = SHOWN.get(name, ALL)
@@ -104,23 +104,23 @@ class Runner:
         if kind in self._shown:
             self._lines.append(line)
 
-    # --- Making a cluster ---
+    # --- Cluster setup ---
 
     def configure(self, **options: str) -> None:
-        """``configure append_bytes_max=200``: other limits; before anything else."""
+        """``configure append_bytes_max=200``: override limits. Must be the first command."""
         limits: dict[str, Any] = {name: int(value) for name, value in options.items()}
         self._cluster = self._new_cluster(replace(CONFIG, **limits))
 
     def cluster(
         self, voters: str, outgoing: str = "-", learners: str = "-", write_quorum: str = "0"
     ) -> None:
-        """``cluster 1,2,3``: initial members with empty logs; ``outgoing=`` makes it joint."""
+        """``cluster 1,2,3``: add members with empty logs; joint if ``outgoing=`` is given."""
         configuration = configuration_of(voters, outgoing, learners, write_quorum)
         for replica in configuration.replicas():
             self._cluster.add(replica, Disk(birth(configuration)))
 
     def node(self, replica: str, members: str, log: str, term: str = "0", vote: str = "0") -> None:
-        """``node 1 1,2,3 log=1,1,2 term=3 vote=0``: one replica with a log of these terms."""
+        """``node 1 1,2,3 log=1,1,2 term=3 vote=0``: add a replica whose log has these terms."""
         disk = Disk(birth(configuration_of(members)))
         disk.entries = entries_of(log)
         disk.hard_state = HardState(int(term), int(vote), 0)
@@ -129,14 +129,14 @@ class Runner:
     # --- Time and the network ---
 
     def tick(self, replicas: str, count: str = "1") -> None:
-        """``tick 1,2 5``: time passes for some replicas, together."""
+        """``tick 1,2 5``: advance the given replicas together by a number of ticks."""
         for _ in range(int(count)):
             for replica in numbers(replicas):
                 self._cluster.consensus(replica).tick()
                 self._cluster.drain(replica)
 
     def campaign(self, replica: str) -> None:
-        """``campaign 1``: time passes for one replica until its election timeout."""
+        """``campaign 1``: advance one replica until its election timeout."""
         before = self._changes
         for _ in range(CONFIG.election_ticks_max):
             if self._changes == before:
@@ -154,74 +154,74 @@ class Runner:
         return chosen
 
     def deliver(self, from_: str = "-", to: str = "-", count: str = "0") -> None:
-        """``deliver from=1 to=2 count=1``: hands over what is on the way now, oldest first."""
+        """``deliver from=1 to=2 count=1``: deliver messages in flight, oldest first."""
         for sent in self._take(from_, to, count):
             self._cluster.deliver(sent)
 
     def deliver_reversed(self, from_: str = "-", to: str = "-", count: str = "0") -> None:
-        """Like deliver, newest first: messages overtake each other."""
+        """Deliver like ``deliver``, but newest first, to reorder messages."""
         for sent in reversed(self._take(from_, to, count)):
             self._cluster.deliver(sent)
 
     def duplicate(self, from_: str = "-", to: str = "-", count: str = "0") -> None:
-        """Hands over what is on the way and leaves it on the way."""
+        """Deliver messages in flight, and keep them in flight."""
         chosen = self._take(from_, to, count)
         self._cluster.network = chosen + self._cluster.network
         for sent in chosen:
             self._cluster.deliver(sent)
 
     def drop(self, from_: str = "-", to: str = "-", count: str = "0") -> None:
-        """Loses what is on the way."""
+        """Drop messages in flight."""
         self._take(from_, to, count)
 
     def settle(self) -> None:
-        """Delivers until nothing is on the way."""
+        """Deliver messages until none are in flight."""
         while self._cluster.network:
             self._cluster.deliver(self._cluster.network.pop(0))
 
     def elect(self, replica: str) -> None:
-        """Campaigns and settles."""
+        """Run ``campaign`` and then ``settle``."""
         self.campaign(replica)
         self.settle()
 
     def partition(self, *sides: str) -> None:
-        """``partition 1,2 3``: only replicas on one side reach each other from now on."""
+        """``partition 1,2 3``: block messages between the sides."""
         self._cluster.partition(*(set(numbers(side)) for side in sides))
 
     def heal(self) -> None:
-        """Everybody reaches everybody."""
+        """Remove the partition."""
         self._cluster.blocked = set()
 
     # --- Disks ---
 
     def hold(self, *replicas: str) -> None:
-        """``hold 1 2``: writes of these replicas wait for a sync."""
+        """``hold 1 2``: make the writes of these replicas wait for ``sync``."""
         for replica in replicas:
             self._cluster.nodes[int(replica)].held = True
 
     def sync(self, replica: str, count: str = "") -> None:
-        """``sync 1``: what waits becomes durable; with a count, only the oldest writes."""
+        """``sync 1``: make pending writes durable; with a count, only the oldest ones."""
         self._cluster.sync(int(replica), int(count) if count else None)
 
     def release(self, replica: str) -> None:
-        """Ends a hold and syncs."""
+        """End a hold and sync."""
         self._cluster.nodes[int(replica)].held = False
         self._cluster.sync(int(replica))
 
     def crash(self, *replicas: str) -> None:
-        """Takes replicas down; unsynced writes are lost."""
+        """Crash replicas, losing their unsynced writes."""
         for replica in replicas:
             self._cluster.crash(int(replica))
 
     def restart(self, *replicas: str) -> None:
-        """Starts replicas from their disks."""
+        """Restart replicas from their disks."""
         for replica in replicas:
             self._cluster.start(int(replica))
 
-    # --- What a caller may ask for ---
+    # --- The consensus API ---
 
     def propose(self, replica: str, *names: str, count: str = "1", size: str = "1") -> None:
-        """``propose 1 a b`` or ``propose 1 count=3 size=100``: commands on one replica."""
+        """``propose 1 a b`` or ``propose 1 count=3 size=100``: propose commands on a replica."""
         consensus = self._cluster.consensus(int(replica))
         for name in names or ("x" * int(size),) * int(count):
             outcome = consensus.propose(EntryKind.COMMANDS, consensus.log_time, 1, name.encode())
@@ -236,7 +236,7 @@ class Runner:
         learners: str = "-",
         write_quorum: str = "0",
     ) -> None:
-        """``reconfigure 1 2,3,4 outgoing=1,2,3``: a configuration entry."""
+        """``reconfigure 1 2,3,4 outgoing=1,2,3``: propose a configuration entry."""
         configuration = configuration_of(voters, outgoing, learners, write_quorum)
         consensus = self._cluster.consensus(int(replica))
         outcome = consensus.reconfigure(configuration, consensus.log_time, 1)
@@ -244,71 +244,71 @@ class Runner:
             self._lines.append(f"refused: {outcome.value}")
 
     def join(self, replica: str) -> None:
-        """A replica that knows nothing comes up."""
+        """Start a replica with an empty log and no configuration."""
         self._cluster.add(int(replica), Disk(birth(configuration_of("-"))))
 
     def read(self, replica: str, *tokens: str) -> None:
-        """``read 1 7 8``: linearizable reads."""
+        """``read 1 7 8``: start linearizable reads with these tokens."""
         for token in tokens:
             if not self._cluster.consensus(int(replica)).read(int(token)):
                 self._lines.append(f"read {token} refused: not leader")
 
     def transfer(self, replica: str, target: str) -> None:
-        """``transfer 1 2``: replica 1 hands over to 2."""
+        """``transfer 1 2``: transfer leadership from replica 1 to replica 2."""
         if not self._cluster.consensus(int(replica)).transfer(int(target)):
             self._lines.append("refused: impossible now")
 
     def step_down(self, replica: str) -> None:
-        """The leader says that it stops."""
+        """Make the leader step down."""
         self._cluster.consensus(int(replica)).step_down()
 
     def lost(self, replica: str, other: str) -> None:
-        """``lost 2 1``: replica 2 notices that its connection to 1 is broken."""
+        """``lost 2 1``: notify replica 2 that its connection to replica 1 is lost."""
         self._cluster.consensus(int(replica)).connection_lost(int(other))
 
     def restored(self, replica: str, other: str) -> None:
-        """``restored 2 1``: replica 2 reaches 1 again."""
+        """``restored 2 1``: notify replica 2 that its connection to replica 1 is restored."""
         self._cluster.consensus(int(replica)).connection_restored(int(other))
 
     def compact(self, replica: str, index: str) -> None:
-        """``compact 1 5``: entries up to 5 are cut."""
+        """``compact 1 5``: compact the log of replica 1 up to index 5."""
         self._cluster.compact(int(replica), int(index))
 
     def install(self, source: str, target: str) -> None:
-        """``install 1 2``: replica 2 gets a snapshot of what 1 has applied."""
+        """``install 1 2``: install a snapshot of replica 1's applied state on replica 2."""
         if not self._cluster.install(int(source), int(target)):
             self._lines.append("refused: not later than what is committed")
 
     def lose_state(self, replica: str) -> None:
-        """``lose-state 2``: what replica 2 has applied is lost; its log and its vote are not."""
+        """``lose-state 2``: discard replica 2's applied state, keeping its log and vote."""
         self._cluster.nodes[int(replica)].lost = True
         self._cluster.consensus(int(replica)).lose_state()
 
     def rebuild(self, source: str, target: str) -> None:
-        """``rebuild 1 2``: replica 2 has lost its state and gets what 1 has; its log stays."""
+        """``rebuild 1 2``: restore replica 2's lost state from replica 1, keeping its log."""
         if not self._cluster.rebuild(int(source), int(target)):
             self._lines.append("refused: the log does not go on from there")
 
     def snapshot_failed(self, replica: str, target: str) -> None:
-        """``snapshot-failed 1 2``: the transfer from 1 to 2 broke off."""
+        """``snapshot-failed 1 2``: report that the snapshot transfer from 1 to 2 failed."""
         self._cluster.consensus(int(replica)).snapshot_failed(int(target))
 
     def clock(self, replica: str, now: str) -> None:
-        """``clock 2 100``: the node's own time in milliseconds."""
+        """``clock 2 100``: set the local clock of a replica, in milliseconds."""
         self._cluster.consensus(int(replica)).at(int(now))
 
     def disk_full(self, replica: str) -> None:
-        """The node's disk is full."""
+        """Mark the disk of a replica as full."""
         self._cluster.consensus(int(replica)).disk_full = True
 
     def watched(self, replica: str) -> None:
-        """Clients of the node wait for what it applies."""
+        """Mark a replica as having watchers that wait for applied entries."""
         self._cluster.consensus(int(replica)).watched = True
 
-    # --- Looking ---
+    # --- Inspection ---
 
     def status(self, *replicas: str) -> None:
-        """Role, term, vote, commit and durability of some replicas, or of all that are up."""
+        """Print the role, term, vote and indexes of `replicas` (default: all running)."""
         for node in self._cluster.running():
             if not replicas or str(node.replica) in replicas:
                 consensus = self._cluster.consensus(node.replica)
@@ -326,7 +326,7 @@ class Runner:
                 self._lines.append(line + (f" full={full}" if full else ""))
 
     def applied(self, *replicas: str) -> None:
-        """The commands that some replicas, or all that are up, have applied: protocol-neutral."""
+        """Print the commands applied by `replicas` (default: all running), for any protocol."""
         for node in self._cluster.running():
             if not replicas or str(node.replica) in replicas:
                 commands = [entry for entry in node.applied if entry.kind is EntryKind.COMMANDS]
@@ -334,14 +334,14 @@ class Runner:
                 self._lines.append(f"n{node.replica} applied {' '.join(payloads) or 'nothing'}")
 
     def log(self, *replicas: str) -> None:
-        """The durable log of some replicas, or of all: index@term each."""
+        """Print the durable log of `replicas` (default: all) as index@term."""
         for node in self._cluster.nodes.values():
             if not replicas or str(node.replica) in replicas:
                 self._lines.append(f"n{node.replica} {span(node.disk.entries)}")
 
 
 def run_script(text: str, protocol: str) -> str:
-    """The script with what really happened in place of what was expected."""
+    """Run a script and return it with the actual output in place of the expected output."""
     runner = Runner(protocol)
     blocks: list[str] = []
     for block in text.strip("\n").split("\n\n"):
@@ -355,7 +355,7 @@ def run_script(text: str, protocol: str) -> str:
 
 
 def protocols_of(path: Path, known: list[str]) -> list[str]:
-    """The protocols that a script speaks of: those of its first line ``# only: raft``, or all."""
+    """Return the protocols in a script's first line (``# only: raft``), or else all `known`."""
     first = path.read_text().split("\n", 1)[0]
     if first.startswith("# only:"):
         return first.removeprefix("# only:").split()

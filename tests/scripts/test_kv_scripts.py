@@ -1,4 +1,4 @@
-"""Every golden story about a partition, about its watches, and about where partitions are."""
+"""Run the golden scripts for the key-value machine, watches and partition placement."""
 
 import os
 from collections.abc import Callable
@@ -19,7 +19,7 @@ STORIES = sorted(path for name in RUNNERS for path in Path(__file__).parent.glob
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_story(path: Path) -> None:
+def test_golden_script_output_matches(path: Path) -> None:
     expected = path.read_text()
     happened = run_script(expected, RUNNERS[path.parent.name]())
     if os.environ.get("UPDATE_GOLDEN"):
@@ -28,5 +28,5 @@ def test_story(path: Path) -> None:
     assert happened == expected
 
 
-def test_stories_were_found() -> None:
+def test_golden_scripts_are_found() -> None:
     assert len(STORIES) >= 10

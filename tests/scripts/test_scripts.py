@@ -1,4 +1,4 @@
-"""Every golden script, under every protocol that it speaks of."""
+"""Run every golden consensus script with each protocol that it applies to."""
 
 import os
 from pathlib import Path

@@ -1,12 +1,12 @@
-"""Runs golden stories about the watches of a partition, with the words of ``kv_runner`` and these:
+"""Run golden scripts for watches, with the commands of ``kv_runner`` and these:
 
     watch NAME KEY [END] [since=REVISION] [previous] [without_puts] [without_deletes]
     park NAME, join NAME, end NAME
-    tell [EFFORT]       the end of a turn: what every watch is told, and who cannot go on
-    where               the groups: their positions, and who is in them
+    tell [EFFORT]       end a turn: print each watch's events, and the compacted watches
+    where               print the position and members of each watch group
 
-Events are told as ``put key=value @revision`` and ``delete key @revision``, with the item before in
-brackets.
+Events are printed as ``put key=value @revision`` and ``delete key @revision``, with the previous
+value in brackets.
 """
 
 from kvorum_proto.kv_pb2 import WatchEvent, WatchEvents
@@ -17,7 +17,7 @@ PLENTY = 1_000_000
 
 
 class WatchRunner(Runner):
-    """A machine and the watches of its group."""
+    """Runs script commands on one state machine and its watches."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class WatchRunner(Runner):
                 return super().run(command)
 
     def watch(self, name: str, key: str, *words: str) -> None:
-        """A new watch joins."""
+        """Create a watch and add it to a watch group."""
         options = dict(word.split("=", 1) for word in words if is_option(word))
         flags = {"previous", "without_puts", "without_deletes"}.intersection(words)
         ends = [word for word in words if not is_option(word) and word not in flags]
@@ -61,7 +61,7 @@ class WatchRunner(Runner):
         self.watches.join(watch)
 
     def tell(self, effort: int) -> str:
-        """Who is told what."""
+        """Advance all watches and return the events that each one receives."""
         names = {watch: name for name, watch in self.named.items()}
         changes = self.harness.machine.changes
         told = []
@@ -78,7 +78,7 @@ class WatchRunner(Runner):
         return " | ".join(told) or "nothing"
 
     def where(self) -> str:
-        """The groups of watches, hindmost first."""
+        """Format the watch groups, ordered by position."""
         names = {watch: name for name, watch in self.named.items()}
         groups: dict[tuple[int, int], list[str]] = {}
         for watch in self.watches.members:
@@ -91,7 +91,7 @@ class WatchRunner(Runner):
 
 
 def event(told: WatchEvent) -> str:
-    """An event in a few words."""
+    """Format an event."""
     item = told.item
     before = f" [{text(told.previous.value)}]" if told.HasField("previous") else ""
     if not item.version:
