@@ -3,7 +3,7 @@
 This runs the measurement of ``bench/failover.py`` on nodes in namespaces. The three failures look
 different to other processes. A killed process closes its connections, so peers notice immediately.
 A stopped or partitioned process is only detected by timeouts: followers wait for the election
-timeout, and the client must give up on the old leader by itself. The partition cuts off both peers
+timeout, and the client waits for its request to time out. The partition cuts off both peers
 and clients.
 """
 

@@ -148,7 +148,7 @@ async def test_stub_resolver_fails_over_and_an_isolated_node_returns_servfail(
         cluster.nodes[1].kill()
 
         def is_refused() -> bool:
-            """Return whether the last node, which cannot know who is healthy, returns SERVFAIL."""
+            """Return whether the last node, which has no quorum, returns SERVFAIL."""
             try:
                 cluster.resolver(cluster.nodes[2:]).resolve(f"nodes.{ZONE}", "A", lifetime=1.0)
             except dns.resolver.NoNameservers as error:
