@@ -1,20 +1,20 @@
-"""``python -m tests.simulator``: runs seeds and says which of them broke a promise, and how.
+"""Run simulator seeds and report invariant violations.
 
-    python -m tests.simulator --seeds 200              200 seeds from --first on
+    python -m tests.simulator --seeds 200              200 seeds, starting at --first
     python -m tests.simulator --seed 17 --trace        one seed with its timeline
-    python -m tests.simulator --seed 17 --verbose      one seed with what it has drawn
-    python -m tests.simulator --profile late_messages  seeds under weather of a certain kind
-    python -m tests.simulator --profile paxos          clusters that agree by Multi-Paxos
+    python -m tests.simulator --seed 17 --verbose      one seed with its random options
+    python -m tests.simulator --profile late_messages  seeds with a specific fault profile
+    python -m tests.simulator --profile paxos          clusters that use Multi-Paxos
     python -m tests.simulator --scenario counting      processes that use the real library
     python -m tests.simulator --mutant forget_the_vote --seed 1 --trace
-                                                       a broken product, and how it is noticed
 
-Without a profile, options and faults are those of the general swarm. A mutant is a mistake that is
-planted in the product for the length of a run; it brings its own profile along unless told
-otherwise, and its scenario if it shows in one; its seeds end at the first that has noticed it.
+The default profile is the general swarm. A mutant is a bug that is patched into the product for one
+run. It uses its own profile and scenario by default, and the run stops at the first seed that
+detects it.
 
-The same seed gives the same run on every machine and in every process; its hash proves it. The exit
-status is 1 when a seed has failed. For many seeds on all cores see ``tests/simulator/campaign.py``.
+A seed produces the same run, and the same trace hash, on every machine and in every process. The
+exit status is 1 if a seed fails. To run many seeds on all cores, see
+``tests/simulator/campaign.py``.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from tests.simulator.simulation import Report, replay_command, run_seed
 
 
 def parse_arguments(arguments: list[str]) -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     mutants = sorted(each.name for each in MUTANTS)
@@ -62,7 +62,7 @@ def _known(name: str) -> str:
 
 
 def runner(options: argparse.Namespace) -> Callable[[int], Report]:
-    """What to do with a seed."""
+    """Return the function that runs one seed."""
     if options.mutant is None:
         weather = profile(options.profile or "general_swarm")
         if options.scenario:
@@ -77,7 +77,7 @@ def runner(options: argparse.Namespace) -> Callable[[int], Report]:
 
 
 def print_report(report: Report, replay: str, *, verbose: bool) -> None:
-    """One line for a seed that passed, everything for one that failed."""
+    """Print one line for a seed that passed, or all details for one that failed."""
     verdict = "FAILED" if report.failure else "undecided" if report.undecided else "passed"
     print(
         f"seed {report.seed} {verdict}: {report.operations} operations ({report.unknown} unknown), "
@@ -92,7 +92,7 @@ def print_report(report: Report, replay: str, *, verbose: bool) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Runs what the command line asks for; the exit status."""
+    """Run the requested seeds and return the exit status."""
     options = parse_arguments(arguments)
     one = options.seed is not None
     seeds = [options.seed] if one else range(options.first, options.first + options.seeds)

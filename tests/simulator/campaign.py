@@ -1,4 +1,4 @@
-"""``make campaign``: thousands of hostile histories, and every mutant against the same swarm.
+"""Run thousands of seeds with random faults, then all mutants (``make campaign``).
 
     python -m tests.simulator.campaign --seeds 5000          seeds 1 to 5000, then the mutants
     python -m tests.simulator.campaign --hours 8             as many seeds as eight hours allow
@@ -6,15 +6,14 @@
     python -m tests.simulator.campaign --seeds 0             the mutants only
     python -m tests.simulator.campaign --report campaign     writes campaign.json and campaign.md
 
-A campaign has three parts. The first runs histories of bare consensus cores (``cores/``), thousands
-in minutes. The second runs seeds of the general swarm on all cores: options, limits and faults are
-drawn from the seed, and no run is told what to look for. Every other cluster agrees by Multi-Paxos.
-One seed in five performs a scenario (``scenarios/``), each scenario in its turn. Each failure is
-printed with the command that repeats it. The third part plants every mutant (``mutants.py``) and
-runs the same swarm until a seed notices it, at most 500: what the second part found nothing of is
-only worth as much as what the third part does find.
+A campaign has three parts. The first runs histories of isolated consensus cores (``cores/``). The
+second runs whole clusters on all CPU cores, with options, limits and faults derived from the seed.
+Every second cluster uses Multi-Paxos, and every fifth seed runs one of the scenarios
+(``scenarios/``) in rotation. Each failure is printed with the command that reproduces it. The third
+part runs each mutant (``mutants.py``) against up to 500 seeds of the same swarm, to measure how
+well the second part can detect bugs.
 
-The exit status is 1 when a seed has failed or a mutant went unnoticed.
+The exit status is 1 if a seed fails or a mutant is not detected.
 """
 
 import argparse
@@ -50,11 +49,11 @@ Result = TypeVar("Result")
 HISTORIES_PER_TASK = 100
 
 GENERAL_SEEDS_MAX = 500
-"""A mutant is caught within so many seeds of the general swarm."""
+"""The number of general swarm seeds within which a mutant must be detected."""
 
 
 def parse_arguments(arguments: list[str]) -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator.campaign", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument("--seeds", type=int, default=5000, help="how many seeds (5000)")
@@ -77,7 +76,7 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Core histories that a worker has run, and the seeds that have failed."""
+    """The number of core histories that a worker ran, and the seeds that failed."""
 
     protocol: str
     ran: int
@@ -85,13 +84,13 @@ class Batch:
 
 
 def run_batch(protocol: str, seeds: range) -> Batch:
-    """Core histories, in a worker."""
+    """Run core histories in a worker."""
     return Batch(protocol, len(seeds), failures(protocol, seeds))
 
 
 @dataclass(slots=True)
 class Campaign:
-    """One campaign: its workers, and what they have found so far."""
+    """The workers and results of one campaign."""
 
     pool: ProcessPoolExecutor
     jobs: int
@@ -100,7 +99,7 @@ class Campaign:
     hunts: list[Hunt] = field(default_factory=list)
 
     def run_histories(self, first: int, count: int) -> None:
-        """Core histories, many in one task: each takes a moment."""
+        """Run core histories, batched because each one is short."""
         task = self.progress.add_task("histories", total=count * len(PROTOCOLS), note="")
         seeds = range(first, first + count)
         batches = [
@@ -126,7 +125,7 @@ class Campaign:
         self._spread(begin, iter(batches), take)
 
     def run_seeds(self, seeds: Iterator[int], count: int | None, *, stop: bool) -> None:
-        """Runs the seeds; ``count`` None: nobody knows how many there will be."""
+        """Run `seeds`. `count` is their number, or None if it is unknown."""
         task = self.progress.add_task("seeds", total=count, note="")
 
         def take(outcome: Outcome) -> bool:
@@ -142,7 +141,7 @@ class Campaign:
         self._spread(run, seeds, take)
 
     def run_mutants(self, seeds_max: int) -> None:
-        """Every mutant against the general swarm."""
+        """Run every mutant against the general swarm."""
         task = self.progress.add_task("mutants", total=len(MUTANTS), note="")
         seeds = range(1, seeds_max + 1)
 
@@ -163,7 +162,7 @@ class Campaign:
         tasks: Iterator[Task],
         take: Callable[[Result], bool],
     ) -> None:
-        """Keeps the workers busy without a long queue; ``take`` says whether to end."""
+        """Keep the workers busy with a short queue, until `take` returns True."""
         under_way = {submit(task) for task in itertools.islice(tasks, 2 * self.jobs)}
         while under_way:
             done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
@@ -183,7 +182,7 @@ class Campaign:
 
 
 def seeds_of(options: argparse.Namespace) -> tuple[Iterator[int], int | None]:
-    """The seeds that the command line asks for, and how many they are if that is known."""
+    """Return the requested seeds and their number, if it is known."""
     if options.hours is None:
         return iter(range(options.first, options.first + options.seeds)), options.seeds
     end = time.monotonic() + options.hours * 3600
@@ -192,14 +191,14 @@ def seeds_of(options: argparse.Namespace) -> tuple[Iterator[int], int | None]:
 
 
 def print_hunts(console: Console, hunts: Sequence[Hunt]) -> None:
-    """The table mutant -> seeds needed."""
+    """Print the number of seeds needed to detect each mutant."""
     for each in hunts:
         seeds = f"not within {each.tried}" if each.seed is None else str(each.seed)
         console.print(f"{each.name:<45} {seeds:>15} {each.seconds:>7.1f} s", highlight=False)
 
 
 def main(arguments: list[str]) -> int:
-    """Runs the campaign that the command line asks for; the exit status."""
+    """Run the requested campaign and return the exit status."""
     options = parse_arguments(arguments)
     console = Console()
     began = time.monotonic()

@@ -1,9 +1,8 @@
-"""What a campaign writes down: the same figures as JSON for machines and as Markdown for people.
+"""Campaign reports in JSON and Markdown.
 
-A report says enough to judge it and to repeat it: the command, the machine's share (workers, real
-time), how much was run (seeds, virtual hours, operations, turns, frames), how often each kind of
-fault struck, which seeds failed and how, and for every mutant how many seeds of the general swarm
-it took to notice it.
+A report contains the command, the resources used (workers, real time), the amount of work (seeds,
+virtual hours, operations, turns, frames), the count of each fault type, the failed seeds, and the
+number of general swarm seeds needed to detect each mutant.
 """
 
 import json
@@ -19,14 +18,14 @@ from tests.simulator.workers import Hunt, Outcome
 
 HOUR_MS = 3_600_000
 PLAY_EVERY = 5
-"""One seed in so many performs a scenario."""
+"""Every Nth seed runs a scenario."""
 ORDERED_WEATHER_AT = 3
-"""Another one of them has a profile, each in turn: the swarm hardly ever draws such weather."""
+"""Seeds with this remainder rotate through the profiles, which the swarm rarely generates."""
 ORDERED_WEATHER = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
 
 
 def scenario_of(seed: int) -> str:
-    """What a seed of a campaign performs; empty: the usual clients.
+    """Return the scenario for a campaign seed, or an empty string for the default workload.
 
     >>> [scenario_of(seed) for seed in (1, 5, 10)]
     ['', 'counters', 'counting']
@@ -36,7 +35,7 @@ def scenario_of(seed: int) -> str:
 
 
 def weather_of(seed: int) -> str:
-    """The profile of a seed of a campaign: every other cluster agrees by Multi-Paxos.
+    """Return the profile for a campaign seed. Every second cluster uses Multi-Paxos.
 
     >>> [weather_of(seed) for seed in (1, 2, 3, 8)]
     ['general_swarm', 'paxos', 'calm', 'short_elections+paxos']
@@ -50,7 +49,7 @@ def weather_of(seed: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """How a campaign was run."""
+    """The command and environment of a campaign."""
 
     command: str
     jobs: int
@@ -73,12 +72,12 @@ class Totals:
     faults: dict[str, int] = field(default_factory=dict)
     failures: dict[int, str] = field(default_factory=dict)
     histories: int = 0
-    """Of consensus cores alone."""
+    """The number of consensus core histories."""
     failed_histories: dict[str, str] = field(default_factory=dict)
-    """By the command that repeats them."""
+    """Failures, keyed by the command that reproduces them."""
 
     def add(self, outcome: Outcome) -> None:
-        """Takes one run in."""
+        """Add the outcome of one run."""
         self.seeds += 1
         self.virtual_ms += outcome.virtual_ms
         self.operations += outcome.operations
@@ -93,11 +92,11 @@ class Totals:
 
     @property
     def virtual_hours(self) -> float:
-        """Time that passed for the simulated clusters."""
+        """The total simulated time in hours."""
         return self.virtual_ms / HOUR_MS
 
     def summary(self) -> str:
-        """One line.
+        """Return a one-line summary.
 
         >>> Totals(seeds=2, virtual_ms=7_200_000, operations=3000).summary()
         '2 seeds, 0 failed, 2.0 virtual hours, 3,000 operations'
@@ -109,7 +108,7 @@ class Totals:
 
 
 def as_json(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
-    """Everything, for machines."""
+    """Return the report as JSON."""
     content = {
         "run": asdict(facts),
         "totals": asdict(totals),
@@ -119,7 +118,7 @@ def as_json(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
 
 
 def as_markdown(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
-    """Everything, for people."""
+    """Return the report as Markdown."""
     lines = [
         "# Simulator campaign",
         "",

@@ -1,4 +1,4 @@
-"""What holds for all tests of the simulator."""
+"""Fixtures shared by all simulator tests."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from tests.simulator.simulation import OPEN
 
 @pytest.fixture(autouse=True)
 def _leave_no_process() -> Iterator[None]:
-    """Ends the code of simulated processes, which Python would end at any time."""
+    """Close open simulations, so that garbage collection does not finalize their coroutines."""
     yield
     for simulation in list(OPEN):
         simulation.close()

@@ -1,17 +1,15 @@
-"""Transactions that append to lists, judged by what they have read: Elle's check for strict
-serializability (Kingsbury and Alvaro, "Elle", 2020).
+"""Elle's list-append check for strict serializability (Kingsbury and Alvaro, "Elle", 2020).
 
-A list remembers its past. Every value is appended only once, by a transaction that has read the
-list before; so whoever reads a list says which transactions came before it, in what order, and the
-next one to append came after it. Together with the clock this makes a graph (``cycles.py``). A
-circle in it is an anomaly. Without one, the transactions can be put in an order that explains all
-that they have read and contradicts no clock.
+Each value is appended once, by a transaction that has read the list first. A read therefore shows
+which transactions preceded it and in what order, and the next append follows it. These dependencies
+and real time form a graph (``cycles.py``), in which a cycle is an anomaly. Without a cycle, some
+serial order explains all reads and is consistent with real time.
 
-Some anomalies need no circle: to read what nobody wrote, what was taken back or what was half done;
-and to append to the same version of a list as somebody else, so that one of the two is lost.
+Some anomalies need no cycle: reading a value that was never written, an aborted value or an
+intermediate value, and two appends to the same version of a list (a lost update).
 
-What was read by a transaction that was refused in the end is not judged. One whose outcome is
-unknown has happened if anybody has read a value of it, at any time after it began.
+Reads of aborted transactions are not checked. A transaction with an unknown outcome counts as
+committed, at any time after its start, if one of its values was read.
 """
 
 from collections import deque
@@ -25,12 +23,12 @@ from tests.simulator.checks.cycles import Graph, Kind, find_circle, name_of
 Values = tuple[int, ...]
 Outcome = Literal["committed", "aborted", "unknown"]
 Version = tuple[str, int | None]
-"""A list up to its last value; None: while it was empty."""
+"""A list's key and last value. The value is None for the empty list."""
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A list as a transaction saw it, what it had appended itself included."""
+    """A list as a transaction read it, including the transaction's own appends."""
 
     key: str
     values: Values
@@ -41,7 +39,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """A value of its own, for a list that the transaction has read."""
+    """An append of a unique value to a list that the transaction has read."""
 
     key: str
     value: int
@@ -52,7 +50,7 @@ class Append:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """What somebody did at once between two moments, as it was told in the end."""
+    """The steps, time interval and reported outcome of a transaction."""
 
     name: str
     begin: int
@@ -67,23 +65,23 @@ class Transaction:
 
 @dataclass(slots=True)
 class Deed:
-    """What a transaction that has happened found before it, and what it did, by list."""
+    """The reads and appends of a transaction that took effect, by list."""
 
     transaction: Transaction
     found: dict[str, Values] = field(default_factory=dict)
     appended: dict[str, list[int]] = field(default_factory=dict)
 
     def version(self, key: str) -> Version:
-        """Of a list that it found."""
+        """Return the version of the list `key` that the transaction read."""
         return key, self.found[key][-1] if self.found[key] else None
 
 
 Deeds = Mapping[int, Deed]
-"""By the place of the transaction in the history."""
+"""Keyed by the position of the transaction in the history."""
 
 
 def check_appends(history: Sequence[Transaction]) -> None:
-    """Raises Violation unless the history is strictly serializable."""
+    """Raise Violation unless the history is strictly serializable."""
     writers: dict[Version, int] = {
         (step.key, step.value): number
         for number, transaction in enumerate(history)
@@ -119,7 +117,7 @@ def _violation(what: str, *transactions: Transaction) -> Violation:
 
 
 def _deeds(history: Sequence[Transaction], writers: Mapping[Version, int]) -> Deeds:
-    """All that has happened: what was committed, and whatever else these have read."""
+    """Return the committed transactions and, transitively, those whose values they read."""
     happened = {number for number, one in enumerate(history) if one.outcome == "committed"}
     deeds: dict[int, Deed] = {}
     waiting = sorted(happened)
@@ -140,7 +138,7 @@ def _deeds(history: Sequence[Transaction], writers: Mapping[Version, int]) -> De
 
 
 def _deed(transaction: Transaction) -> Deed:
-    """Tells what was there from what the transaction did itself, which it has to see."""
+    """Separate existing values from the transaction's own appends, which it must see."""
     deed = Deed(transaction)
     for step in transaction.steps:
         own = tuple(deed.appended.get(step.key, ()))
@@ -155,7 +153,7 @@ def _deed(transaction: Transaction) -> Deed:
 
 
 def _followers(deeds: Deeds) -> dict[Version, int]:
-    """Who was the next to append to a version of a list."""
+    """Map each list version to the transaction that appended to it."""
     followers: dict[Version, int] = {}
     for number, deed in sorted(deeds.items()):
         for key in deed.appended:
@@ -170,7 +168,7 @@ def _followers(deeds: Deeds) -> dict[Version, int]:
 
 
 def _check_past(deeds: Deeds, followers: Mapping[Version, int]) -> None:
-    """Every list that was read must be one that there has been."""
+    """Check that every list that was read existed at some time."""
     pasts: dict[str, Values] = {}
     whole: set[Version] = set()
     for key in {key for deed in deeds.values() for key in deed.found}:
@@ -190,7 +188,7 @@ def _check_past(deeds: Deeds, followers: Mapping[Version, int]) -> None:
 
 
 def _add_time(graph: Graph, deeds: Deeds) -> None:
-    """Who has ended comes before all who begin later, by way of a chain of stops."""
+    """Add real-time edges from each transaction to all later ones, through a chain of stops."""
     ends = deque(
         sorted(
             (deed.transaction.end, number)

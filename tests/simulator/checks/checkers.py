@@ -1,31 +1,29 @@
-"""What must hold in a cluster after every turn of every node, whatever has gone wrong.
+"""Invariants that are checked after every turn of every node.
 
-The checkers look at the cluster from outside: at the records that each node hands to its
-write-ahead log, and at the status that it reports. From the records they keep a *shadow* of each
-replica's log, in which an entry stands for its whole past (a chain of hashes), so that comparing
-two entries compares two logs. The properties are those of the Raft paper (figure 3) and of the
-store on top:
+The checkers observe the records that each node passes to its write-ahead log and the status that it
+reports. From the records they maintain a *shadow* of each replica's log. Each shadow entry has a
+hash of all entries up to it, so comparing two entries compares two logs. The invariants come from
+the Raft paper (figure 3) and from the key-value store:
 
-*   election safety: one leader a term;
-*   log matching: the same (index, term) means the same log up to there;
-*   leader completeness: a new leader has every entry that was committed in an earlier term;
-*   a leader believes of each replica only what that replica holds durably, and never less again;
-*   who first calls an entry committed is right: a quorum of the configuration holds it durably, of
-    both halves when it is joint;
-*   a leader changes the configuration only when the last change is committed, and only to one
-    whose quorums all meet those of the one before (section 6);
-*   state machine safety: what is committed at an index never differs and never changes, and equal
-    applied indexes mean equal figures and equal rows;
-*   term, vote, commit and applied index only move as the paper lets them, restarts included, and
-    revisions never fall;
-*   a restarted node finds all writes that were synced, then some of those that were not, in order;
-*   no promise leaves before what it promises is durable: votes, acknowledgements, commits.
+* Election safety: each term has at most one leader.
+* Log matching: logs with the same (index, term) are equal up to that index.
+* Leader completeness: a new leader has every entry committed in an earlier term.
+* A leader's match index for a replica covers only durable entries and never decreases.
+* A committed entry is durable on a quorum, in both halves of a joint configuration.
+* A leader changes the configuration only after the previous change is committed, and the old and
+  new quorums intersect (section 6).
+* State machine safety: a committed entry never differs or changes, and replicas with equal
+  applied indexes have equal counters and rows.
+* Term, vote, commit index and applied index change only as the paper allows, even across
+  restarts, and revisions never decrease.
+* A restarted node recovers all synced writes, followed by a prefix of the unsynced ones.
+* Votes, acknowledgements and commits are sent only after their state is durable.
 
-Nodes are told apart by identity and replicas by (group, replica id), never by a place in a list:
-nodes come and go, and a machine that lost its disk is another node. The committed entries are kept
-(``log``), for those who judge the run at its end.
+Nodes are keyed by identity and replicas by (group, replica ID), because membership changes and a
+machine that lost its disk is a new node. The committed entries are kept (``log``) for the checks at
+the end of the run.
 
-A violation raises :class:`Violation`; the simulation reports it with its seed.
+A violation raises :class:`Violation`, which the simulation reports with its seed.
 """
 
 from collections.abc import Iterable
@@ -69,32 +67,32 @@ from tests.simulator.checks.shadow import (
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise."""
+    """The cluster violated an invariant."""
 
 
 def require(holds: bool, message: str) -> None:
-    """Raises Violation unless the promise holds."""
+    """Raise Violation with `message` unless `holds` is true."""
     if not holds:
         raise Violation(message)
 
 
 class Checkers:
-    """One for a whole cluster; nodes are told apart by identity."""
+    """The invariant checkers for one cluster."""
 
     def __init__(self) -> None:
         self.nodes: dict[NodeId, ShadowNode] = {}
         self.leaders: dict[tuple[GroupId, int], NodeId] = {}
         self.matching: dict[tuple[GroupId, int, int], Chain] = {}
         self.agreed: dict[GroupId, list[tuple[Link, int]]] = {}
-        """What is committed at 1 and on, and the term of who said so first."""
+        """The committed entries from index 1, each with the term in which it was first reported."""
         self.owners: dict[tuple[GroupId, ReplicaId], NodeId] = {}
-        """Whose replica has which id, by what is committed."""
+        """The node of each replica ID, according to the committed configurations."""
         self.states: dict[GroupId, dict[int, tuple[MachineStatus, str]]] = {}
-        """Figures after an index, and which node had them first."""
+        """The machine status at each applied index, and the node that reported it first."""
         self.rows: dict[tuple[GroupId, int], tuple[bytes, str]] = {}
 
     def log(self, group: GroupId) -> list[Entry]:
-        """The committed entries of a group, from the first one on."""
+        """Return all committed entries of `group`."""
         return [link.entry for link, _ in self.agreed.get(group, ())]
 
     def _name(self, node: NodeId) -> str:
@@ -103,14 +101,14 @@ class Checkers:
     # --- Records ---
 
     def appended(self, node: NodeId, records: tuple[Record, ...]) -> None:
-        """A node handed a write to its log."""
+        """Record that a node passed a write to its log."""
         shadow = self.nodes[node]
         for record in records:
             self._apply(node, shadow.current, record, live=True)
         shadow.unsynced.append(records)
 
     def synced(self, node: NodeId, writes: int) -> None:
-        """The oldest ``writes`` unsynced writes of a node are durable."""
+        """Record that the oldest `writes` unsynced writes of a node are durable."""
         shadow = self.nodes[node]
         for records in shadow.unsynced[:writes]:
             for record in records:
@@ -184,7 +182,7 @@ class Checkers:
         return chains[index - 1][0].chain
 
     def promised(self, node: NodeId, envelope: Envelope) -> None:
-        """A message leaves a node: is what it promises durable there?"""
+        """Check that the state which an outgoing message asserts is durable on the sender."""
         log = self.nodes[node].durable.get(envelope.group, ShadowLog())
         hard = log.hard_state
         match envelope.message:
@@ -207,11 +205,10 @@ class Checkers:
                 return
 
     def _holds(self, node: NodeId, group: GroupId, term: int, index: int) -> bool:
-        """Whether what the node has at an index is durable there.
+        """Return whether the node's entry at `index` is durable.
 
-        If this turn has ended the term of the promise, it may have replaced the entry as well, and
-        it may have retired the whole replica: the promise speaks of the log before, which is the
-        one that is durable still.
+        If this turn ended the message's term, it may also have replaced the entry or retired the
+        replica. The message then refers to the previous log, which is still the durable one.
         """
         shadow = self.nodes[node]
         durable, current = shadow.durable.get(group), shadow.current.get(group)
@@ -228,7 +225,7 @@ class Checkers:
     # --- Restarts ---
 
     def started(self, name: str, recovered: Recovered) -> None:
-        """A node starts: what it recovered is all that was synced and some of what was not."""
+        """Check that a starting node recovered all synced writes and a prefix of the others."""
         node = recovered.identity
         shadow = self.nodes.get(node)
         self.nodes[node] = ShadowNode(name)
@@ -239,7 +236,7 @@ class Checkers:
         self.nodes[node] = ShadowNode(name, logs, durable)
 
     def lost(self, node: NodeId) -> None:
-        """A node has lost its disk: what was durable there is not durable any more."""
+        """Forget the durable state of a node that lost its disk."""
         del self.nodes[node]
 
     def _log_of(self, node: NodeId, recovered: Recovered, group: GroupId) -> ShadowLog:
@@ -271,7 +268,7 @@ class Checkers:
     def looked(
         self, node: NodeId, group: GroupId, status: ConsensusStatus, machine: MachineStatus
     ) -> None:
-        """A node has taken a turn."""
+        """Check the status of a replica after a turn."""
         shadow = self.nodes[node]
         before = shadow.seen.get(group)
         if before is None or before.replica != status.replica:
@@ -328,7 +325,7 @@ class Checkers:
     def _check_matched(
         self, node: NodeId, group: GroupId, before: Look, status: ConsensusStatus
     ) -> None:
-        """What a leader believes to be durable elsewhere is, or was until its term ended there."""
+        """Check that each match index is durable on its replica, or was until the term ended."""
         same_term = before.term == status.term
         log = self.nodes[node].current[group]
         for replica, index in status.matched.items():
@@ -346,7 +343,7 @@ class Checkers:
             )
 
     def _durable(self, group: GroupId, replica: ReplicaId) -> ShadowLog | None:
-        """What a replica holds durably, wherever it is; None when it is nowhere any more."""
+        """Return the durable log of a replica, or None if no node holds it."""
         logs = (shadow.durable.get(group) for shadow in self.nodes.values())
         return next((log for log in logs if log is not None and log.replica == replica), None)
 
@@ -374,7 +371,7 @@ class Checkers:
                 self._check_owners(group, agreed[-1][0].entry)
 
     def _check_owners(self, group: GroupId, entry: Entry) -> None:
-        """A replica id stands for one node, for ever, also when it has left."""
+        """Check that a replica ID is never reused for another node."""
         if entry.kind is EntryKind.CONFIGURATION:
             for member in Configuration.decode(entry.payload).members:
                 owner = self.owners.setdefault((group, member.replica), member.identity)
@@ -391,9 +388,9 @@ class Checkers:
         chain: Chain,
         configurations: tuple[Configuration | None, Configuration],
     ) -> None:
-        """The first to call an entry committed must be right: a quorum holds it durably.
+        """Check that an entry is durable on a quorum when it is first reported as committed.
 
-        A configuration that was appended in the same turn counts from the next decision on.
+        A configuration appended in the same turn applies only from the next commit decision.
         """
         logs = (shadow.durable.get(group) for shadow in self.nodes.values())
         holders = {log.replica for log in logs if log is not None and log.holds(index, chain)}
@@ -407,7 +404,7 @@ class Checkers:
     def _check_changes(
         self, node: NodeId, group: GroupId, changes: list[int], status: ConsensusStatus
     ) -> None:
-        """One change at a time: a leader begins the next when the last one is committed."""
+        """Check that a leader starts a configuration change only after the last is committed."""
         log = self.nodes[node].current[group]
         for index in changes:
             if not log.start < index <= log.last or log.entry(index).term != status.term:
@@ -426,7 +423,7 @@ class Checkers:
     def _check_step(
         self, node: NodeId, group: GroupId, before: Configuration | None, after: Configuration
     ) -> None:
-        """Two quorums of neighbouring configurations that share nobody could both decide."""
+        """Check that the quorums of consecutive configurations intersect."""
         if before is not None:
             require(
                 quorums_meet(before, after),
@@ -445,14 +442,14 @@ class Checkers:
         )
 
     def moved(self, node: NodeId, group: GroupId, applied: int) -> bool:
-        """Whether the rows were not compared in this life since this much was applied."""
+        """Return whether `applied` changed since this process last compared its rows."""
         compared = self.nodes[node].compared
         before = compared.get(group, 0)
         compared[group] = applied
         return applied != before
 
     def check_rows(self, node: NodeId, group: GroupId, applied: int, digest: bytes) -> None:
-        """The rows that replicas must share, at an applied index."""
+        """Check that all replicas have the same row digest at an applied index."""
         name = self._name(node)
         known, other = self.rows.setdefault((group, applied), (digest, name))
         require(

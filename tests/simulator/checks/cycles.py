@@ -1,21 +1,20 @@
-"""Who must come before whom, and the circles in which nobody can.
+"""The transaction dependency graph and the search for cycles in it.
 
-Transactions are nodes of a graph, and an edge says that one comes before another in every order
-that explains what was seen (Adya, 1999):
+An edge from A to B means that A precedes B in every order that explains the history (Adya, 1999):
 
-*   WRITE: it changed what the other changed after that;
-*   READ: the other read what it had done;
-*   MISSED: it read what the other changed after that;
-*   TIME: it had ended before the other began.
+* WRITE: B overwrote a value that A wrote.
+* READ: B read a value that A wrote.
+* MISSED: A read a value that B later overwrote (an anti-dependency).
+* TIME: A finished before B started.
 
-When there is no circle of edges, the transactions can be put in an order. When there is one, its
-edges say which promise is broken. ``find_circle`` looks for the worst kind first, as Elle does
-(Kingsbury and Alvaro, 2020), and for the shortest circle of that kind, since a person has to read
-it. A history without a circle costs time in proportion to its edges.
+The transactions are serializable if the graph has no cycle. Otherwise the edges of the cycle
+identify the anomaly. Like Elle (Kingsbury and Alvaro, 2020), ``find_circle`` searches for the most
+severe type first, and it returns the shortest such cycle for readability. Checking an acyclic
+history takes time linear in the number of edges.
 
-*Stops* are nodes that stand for no transaction. They make a way from many to many with an edge for
-each, not for each pair: who has ended by some time comes before all who began later. An edge that
-leaves a stop has no kind and goes on with what led there.
+*Stops* are auxiliary nodes that connect many transactions to many others with one edge per
+transaction instead of one per pair. An edge that leaves a stop has no kind and continues the edge
+that led there.
 """
 
 from collections import deque
@@ -25,7 +24,7 @@ from enum import Enum
 
 
 class Kind(Enum):
-    """Why one transaction comes before another: {0} before {1}, about {2}."""
+    """The reason that transaction {0} precedes transaction {1}, concerning the key {2}."""
 
     WRITE = "{0} changed {2} before {1} did"
     READ = "{1} read what {0} had done to {2}"
@@ -40,15 +39,15 @@ SEARCHES = (
     (Kind.MISSED, {Kind.WRITE, Kind.READ, Kind.MISSED}),
     (Kind.TIME, set(Kind)),
 )
-"""Circles of an edge of the first kind and others of these kinds, the worst ones first."""
+"""The kind of a cycle's first edge and the kinds of its other edges, most severe first."""
 
 TRIES_MAX = 1000
-"""So many beginnings are tried for a shorter circle when there is one."""
+"""The number of starting edges tried in the search for a shorter cycle."""
 
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """``kind`` None: it leaves a stop."""
+    """A dependency. `kind` is None for an edge that leaves a stop."""
 
     source: int
     target: int
@@ -56,7 +55,7 @@ class Edge:
     about: str = ""
 
     def reason(self, source: str, target: str) -> str:
-        """Why the one comes before the other, for people who know them by name.
+        """Describe the dependency, using the given transaction names.
 
         >>> Edge(1, 2, Kind.MISSED, "x").reason("T1", "T2")
         'T1 read x without what T2 did to it'
@@ -66,26 +65,27 @@ class Edge:
 
 
 class Graph:
-    """Nodes are numbers: first the transactions, then the stops."""
+    """A graph whose nodes are numbered: first the transactions, then the stops."""
 
     def __init__(self, transactions: int) -> None:
         self.transactions = transactions
         self.edges: list[list[Edge]] = [[] for _ in range(transactions)]
-        """By source."""
+        """The outgoing edges of each node."""
 
     def add_stop(self) -> int:
-        """A node that stands for no transaction."""
+        """Add an auxiliary node and return its number."""
         self.edges.append([])
         return len(self.edges) - 1
 
     def add(self, source: int, target: int, kind: Kind | None = None, about: str = "") -> None:
-        """One comes before the other; nobody comes before itself."""
+        """Add an edge, unless it is a self-loop."""
         if source != target:
             self.edges[source].append(Edge(source, target, kind, about))
 
     def knot(self) -> set[int]:
-        """What is left when nodes that may come first are taken away, one after the other, and then
-        those that may come last: empty unless there is a circle.
+        """Return the nodes left after repeatedly removing sources and then sinks.
+
+        The result is empty unless the graph has a cycle.
         """
         after = [[edge.target for edge in edges] for edges in self.edges]
         before: list[list[int]] = [[] for _ in self.edges]
@@ -108,9 +108,7 @@ class Graph:
 
 
 def find_circle(graph: Graph) -> list[Edge]:
-    """Edges from one transaction to the next and back to the first: the shortest circle of the
-    worst kind. Empty when the transactions can be put in an order.
-    """
+    """Return the shortest cycle of the most severe type, or an empty list if there is none."""
     knot = graph.knot()
     edges = [edge for node in sorted(knot) for edge in graph.edges[node]]
     for first, others in SEARCHES if knot else ():
@@ -128,9 +126,7 @@ def find_circle(graph: Graph) -> list[Edge]:
 
 
 def _circle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
-    """The shortest way that begins with an edge, goes on with these kinds and ends where it began;
-    empty if there is none.
-    """
+    """Return the shortest cycle of `first` and edges of `kinds`, or an empty list."""
     came_by: dict[int, Edge] = {}
     waiting = deque([first])
     while waiting and first.source not in came_by:
@@ -158,10 +154,10 @@ def _circle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
 
 
 def name_of(circle: Sequence[Edge]) -> str:
-    """What the literature calls a circle.
+    """Return the standard name of the anomaly that a cycle represents.
 
-    Under snapshot isolation every circle has two MISSED in a row (Fekete and others, 2005): one
-    without them is worse than a write skew.
+    Under snapshot isolation, every cycle has two consecutive MISSED edges (Fekete et al., 2005). A
+    cycle without them is more severe than write skew.
 
     >>> name_of([Edge(1, 2, Kind.MISSED), Edge(2, 1, Kind.MISSED)])
     'write skew'

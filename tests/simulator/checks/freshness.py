@@ -1,13 +1,12 @@
-"""Who was told an old state? Every answer carries its group's revision; nobody may be sent back.
+"""Checks that no response shows an outdated revision of its group.
 
-*   A linearizable operation shows at least the newest revision that anybody had been told before it
-    began. That follows from linearizability; this check is kept beside it because it is cheap and
-    names both operations, the one that was too old and the one that proves it.
-*   So no client sees a revision fall between two such operations, one after the other.
-*   A read that allows so much staleness shows at least the newest revision that anybody had been
-    told that long before it began. Time is virtual time; a node measures with its own clock, which
-    a seed may let drift, so the bound is stretched by as much.
-*   A stale read without a bound may show anything that ever was; ``witness.py`` sees to that.
+* A linearizable operation shows at least the newest revision that any client received before the
+  operation started. Linearizability implies this, but this check is cheap and reports both the
+  outdated operation and the one that proves it.
+* Consequently, the revision never decreases between consecutive operations of a client.
+* A read with a staleness bound shows at least the newest revision received that long before its
+  start. Nodes measure with clocks that may drift, so the bound is extended by the drift.
+* A stale read without a bound may show any past state; ``witness.py`` checks that.
 """
 
 from bisect import bisect_left
@@ -19,12 +18,14 @@ from tests.simulator.checks.traits import revision_of
 from tests.simulator.world.scheduler import MILLISECOND
 
 CLOCK_GRAIN = 2 * MILLISECOND
-"""Nodes count whole milliseconds, at both ends of what they measure."""
+"""Nodes round both ends of a measured interval to milliseconds."""
 
 
 def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
-    """Raises Violation for an answer older than what had been told. ``clock_drift`` 0.1: the clock
-    of a node may run up to a tenth too slow."""
+    """Raise Violation if a response is older than an earlier response allows.
+
+    A `clock_drift` of 0.1 means that a node's clock may run up to 10% slow.
+    """
     told = sorted(
         (call.end, revision_of(call.outcome) or 0, number)
         for number, call in enumerate(history)
@@ -32,7 +33,7 @@ def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
     )
     ends = [end for end, _, _ in told]
     newest: list[tuple[int, int]] = []
-    """The largest revision told up to each end, and by which call."""
+    """The highest revision returned up to each end time, and the call that returned it."""
     for _, revision, number in told:
         best = newest[-1] if newest else (0, number)
         newest.append(max(best, (revision, number), key=lambda pair: pair[0]))

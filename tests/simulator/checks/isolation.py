@@ -1,8 +1,8 @@
-"""Rules that transactions keep, judged by what was seen while they ran.
+"""Application-level isolation checks for the transaction scenarios.
 
-Each function takes what some scenario has written down and raises Violation when no order of whole
-transactions explains it. They know simpler things than ``appends.py``, and so can say more plainly
-what is wrong, or look where that one cannot: at ranges, and at reads outside of transactions.
+Each function raises Violation if no serial order of transactions explains what a scenario recorded.
+The checks are simpler than ``appends.py``, so their messages are clearer. They also cover ranges
+and reads outside of transactions.
 """
 
 from collections import Counter
@@ -14,7 +14,7 @@ from tests.simulator.checks.checkers import require
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """Money that was moved from one account to another, for certain or perhaps."""
+    """A transfer between two accounts that was or may have been committed."""
 
     source: str
     target: str
@@ -22,7 +22,7 @@ class Transfer:
 
 
 def check_balances(transfers: Sequence[Transfer], balances: Mapping[str, int]) -> None:
-    """All accounts began empty and have what these transfers, all of them, have left them.
+    """Check that `balances` result from applying all `transfers` to empty accounts.
 
     >>> check_balances([Transfer("a", "b", 5), Transfer("b", "c", 2)], {"a": -5, "b": 3, "c": 2})
     """
@@ -37,20 +37,20 @@ def check_balances(transfers: Sequence[Transfer], balances: Mapping[str, int]) -
 
 
 def check_total(balances: Mapping[str, int]) -> None:
-    """Whoever sees all accounts at one moment sees all the money: none."""
+    """Check that a snapshot of all accounts sums to zero."""
     total = sum(balances.values())
     require(total == 0, f"half a transfer: the accounts {dict(balances)} have {total} together")
 
 
 def check_room(present: Sequence[str], places: int) -> None:
-    """Who takes a place has looked before whether one is free."""
+    """Check that at most `places` places are taken."""
     taken = len(present)
     require(taken <= places, f"phantom: {sorted(present)} have taken {taken} of {places} places")
 
 
 @dataclass(frozen=True, slots=True)
 class Sighting:
-    """Somebody has seen a number between two moments, or has put it there."""
+    """A number that was read or written during a time interval."""
 
     number: int
     begin: int
@@ -59,8 +59,9 @@ class Sighting:
 
 
 def check_visibility(sightings: Sequence[Sighting]) -> None:
-    """Every transaction puts the next number under all keys at once: it never goes back, whichever
-    key is looked at.
+    """Check that the observed number never decreases, whichever key is read.
+
+    Each transaction writes the next number to all keys atomically.
     """
     by_end = iter(sorted(sightings, key=lambda one: one.end))
     before = next(by_end, None)

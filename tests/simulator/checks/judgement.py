@@ -1,12 +1,11 @@
-"""The end of a run: everything that clients were told and replicas did, judged as a whole.
+"""The checks at the end of a run, which compare the log, the replicas and the client history.
 
-While a run goes on, ``checkers.py`` looks at the replicas. When it is over there is one committed
-log and one history of all clients, and they must fit: the log replayed gives the figures and the
-rows that the replicas have (``replay.py``), no lease ended too early (``lease_clock.py``), the
-clients were told what the log says, in an order that time allows, nothing twice and nothing that is
-not there (``witness.py``), and nobody was shown an old state (``freshness.py``). Who watched was
-told all that happened (``telling.py``). When the log does not explain a history, the search for any
-order at all (``linearizability.py``) is asked for a second, clearer opinion.
+``checkers.py`` checks the replicas during the run. Afterwards, replaying the committed log must
+reproduce the replicas' counters and rows (``replay.py``), and no lease may have expired early
+(``lease_clock.py``). Client responses must match the log in real-time order, with each write
+applied exactly once (``witness.py``), and must not be outdated (``freshness.py``). Watches must
+have received all events (``telling.py``). If the log does not explain the history, the search in
+``linearizability.py`` provides a second, clearer diagnosis.
 """
 
 from kvorum_server.types import GroupId
@@ -24,7 +23,7 @@ from tests.simulator.world.scheduler import MILLISECOND
 
 
 def replay_all(cluster: Cluster, group: GroupId = KEY_GROUP) -> Replay:
-    """The log of a group that everybody has applied, executed once more. Raises Violation."""
+    """Replay the part of a group's log that all replicas have applied. May raise Violation."""
     checkers = cluster.checkers
     applied = [
         node.manager.replicas[group].machine.status().applied_index
@@ -32,13 +31,13 @@ def replay_all(cluster: Cluster, group: GroupId = KEY_GROUP) -> Replay:
         if node.manager is not None
     ]
     require(bool(applied), "nobody holds a replica any more")
-    # What was acknowledged must be everywhere; what some replica has not applied yet is too new.
+    # Acknowledged entries are on all replicas. Skip newer ones that some have not applied.
     log = checkers.log(group)[: min(applied)]
     return replay(group, cluster.options.config, log, checkers.states.get(group, {}))
 
 
 def judge_run(cluster: Cluster) -> None:
-    """Raises Violation unless log, replicas and clients agree. For a cluster that has converged."""
+    """Raise Violation unless the log, replicas and clients of a converged cluster agree."""
     history = cluster.history
     check_freshness(history, clock_drift=cluster.options.clock_drift)
     replayed = replay_all(cluster)
@@ -58,7 +57,7 @@ def judge_run(cluster: Cluster) -> None:
 
 
 def _expiries(replayed: Replay, cluster: Cluster) -> list[Call]:
-    """The ends of leases as calls of nobody, for who does not know the log."""
+    """Return the lease expiries as calls without a client, for checks that lack the log."""
     return [
         Call(0, cluster.times.appended[one.index, one.term], NEVER, one.ran, None)
         for one in replayed.applied

@@ -1,19 +1,17 @@
-"""When a lease may end, by the stamps of the log; and how long it had really lived by then.
+"""Checks of lease expiry against log time and against real (virtual) time.
 
-The model knows which keys a lease has, the log says at which log time it was granted, renewed and
-ended. This clock keeps the deadlines, from the outcomes of the model and not from the product's
-tables, and decides what an entry that expires leases may end.
+The model tracks the keys of a lease, and the log gives the log times of its grant, renewals and
+expiry. ``LeaseClock`` derives the deadlines from the model's outcomes, not from the product's
+tables, and decides which leases an expiry entry may end.
 
-*How long is real.* Stamps are what some leader made of its own clock, so they prove nothing by
-themselves. An entry is somewhere appended for the first time, at an instant of virtual time; the
-renewal of a lease cannot have been asked for later than that. So a lease that expires must have
-lived for its ttl from the instant at which its last renewal was appended to the one at which its
-end was: whoever led in between, however long they stood still. Clocks may run too fast by as much
-as the seed lets them drift, each leadership may round by a millisecond or two, and where the clock
-of a machine jumps, a turn may take the jump for time, up to an election timeout.
+Log stamps come from leaders' clocks, so they prove nothing about real time. A renewal cannot have
+been requested after its entry was first appended. At least the TTL must therefore pass between the
+first append of the last renewal and that of the expiry, regardless of leader changes and pauses.
+The check tolerates the seed's clock drift, a rounding error of up to 2 ms per term, and up to one
+election timeout per clock jump.
 
-That no lease stays for ever is not looked for here: a run ends when all are gone, and
-``quiet_time.py`` looks whether time passes where nobody writes.
+Eventual expiry is checked elsewhere: a run ends only when all leases are gone, and
+``quiet_time.py`` checks that log time advances in an idle cluster.
 """
 
 from bisect import bisect_left, bisect_right
@@ -29,12 +27,12 @@ from tests.simulator.world.scheduler import MILLISECOND
 from tests.simulator.world.world import Times
 
 ROUNDING = 2 * MILLISECOND
-"""Leaders count whole milliseconds."""
+"""Leaders round time to milliseconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """A lease from its last renewal to its end: the entries of both."""
+    """An expired lease, with the entries of its last renewal and its expiry."""
 
     lease: LeaseName
     ttl_ms: int
@@ -44,23 +42,23 @@ class Life:
 
 @dataclass(slots=True)
 class LeaseClock:
-    """The deadlines of all leases, as the log goes by."""
+    """Tracks the deadlines of all leases during log replay."""
 
     lives: list[Life] = field(default_factory=list)
-    """Of all leases that have expired."""
+    """All leases that have expired."""
     _deadlines: dict[LeaseName, int] = field(default_factory=dict)
     _renewals: dict[LeaseName, tuple[int, Entry]] = field(default_factory=dict)
-    """The ttl, and the entry from which it was counted last."""
+    """The TTL of each lease and the entry that last renewed it."""
     _keys: dict[int, bytes] = field(default_factory=dict)
-    """Private leases by the ids that the group gave them."""
+    """The key of each private lease, by the ID that the group assigned."""
 
     def named(self, identity: int, key: bytes) -> None:
-        """The private lease of a key has this id."""
+        """Record the ID of the private lease of `key`."""
         self._keys = {one: other for one, other in self._keys.items() if other != key}
         self._keys[identity] = key
 
     def over(self, asked: Expire, stamp: int) -> Expire:
-        """What a leader proposes to end, without those whose time is not over at this log time."""
+        """Return `asked` without the leases that have not expired at log time `stamp`."""
         names = (self._keys.get(lease, lease) for lease in asked.leases if isinstance(lease, int))
         return replace(
             asked, leases=tuple(name for name in names if self._deadlines.get(name, 0) <= stamp)
@@ -69,7 +67,7 @@ class LeaseClock:
     def ran(
         self, entry: Entry, operation: Operation, outcome: Outcome, before: Model, after: Model
     ) -> None:
-        """A command of an entry has done this."""
+        """Update the deadlines after a command of `entry` was executed."""
         match operation, outcome:
             case _, Granted(lease, ttl_ms):
                 self._renew(lease, ttl_ms, entry)
@@ -99,9 +97,9 @@ def _lives(model: Model, lease: LeaseName) -> bool:
 
 
 def check_lives(lives: Sequence[Life], times: Times, *, clock_drift: float, jump: float) -> None:
-    """Raises Violation for a lease that ended too early.
+    """Raise Violation if a lease expired too early.
 
-    ``jump``: how much a leader takes for time when its clock jumps ahead, at most.
+    `jump` is the most time that a leader counts for one forward jump of its clock.
     """
     appended, clock_jumps = times.appended, times.clock_jumps
     for life in lives:
@@ -118,9 +116,9 @@ def check_lives(lives: Sequence[Life], times: Times, *, clock_drift: float, jump
 
 
 def check_pace(log: Sequence[Entry], times: Times, *, clock_drift: float, jump: float) -> None:
-    """Raises Violation where log time ran ahead of real time, whether a lease has suffered or not.
+    """Raise Violation if log time advanced faster than real time between two entries.
 
-    Between two entries no more of it may pass than there was, whoever led in between.
+    This applies across leader changes, even if no lease was affected.
     """
     appended, clock_jumps = times.appended, times.clock_jumps
     for before, after in pairwise(log):

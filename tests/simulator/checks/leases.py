@@ -1,19 +1,19 @@
-"""Leases as the simulator knows them: what is asked of them, what is told, and what is left.
+"""The lease operations, outcomes and state of the sequential model (``model.py``).
 
-Part of the sequential specification of ``model.py``, which knows which keys a lease has but not
-what time it is: an ``Expire`` names the leases that end, ``lease_clock.py`` says which those are.
+The model tracks the keys of each lease but has no clock. An ``Expire`` lists the leases to end, and
+``lease_clock.py`` decides which those are.
 
-Clients choose the ids of their leases, below ``CHOSEN_MAX``. The lease that a put with a ttl makes
-is *private*: its id is the group's business, so it is called by its key.
+Clients choose lease IDs up to ``CHOSEN_MAX``. A put with a TTL creates a *private* lease. The group
+assigns its ID, so the model identifies it by its key.
 """
 
 from dataclasses import dataclass
 
 CHOSEN_MAX = 1023
-"""The group's own ids are larger: they are made of indexes."""
+"""IDs assigned by the group are larger, because they are derived from log indexes."""
 
 PRIVATE = 1 << 62
-"""Stands for the id of any private lease."""
+"""A placeholder for the ID of any private lease."""
 
 LeaseName = int | bytes
 """The id that a client has chosen, or the key of a private lease."""
@@ -34,7 +34,7 @@ class KeepAlive:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """Ends a lease and deletes the first ``limit`` of its keys."""
+    """Revokes a lease and deletes its first `limit` keys."""
 
     lease: int
     limit: int
@@ -42,8 +42,9 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Ends leases as ``Revoke`` does, all but the first only if their keys go whole. No client asks
-    for it.
+    """Ends leases like ``Revoke``. Only leaders propose it.
+
+    A lease other than the first ends only if all its keys fit within `limit`.
     """
 
     leases: tuple[LeaseName, ...]
@@ -61,7 +62,7 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """How long each lease lives from now; 0: it does not."""
+    """The remaining TTL of each lease, or 0 if the lease does not exist."""
 
     ttls_ms: tuple[int, ...]
 
@@ -75,7 +76,7 @@ class Revoked:
 
 @dataclass(frozen=True, slots=True)
 class Expired:
-    """Nobody is told."""
+    """The outcome of ``Expire``, which no client receives."""
 
 
 @dataclass(frozen=True, slots=True)

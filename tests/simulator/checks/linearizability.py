@@ -1,30 +1,24 @@
-"""Is there an order of the operations that explains what every client saw?
+"""A linearizability checker for client histories.
 
-A history is linearizable (Herlihy and Wing, 1990) when its operations can be put in one order
-that a correct server could have executed, and that puts every operation which ended before another
-began in front of it. The search is the one of Wing and Gong (1993) with the memory of Lowe
-(2017): try, one after another, each operation that may come next; undo on a dead end; never visit
-the same pair of (operations placed, state of the model) twice.
+A history is linearizable (Herlihy and Wing, 1990) if its operations have an order that a correct
+server could execute and that respects real time. The search is that of Wing and Gong (1993) with
+the memoization of Lowe (2017): try each operation that may come next, backtrack at a dead end, and
+never revisit a pair of (placed operations, model state).
 
-Operations whose outcome is unknown (their client gave up) may take effect at any time after they
-began, or never: they have no end, and the search may leave them out. They are tried last, since
-most of them explain nothing.
+An operation with an unknown outcome may take effect at any time after its start, or never. The
+search tries these operations last, because most of them explain nothing.
 
-*Revisions are an order.* An answer that names a revision says where its operation stands among all
-others that name one: writes of a smaller revision come before, reads of a smaller revision too. The
-search places such operations in that order only. An order that contradicts the revisions is none
-that the product may use, so nothing is excused by this, and what is left to choose is the place
-of the operations with unknown outcomes.
+*Revision order.* Operations whose responses contain a revision are placed only in revision order.
+The product may not use any other order, so this hides no violation. Only the positions of
+operations with unknown outcomes remain to be chosen.
 
-*Partition.* Linearizability is local: a history is linearizable if the history of each object is.
-An object here is a set of keys that operations over several keys tie together; a key that meets
-none is an object of its own. ``check_keys`` judges each by itself, without the numbers themselves
-but in their order. ``check_history`` searches the whole, numbers included, which is stricter: with
-them one counter ties everything together; where that fails or is given up, the keys explain it
-better. Reads of the past change nothing and are not placed here; whoever has the log judges them
-(``witness.py``), and needs no search at all.
+*Partitioning.* A history is linearizable if the history of each object is. Here, an object is a set
+of keys linked by multi-key operations. ``check_keys`` checks each object separately, using the
+order of the revisions but not their values. ``check_history`` checks the whole history with the
+values, which is stricter, and falls back to ``check_keys`` for a clearer explanation. Historical
+reads are left to ``witness.py``, which has the log and needs no search.
 
-A search that exceeds its number of steps is undecided, which is not a failure.
+A search that exceeds its step limit is undecided, which is not a failure.
 """
 
 from collections.abc import Iterator, Sequence
@@ -63,10 +57,10 @@ NO_ITEMS: frozenset[Item] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One operation of one client: when it began and ended, what it asked, what it was told.
+    """One client operation, with its start time, end time and outcome.
 
-    ``outcome`` None: unknown, and then ``end`` is ``NEVER``. ``operation`` is what really ran: a
-    page of a scan may be shorter than what was asked.
+    If the outcome is unknown, `outcome` is None and `end` is ``NEVER``. `operation` is what
+    actually ran: a scan page may cover less than was requested.
     """
 
     client: int
@@ -75,10 +69,10 @@ class Call:
     operation: Operation
     outcome: Outcome | None
     session: int = 0
-    """0 = sent without one, at most once."""
+    """0 if the call was sent without a session, and therefore at most once."""
     sequence: int = 0
     staleness: int | None = None
-    """A read that may be so old; 0 = however old; None = it must be linearizable."""
+    """The staleness bound of a read: 0 for unbounded, None for a linearizable read."""
 
     def __post_init__(self) -> None:
         assert self.begin <= self.end
@@ -86,13 +80,13 @@ class Call:
 
     @property
     def earliest(self) -> int:
-        """It took effect at this time or later: a stale read may show any state of the past."""
+        """The earliest time at which the call can take effect; 0 for a stale read."""
         return self.begin if self.staleness is None else 0
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """``linearizable`` None: the search was given up. ``explanation`` is for people."""
+    """The result of a search. `linearizable` is None if the step limit was reached."""
 
     linearizable: bool | None
     steps: int
@@ -100,10 +94,9 @@ class Verdict:
 
 
 def check_history(history: Sequence[Call], steps_max: int = 100_000) -> Verdict:
-    """The whole history; where that search is given up or has failed, each key by itself.
+    """Check the whole history, and each key separately if that fails or is undecided.
 
-    A key's own history explains a failure better than the whole does. But it knows no lease that
-    the key may have had.
+    A single key's history explains a failure better, but it cannot account for leases.
     """
     whole = search(history, Model.numbered(), steps_max)
     if whole.linearizable or any(isinstance(call.operation, LeaseOperation) for call in history):
@@ -118,7 +111,7 @@ def check_history(history: Sequence[Call], steps_max: int = 100_000) -> Verdict:
 
 
 def check_keys(history: Sequence[Call], steps_max: int = 200_000) -> Verdict:
-    """Each key by itself, or with those that some operation ties it to: quick."""
+    """Check each set of linked keys separately, which is fast."""
     undecided: Verdict | None = None
     steps = 0
     for keys, calls in partition(history):
@@ -133,7 +126,7 @@ def check_keys(history: Sequence[Call], steps_max: int = 200_000) -> Verdict:
 
 
 def partition(history: Sequence[Call]) -> list[tuple[tuple[bytes, ...], list[Call]]]:
-    """Sets of keys that no operation leaves, with their calls.
+    """Return the sets of keys that are linked by operations, each with its calls.
 
     >>> from tests.simulator.checks.model import Put
     >>> puts = [Put(key, b"") for key in (b"a", b"b", b"c")]
@@ -166,7 +159,7 @@ def partition(history: Sequence[Call]) -> list[tuple[tuple[bytes, ...], list[Cal
 
 
 def _named(call: Call) -> set[bytes]:
-    """The keys that an operation or its answer names."""
+    """Return the keys in a call's operation and response."""
     keys = set(_keys_named(call.operation))
     if isinstance(call.outcome, Found):
         keys |= {item.key for item in call.outcome.items}
@@ -183,7 +176,7 @@ def _keys_named(operation: Operation) -> Iterator[bytes]:
 
 
 def _touched(operation: Operation, names: Sequence[bytes]) -> list[bytes]:
-    """Those of the keys that an operation reads or writes."""
+    """Return the keys in `names` that `operation` reads or writes."""
     match operation:
         case Scan(start, end) | DeleteRange(start, end):
             return [key for key in names if start <= key < end]
@@ -199,7 +192,7 @@ def _touched(operation: Operation, names: Sequence[bytes]) -> list[bytes]:
 
 
 def mutates(outcome: Outcome) -> bool:
-    """Whether an operation changed something, as its answer tells.
+    """Return whether `outcome` shows that the operation changed the state.
 
     >>> mutates(Written(2)), mutates(Deleted(2, 0)), mutates(Decided(2, True, (Written(0),)))
     (True, False, True)
@@ -216,7 +209,7 @@ def mutates(outcome: Outcome) -> bool:
 
 
 def _rank(call: Call) -> int | None:
-    """The place that its revision gives to a call: a write comes before the reads that see it."""
+    """Return a sort key by revision, in which a write precedes the reads that see it."""
     revision = None if call.outcome is None else revision_of(call.outcome)
     if not revision:
         return None
@@ -225,7 +218,7 @@ def _rank(call: Call) -> int | None:
 
 
 def search(history: Sequence[Call], initial: Model, steps_max: int) -> Verdict:
-    """Looks for one order of the calls that the model can execute from ``initial``."""
+    """Search for an order of the calls that the model can execute from `initial`."""
     judged = (
         call
         for call in history
@@ -253,13 +246,14 @@ def search(history: Sequence[Call], initial: Model, steps_max: int) -> Verdict:
             if call.outcome is not None and outcome != call.outcome:
                 continue
             if after is model and call.outcome is None:
-                # Left out or tried later: either is as good.
+                # This call has no effect here, so it can be omitted or tried later.
                 continue
             if after is not model and evidence.contradicts(call, model, after):
                 continue
             there = (placed | 1 << number, after)
             if after is model and call.outcome is not None:
-                # What fits and changes nothing may come first in any order that goes on from here.
+                # A matching call without effect can come first in any order, so skip the
+                # alternatives.
                 path[-1] = (placed, model, iter(()))
             if there not in seen:
                 seen.add(there)
@@ -274,16 +268,16 @@ def search(history: Sequence[Call], initial: Model, steps_max: int) -> Verdict:
 
 
 def _stripped(call: Call) -> Call:
-    """Without the numbers, whose order the frontier keeps."""
+    """Return `call` without revisions. The frontier preserves their order."""
     return call if call.outcome is None else replace(call, outcome=without_revisions(call.outcome))
 
 
 class _Evidence:
-    """What the outcomes tell of the revisions, whatever the order: who guesses wrong is told early.
+    """Order-independent facts about revisions, used to prune the search early.
 
-    An item that was seen says which revision wrote it, and that nothing wrote its key from then
-    until the revision at which it was seen. Without this a wrong guess about an operation with an
-    unknown outcome would be found out by the next read of its key only, many steps later.
+    An observed item shows which revision wrote it, and that its key was unchanged until the
+    revision of the read. Without these facts, a wrong guess about an unknown outcome would be
+    detected only at the next read of the key, many steps later.
     """
 
     __slots__ = ("_claimed", "_quiet", "_written")
@@ -308,7 +302,7 @@ class _Evidence:
             self._quiet.update((item.key, number) for number in quiet)
 
     def contradicts(self, call: Call, before: Model, after: Model) -> bool:
-        """Whether ``call`` cannot have been the one that made ``after`` from ``before``."""
+        """Return whether the evidence rules out that `call` turned `before` into `after`."""
         revision = after.revision
         if not revision:
             return False
@@ -322,8 +316,7 @@ class _Evidence:
 
 
 class _Frontier:
-    """Which calls may come next: those that began before any call not yet placed ended, and that
-    no smaller revision waits for."""
+    """Determines which calls may be placed next, given real time and revision order."""
 
     __slots__ = ("_before", "_calls", "_unknown")
 
@@ -331,7 +324,7 @@ class _Frontier:
         self._calls = calls
         self._unknown = [number for number, call in enumerate(calls) if call.outcome is None]
         self._before = [0] * len(calls)
-        """For each call the set of those whose revisions put them in front of it."""
+        """For each call, the bit set of the calls that precede it by revision."""
         ranked = sorted(
             (rank, number) for number, call in enumerate(calls) if (rank := _rank(call)) is not None
         )
@@ -343,7 +336,7 @@ class _Frontier:
             self._before[number] = smaller
 
     def candidates(self, placed: int) -> Iterator[int]:
-        """Numbers of the calls that may come next: known outcomes first, by their ends."""
+        """Yield the calls that may come next, those with known outcomes first, by end time."""
         window, deadline = self.window(placed)
         for number in window:
             if not self._before[number] & ~placed:
@@ -353,12 +346,12 @@ class _Frontier:
                 yield number
 
     def waits_for(self, number: int, placed: int) -> int | None:
-        """A call with a smaller revision that is not placed yet."""
+        """Return an unplaced call with a smaller revision, if there is one."""
         waiting = self._before[number] & ~placed
         return waiting.bit_length() - 1 if waiting else None
 
     def window(self, placed: int) -> tuple[list[int], int]:
-        """Calls with a known outcome that time alone lets come next, and when the first ended."""
+        """Return the completed calls that real time allows next, and their earliest end."""
         calls = self._calls
         # The lowest bit that is not set: every call before it is placed.
         number = (~placed & (placed + 1)).bit_length() - 1
@@ -374,7 +367,7 @@ class _Frontier:
 
 
 def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: Model) -> str:
-    """The longest order that was found and what could not follow it."""
+    """Describe the longest order found and the calls that could not follow it."""
     lines = [
         f"{placed.bit_count()} of {len(calls)} operations can be put in order; then the model is",
         f"    revision {model.revision}: " + ", ".join(map(str, model.items)),

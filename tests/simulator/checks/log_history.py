@@ -1,13 +1,11 @@
-"""A random life of one write-ahead log, compared with a model after every crash.
+"""A randomized test of the write-ahead log, which is compared with a model after every crash.
 
-The model knows nothing of segments or frames: it is a dictionary per group, and a copy of it is
-kept for every write since the last sync. After a crash the log must have come back as one of these
-copies (a crash cuts the history somewhere between the last sync and the last append, never inside
-a write); after a mere restart of the process as the last one. Segments are tiny, so that rolling,
-removal and oversized writes are everyday events; sometimes the disk is full, sometimes a sync
-fails.
+The model is a dictionary per group, without segments or frames. A copy of it is kept for every
+write since the last sync. After a power loss, the log must recover to one of these copies, never to
+a partial write. After a process restart, it must recover to the last copy. Segments are tiny, so
+rollover, removal and oversized writes are frequent. Occasionally the disk is full or a sync fails.
 
-``LogHistory(seed).run(steps)`` raises AssertionError when the log breaks its promise.
+``LogHistory(seed).run(steps)`` raises AssertionError if the log violates its guarantees.
 """
 
 import copy
@@ -36,13 +34,13 @@ from kvorum_server.types import Configuration, Entry, EntryKind, HardState, Snap
 from tests.simulator.world.disk import SimulatedDisk
 
 GROUPS = (0, 1, 7)
-"""Some are busier than others."""
+"""The groups are written with different frequencies."""
 SEGMENT_BYTES = 2048
 
 
 @dataclass(slots=True)
 class ModelReplica:
-    """What one replica must remember."""
+    """The expected durable state of one replica."""
 
     replica: int
     space: int
@@ -55,7 +53,7 @@ class ModelReplica:
     state_lost: bool = False
 
     def start_at(self, index: int, term: int, stamp: int) -> None:
-        """The log starts after this entry."""
+        """Make the log start after this entry."""
         self.start = index, term, stamp
         self.skipped = {place: one for place, one in self.skipped.items() if place > index}
 
@@ -64,7 +62,7 @@ class ModelReplica:
         return self.start[0] + len(self.entries)
 
     def at(self, index: int) -> tuple[int, int, int]:
-        """Index, term and stamp of a place in the log."""
+        """Return the index, term and stamp at `index`."""
         if index == self.start[0]:
             return self.start
         entry = self.entries[index - self.start[0] - 1]
@@ -74,7 +72,7 @@ class ModelReplica:
 
 @dataclass(slots=True)
 class Model:
-    """What one node must remember."""
+    """The expected durable state of one node."""
 
     bootstrap: bytes | None = None
     replicas: dict[int, ModelReplica] = field(default_factory=dict)
@@ -122,7 +120,7 @@ class Model:
                 held.space, held.checkpoint_index, held.state_lost = space, index, False
 
     def matches(self, recovered: Recovered) -> bool:
-        """Whether the log came back as this."""
+        """Return whether `recovered` equals this model."""
         expected = {
             group: RecoveredReplica(
                 group,
@@ -144,7 +142,7 @@ class Model:
 
 
 class LogHistory:
-    """One log, its disk and the models of every state that a crash may bring back."""
+    """A log, its disk, and a model of each state that a crash may recover."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -159,11 +157,11 @@ class LogHistory:
 
     @property
     def model(self) -> Model:
-        """What has been appended, durable or not."""
+        """The state after all appends, durable or not."""
         return self.possible[-1]
 
     def run(self, steps: int) -> None:
-        """Lives for so many random steps."""
+        """Run `steps` random steps."""
         acts = (self.append, self.sync, self.claim, self.crash, self.restart, self.fail, self.fill)
         for _ in range(steps):
             self.random.choices(acts, weights=(60, 25, 5, 4, 2, 1, 3))[0]()
@@ -172,7 +170,7 @@ class LogHistory:
             assert used_bytes == self.log.disk_bytes, "files that the log does not know of"
 
     def open(self) -> None:
-        """Starts the node and checks what it remembers; from then on that is durable."""
+        """Open the log and check the recovered state, which is durable from now on."""
         self.log, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=SEGMENT_BYTES, new_identity=lambda: 4711
         )
@@ -182,11 +180,11 @@ class LogHistory:
         assert (recovered.identity, recovered.boot) == (4711, self.boots)
         came_back = [model for model in self.possible if model.matches(recovered)]
         assert came_back, f"boot {self.boots}: a state that never was: {recovered}"
-        # Writes without lasting effect give equal models: the newest one is as good as any.
+        # Writes without a lasting effect produce equal models, so keep the newest.
         self.possible = [came_back[-1]]
 
     def append(self) -> None:
-        """One write of one to four records that follow from the model."""
+        """Append one to four records that are valid for the model."""
         after = copy.deepcopy(self.model)
         records = []
         for _ in range(self.random.randrange(1, 5)):
@@ -197,13 +195,13 @@ class LogHistory:
         try:
             self.log.append(records)
         except NoSpaceLeft:
-            # The reserve that was there is there still, and so is everything else.
+            # A failed append must leave the log and its reserve unchanged.
             assert before == (self.log.disk_bytes, self.log.durable_end, self.log.segment_names)
             return
         self.possible.append(after)
 
     def sync(self) -> None:
-        """Everything so far is durable."""
+        """Make all writes durable."""
         names, end = len(self.log.segment_names), self.log._end
         self.log.sync()
         self.moves += self.log._end > end
@@ -212,25 +210,25 @@ class LogHistory:
         self.possible = [self.model]
 
     def claim(self) -> None:
-        """As after a silence."""
+        """Write a claim, as the log does after an idle period."""
         self.log.claim()
 
     def crash(self) -> None:
-        """The power fails."""
+        """Simulate a power loss."""
         self.crashes += 1
         self.disk.capacity_bytes = 1 << 40
         self.disk.crash()
         self.open()
 
     def restart(self) -> None:
-        """The process is killed; the page cache, and so every write, survives."""
+        """Kill the process. The page cache, and therefore every write, survives."""
         self.log.close()
         self.disk.capacity_bytes = 1 << 40
         self.possible = [self.model]
         self.open()
 
     def fail(self) -> None:
-        """A sync fails, the process stops and starts again on the same page cache."""
+        """Fail a sync, and restart the process with the same page cache."""
         self.disk.fail_next_sync = True
         try:
             self.log.sync()
@@ -239,12 +237,12 @@ class LogHistory:
             self.disk.capacity_bytes = 1 << 40
             self.open()
         else:
-            # There was nothing to sync; let no later step stumble over it.
+            # There was nothing to sync. Cancel the fault so that it does not hit a later step.
             self.disk.fail_next_sync = False
             self.possible = [self.model]
 
     def fill(self) -> None:
-        """The disk becomes full, or has room again."""
+        """Toggle the disk between nearly full and not full."""
         if self.disk.capacity_bytes < 1 << 40:
             self.disk.capacity_bytes = 1 << 40
         else:
@@ -252,7 +250,7 @@ class LogHistory:
             self.disk.capacity_bytes -= self.disk.free_bytes() - free
 
     def record(self, model: Model) -> Record:
-        """Any record that may come next."""
+        """Return a random record that is valid for `model`."""
         random = self.random
         (group,) = random.choices(GROUPS, weights=(1, 4, 16))
         held = model.replicas.get(group)
@@ -303,13 +301,13 @@ class LogHistory:
                 return ReplicaRetired(group, held.replica)
 
     def creation(self, model: Model, group: int) -> Record:
-        """A new replica of a group, with an id that was never used."""
+        """Return a record that creates a replica with an unused ID."""
         self.next_space += 1
         replica = model.retired.get(group, 0) + self.random.randrange(1, 3)
         return ReplicaCreated(group, replica, self.next_space, self.configuration())
 
     def entries(self, held: ModelReplica, group: int) -> Record:
-        """Some entries at the end of the log or, after a change of leader, inside it."""
+        """Return entries that extend the log or, as after a leader change, replace its tail."""
         random = self.random
         first = held.last_index + 1
         if random.random() < 0.15:
@@ -330,5 +328,5 @@ class LogHistory:
         return EntriesAppended(group, held.replica, entries)
 
     def configuration(self) -> Configuration:
-        """Some configuration."""
+        """Return a random configuration."""
         return Configuration.initial(tuple(range(11, 11 + self.random.randrange(1, 6))))

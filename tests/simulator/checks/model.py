@@ -1,16 +1,15 @@
-"""What a correct server would answer: the sequential specification, in plain Python values.
+"""The sequential specification of the server, in plain Python values.
 
-The simulator's clients record operations and the outcomes they saw; the checkers ask this model
-whether some order of the operations explains the outcomes. The model shares no code with the
-product: it knows nothing of rows, history tables, sessions or protobuf.
+The checkers use this model to decide whether some order of the recorded operations explains their
+outcomes. It shares no code with the product and has no rows, history tables, sessions or protobuf
+messages.
 
-A model is a value: a revision, an ordered tuple of items, the leases, and the revision up to which
-the past is forgotten. ``apply`` gives the next model and the outcome. Without revisions
-(``Model.unnumbered``) the model forgets all revision numbers, which lets the history of each key be
-checked by itself; with them, one order has to explain every number too.
+A model is an immutable value: a revision, sorted items, leases and the compacted revision.
+``apply`` returns the next model and the outcome. ``Model.unnumbered`` ignores revisions, so that
+the history of each key can be checked separately.
 
-A model has no past. What a read of an old revision must answer is the business of whoever keeps
-the models of all revisions (``replay.py``): ``apply`` refuses such reads as a bug of its caller.
+A model keeps no history. ``replay.py`` keeps the model of each revision for historical reads, and
+passing such a read to ``apply`` is a bug in the caller.
 """
 
 from dataclasses import dataclass, replace
@@ -46,7 +45,7 @@ INT64_MIN = -(2**63)
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """``sequential``: the revision becomes part of the key."""
+    """A put. If `sequential` is set, the revision is appended to the key."""
 
     key: bytes
     value: bytes
@@ -62,7 +61,7 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Increment:
-    """Adds ``by``, unless the sum leaves the bounds."""
+    """Adds `by`, unless the sum would be out of bounds."""
 
     key: bytes
     by: int
@@ -72,7 +71,7 @@ class Increment:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """``revision`` 0: now."""
+    """A read of one key. A `revision` of 0 reads the current state."""
 
     key: bytes
     revision: int = 0
@@ -80,7 +79,7 @@ class Get:
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """All items of [start, end). ``revision`` 0: as they are now."""
+    """A read of [start, end). A `revision` of 0 reads the current state."""
 
     start: bytes
     end: bytes
@@ -98,19 +97,22 @@ class DeleteRange:
 
 @dataclass(frozen=True, slots=True)
 class Compact:
-    """Forgets everything before a revision."""
+    """Discards the history before a revision."""
 
     revision: int
 
 
 Condition = tuple[bytes, bytes | int | None]
-"""A key and its value, or its mod revision, or None: it is absent."""
+"""A key and its expected value, its expected mod revision, or None if it must be absent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """Conditions decide which branch runs, in nested transactions too, before anything is written;
-    all in one atomic step. One refusal refuses the whole."""
+    """An atomic conditional transaction.
+
+    All conditions, including nested ones, are evaluated before any write. If one operation is
+    rejected, the whole transaction is rejected.
+    """
 
     expected: tuple[Condition, ...]
     success: "tuple[Part, ...]"
@@ -118,7 +120,7 @@ class Transaction:
 
 
 Part = Put | Delete | Increment | DeleteRange | Scan | Transaction
-"""What a branch of a transaction may hold."""
+"""An operation that a transaction branch may contain."""
 
 LeaseOperation = Grant | KeepAlive | Revoke | Expire
 
@@ -141,7 +143,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """``key``: that of a sequential put."""
+    """The outcome of a put. `key` is set only for a sequential put."""
 
     revision: int
     key: bytes = b""
@@ -161,7 +163,7 @@ class Incremented:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Items that a get or a scan returned, in key order. ``revision`` is the group's."""
+    """The items that a get or scan returned, in key order, and the group's revision."""
 
     revision: int
     items: tuple[Item, ...]
@@ -169,7 +171,7 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """A compaction was done. ``revision`` is the group's."""
+    """The outcome of a compaction, with the group's revision."""
 
     revision: int
 
@@ -185,7 +187,7 @@ class Decided:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A deterministic refusal; it changes nothing."""
+    """A deterministic rejection, which changes nothing."""
 
     code: int
 
@@ -221,16 +223,16 @@ class Model:
 
     @classmethod
     def numbered(cls) -> "Model":
-        """An empty model that counts revisions as the product does: from 1."""
+        """Return an empty model that counts revisions from 1, like the product."""
         return cls(1, ())
 
     @classmethod
     def unnumbered(cls) -> "Model":
-        """An empty model in which every revision is 0."""
+        """Return an empty model in which every revision is 0."""
         return cls(0, ())
 
     def apply(self, operation: Operation) -> "tuple[Model, Outcome]":
-        """The model after the operation, and its outcome."""
+        """Return the model after `operation`, and the outcome."""
         revision = self.revision + 1 if self.revision else 0
         if isinstance(operation, Transaction):
             after, outcome = self._run(operation, self._choose(operation), revision)
@@ -243,13 +245,13 @@ class Model:
         return self._numbered(after, revision), outcome
 
     def _numbered(self, after: "Model", revision: int) -> "Model":
-        """``after`` with its revision: that of the write, if anything was written."""
+        """Return `after`, with its revision set to `revision` if any item changed."""
         return after if after.items is self.items else replace(after, revision=revision)
 
     def _one(
         self, operation: Put | Delete | Increment | Get | Scan | DeleteRange, revision: int
     ) -> "tuple[Model, KeyOutcome]":
-        """``revision`` is this write's number; reads and empty deletes show the group's own."""
+        """Apply one operation. Only an actual write uses the new `revision`."""
         match operation:
             case Put():
                 return self._put(operation, revision)
@@ -271,7 +273,7 @@ class Model:
     # --- Transactions ---
 
     def _choose(self, transaction: Transaction) -> _Path:
-        """All conditions are judged before anything is written."""
+        """Evaluate all conditions and return the branches to run."""
         succeeded = all(self._holds(*condition) for condition in transaction.expected)
         branch = transaction.success if succeeded else transaction.failure
         nested = (self._choose(part) for part in branch if isinstance(part, Transaction))
@@ -290,7 +292,7 @@ class Model:
     def _run(
         self, transaction: Transaction, path: _Path, revision: int
     ) -> "tuple[Model, KeyOutcome]":
-        """The operations of the chosen branch, in order, each seeing those before it."""
+        """Run the operations of the chosen branch in order."""
         model = self
         outcomes: list[Outcome] = []
         nested = iter(path.nested)
@@ -309,7 +311,7 @@ class Model:
     # --- Single operations ---
 
     def value(self, key: bytes) -> bytes | None:
-        """The value of a key, None when absent."""
+        """Return the value of `key`, or None if it is absent."""
         return next((item.value for item in self.items if item.key == key), None)
 
     def _range(self, start: bytes, end: bytes) -> tuple[Item, ...]:
@@ -332,7 +334,7 @@ class Model:
         return self._with(tuple(sorted([*others, item], key=lambda item: item.key)))
 
     def _with(self, items: tuple[Item, ...]) -> "Model":
-        """Other items; a lease that is ending goes with its last key."""
+        """Return a model with `items`, without the revoked leases that have no keys left."""
         leases = self.leases
         if any(lease.is_ending for lease in leases):
             held = {item.lease for item in items}
@@ -397,7 +399,7 @@ class Model:
                 assert_never(operation)
 
     def keys_under(self, name: LeaseName) -> tuple[Item, ...]:
-        """The items of a lease."""
+        """Return the items attached to a lease."""
         if isinstance(name, bytes):
             return tuple(one for one in self.items if (one.key, one.lease) == (name, PRIVATE))
         return tuple(one for one in self.items if one.lease == name)
@@ -413,7 +415,7 @@ class Model:
         return model
 
     def _end(self, name: LeaseName, limit: int) -> "tuple[Model, int]":
-        """Deletes the first keys of a lease, and the lease with the last one; how many."""
+        """Delete up to `limit` keys of a lease, and the lease if no key remains."""
         gone = self.keys_under(name)[:limit]
         leases = tuple(
             replace(one, is_ending=True) if one.identity == name else one for one in self.leases

@@ -1,8 +1,8 @@
-"""Log time where nobody writes: it goes on with the clock, whoever leads.
+"""Checks that log time advances in an idle cluster, even across a leader change.
 
-While clients work, the last entry of the log is always of this moment, and a leader that began
-anew at its stamp would look right. So at the end of a run, when all is calm and nobody asks for
-anything, the lead is handed over, and the new leader has to know what time it is.
+Under load, the last log entry is always recent, so a new leader that resumed from its stamp would
+appear correct. This check therefore transfers leadership at the end of a run, when the cluster is
+idle, and verifies the new leader's log time.
 """
 
 from kvorum_server.events import TransferAsked
@@ -13,14 +13,14 @@ from tests.simulator.world.node import Node
 from tests.simulator.world.scheduler import MILLISECOND
 
 HEARTBEATS = 20
-"""So long nobody writes before the lead is handed over."""
+"""The idle time before the leadership transfer, in heartbeat intervals."""
 
 TRANSFERS_MAX = 20
-"""A leader may refuse: while it was not heard by the one that is to follow, say."""
+"""A transfer may be rejected, for example if the target has not responded recently."""
 
 
 def check_quiet_time(cluster: Cluster) -> None:
-    """Raises Violation when log time goes back with a new leader. For a cluster that is at rest."""
+    """Raise Violation if log time goes backwards with a new leader of an idle cluster."""
     before = _leader(cluster)
     if before is None or len(_voters(cluster)) < 2:
         return
@@ -29,7 +29,7 @@ def check_quiet_time(cluster: Cluster) -> None:
     began = _log_time(before)
     _wait(cluster, HEARTBEATS * heartbeat_ms)
     if before not in _voters(cluster) or before.manager is None:
-        return  # an operator had removed it, and it has left
+        return  # the operator removed the leader
     elapsed = _log_time(before) - began
     for _ in range(TRANSFERS_MAX):
         leader = _leader(cluster)

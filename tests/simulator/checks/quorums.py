@@ -1,15 +1,14 @@
-"""What a quorum is, counted a second time for the checkers.
+"""An independent implementation of the quorum rules for the checkers.
 
-The replicas count in ``kvorum_server.consensus.quorum``. A mistake there must not become the
-measure of what is correct, so nothing is imported from it: here stand the rules of joint consensus
-and of Flexible Paxos as their papers give them.
+It imports nothing from ``kvorum_server.consensus.quorum``, so that a bug there cannot hide itself.
+The rules follow the papers on joint consensus and Flexible Paxos.
 """
 
 from kvorum_server.types import Configuration, ReplicaId
 
 
 def quorums_meet(before: Configuration, after: Configuration) -> bool:
-    """Whether who is elected under one has a voter of every quorum that wrote under the other.
+    """Return whether each configuration's election quorums intersect the other's write quorums.
 
     >>> three, four = Configuration.initial((1, 2, 3)), Configuration.initial((1, 2, 3, 4))
     >>> quorums_meet(three, four)
@@ -31,19 +30,19 @@ def quorums_meet(before: Configuration, after: Configuration) -> bool:
 
 
 def _writers(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
-    """How many voters of a half have to hold an entry."""
+    """Return the write quorum size for one half of a configuration."""
     return min(configuration.write_quorum or len(half) // 2 + 1, len(half))
 
 
 def _electors(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
-    """How many voters of a half make a leader."""
+    """Return the election quorum size for one half of a configuration."""
     if configuration.write_quorum:
         return len(half) - _writers(configuration, half) + 1
     return len(half) // 2 + 1
 
 
 def is_quorum(configuration: Configuration, holders: set[ReplicaId]) -> bool:
-    """Whether so many replicas decide, in both halves when the configuration is joint."""
+    """Return whether `holders` are a write quorum, in both halves of a joint configuration."""
     return all(
         len(holders.intersection(half)) >= _writers(configuration, half)
         for half in (configuration.voters, configuration.outgoing)

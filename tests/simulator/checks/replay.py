@@ -1,25 +1,22 @@
-"""The committed log of a run, executed once more by two that must agree: the product and the model.
+"""Replays the committed log on both the product's state machine and the model.
 
-What a group has committed is all that it may ever have done. This module goes through it from the
-first entry, with a state machine of the product that never crashes, restarts or installs a
-snapshot, and with the model of ``model.py`` beside it, and wants at every command:
+The state machine used here never crashes, restarts or installs a snapshot. For every command, the
+replay checks:
 
-*   *once*: the first time that a (session, sequence) or a request id is executed decides its
-    result; every later copy is answered with the same bytes, or as expired or stale, and changes
-    nothing;
-*   *right*: the result is what the model says;
-*   *in step*: revision, compacted revision and the number of leases are the model's after every
-    entry, and revisions never fall.
+* *Exactly once*: the first execution of a (session, sequence) or request ID determines its
+  result. A duplicate changes nothing and returns the same bytes, or an expired or stale error.
+* *Correct*: the result matches the model.
+* *Consistent*: after every entry, the revision, compacted revision and lease count match the
+  model, and revisions never decrease.
 
-The model is told of first executions only, so a copy that was applied twice leaves the two out of
-step at once. How a session refuses (expired, stale, window, bytes) is taken from the product: a
-refusal changes nothing, and refusing too much is no danger to what clients were promised. So are
-the ids that the group gives to private leases.
+The model receives only first executions, so a command that is applied twice causes an immediate
+mismatch. Session rejections (expired, stale, window, bytes) are taken from the product, because
+they change nothing and cannot violate a guarantee. The IDs of private leases also come from the
+product.
 
-The figures of the lonely state machine are compared with those that the replicas of the run had at
-the same indexes (``Checkers.states``): a replica that lost something in a crash differs from it,
-even when all replicas lost the same. What comes out, the list of ``Applied``, is what the clients
-are judged by (``witness.py``).
+The counters of this state machine are compared with those of the replicas at the same indexes
+(``Checkers.states``). This detects data lost in a crash, even if all replicas lost it.
+``witness.py`` checks the client history against the resulting list of ``Applied``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -51,10 +48,10 @@ SESSION_REFUSALS = frozenset(
         command_pb2.WINDOW_EXCEEDED,
     )
 )
-"""What a session answers instead of executing."""
+"""The errors that a session returns instead of executing a command."""
 
 LATE_REFUSALS = frozenset((command_pb2.SESSION_EXPIRED, command_pb2.STALE_SEQUENCE))
-"""What a copy of an executed command may be answered instead of the stored result."""
+"""The errors that a duplicate command may get instead of the stored result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,19 +60,19 @@ class Applied:
 
     index: int
     term: int
-    """Of the entry."""
+    """The term of the entry."""
     session: int
     sequence: int
     asked: Operation
     ran: Operation
-    """Shorter than ``asked`` where a limit cut it."""
+    """Covers less than `asked` if a limit truncated the operation."""
     outcome: Outcome
     before: Model
     after: Model
 
     @property
     def changes(self) -> bool:
-        """Whether anything is different afterwards."""
+        """Whether the command changed the model."""
         return self.after is not self.before
 
 
@@ -91,14 +88,16 @@ class Replay:
     """The model after each revision."""
     clock: LeaseClock = field(default_factory=LeaseClock)
     events: list[WatchEvent] = field(default_factory=list)
-    """All that ever happened to the items, in order."""
+    """All watch events, in order."""
     _results: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
     def run(
         self, log: Iterable[Entry], seen: Mapping[int, tuple[MachineStatus, object]]
     ) -> "Replay":
-        """Goes through a log from its first entry. ``seen``: the figures that some replica had
-        after an index. Raises Violation."""
+        """Replay `log` from its first entry, and raise Violation on a mismatch.
+
+        `seen` maps an applied index to the status that a replica reported there.
+        """
         self.past[self.model.revision] = self.model
         overlay = Overlay(MemoryEngine())
         machine = KvMachine(space=1, overlay=overlay, config=self.config, group=self.group)
@@ -132,7 +131,7 @@ class Replay:
         return self
 
     def _execute(self, entry: Entry, submission: command_pb2.Submission, encoded: bytes) -> None:
-        """One command and the answer that the product gave to it."""
+        """Check one command and the result that the product returned for it."""
         operation = operation_of_submission(submission, self.config.range_keys_max)
         if operation is None:
             return
@@ -152,8 +151,8 @@ class Replay:
             if code in SESSION_REFUSALS:
                 return
         if code in (command_pb2.LIMIT_EXCEEDED, command_pb2.REQUEST_IDS_FULL):
-            # No operation of the workload is too large by itself: the session holds too much, or
-            # the group has too many leases or request ids. None is the model's business.
+            # No workload operation is too large on its own, so the session or the group has reached
+            # a limit. The model does not track those limits.
             return
         if number[0]:
             self._results[number] = encoded
@@ -170,7 +169,7 @@ class Replay:
         )
 
     def _name_leases(self, machine: KvMachine, applied: Iterable[Applied]) -> None:
-        """Learns the ids of the private leases that an entry has made and that are still there."""
+        """Record the IDs of the private leases that an entry created and that still exist."""
         for one in applied:
             if isinstance(one.ran, Put) and isinstance(one.outcome, Written) and one.ran.ttl_ms:
                 key = one.outcome.key or one.ran.key
@@ -181,8 +180,9 @@ class Replay:
 
 
 def all_that_happened(engine: Engine, space: int) -> list[WatchEvent]:
-    """Every event of a group, in order, from event rows of which no clean-up has taken any. The
-    item that was there before is not read from anywhere: it follows from the events themselves.
+    """Return all events of a group in order, from event rows that were never compacted.
+
+    Each event's previous item is derived from the earlier events, not read from storage.
     """
     happened: list[WatchEvent] = []
     present: dict[bytes, Item] = {}
@@ -205,5 +205,5 @@ def replay(
     log: Sequence[Entry],
     seen: Mapping[int, tuple[MachineStatus, object]],
 ) -> Replay:
-    """The whole committed log of a group. Raises Violation."""
+    """Replay the committed log of a group, and raise Violation on a mismatch."""
     return Replay(group, config).run(log, seen)

@@ -1,9 +1,8 @@
-"""What the logs of all nodes must hold, as their records tell: shadows of what the product keeps.
+"""Shadow logs: the expected contents of each replica's log, derived from its records.
 
-A shadow log has an entry for each entry of the log it stands for, and with it a hash of everything
-up to there (a *chain*), so that comparing two entries compares two logs. A node has two shadows of
-each replica: one with everything that it handed to its disk, one with what is durable there. The
-judgement is in ``checkers.py``; here is only what it compares.
+Each shadow entry has a hash of all entries up to it (a *chain*), so comparing two entries compares
+two logs. A node has two shadows per replica: one with all appended records and one with only the
+durable records. ``checkers.py`` performs the checks.
 """
 
 from dataclasses import dataclass, field
@@ -19,7 +18,7 @@ EMPTY_CHAIN: Chain = b""
 
 
 def extend(chain: Chain, entry: Entry) -> Chain:
-    """The chain after one more entry."""
+    """Return `chain` extended by `entry`."""
     head = b"%d %d %d %d " % (entry.term, entry.kind, entry.stamp, entry.level)
     return blake2b(chain + head + entry.payload, digest_size=12).digest()
 
@@ -34,7 +33,7 @@ class Link:
 
 @dataclass(slots=True)
 class ShadowLog:
-    """What one replica's log must hold, as its records tell. Entries are ``start`` + 1 and on."""
+    """The expected contents of one replica's log. The first entry has index ``start + 1``."""
 
     replica: ReplicaId = 0
     start: int = 0
@@ -48,30 +47,29 @@ class ShadowLog:
         return self.start + len(self.entries)
 
     def chain(self, index: int) -> Chain:
-        """The chain up to an index that is not below the start."""
+        """Return the chain up to `index`, which must be at least ``start``."""
         return self.base if index == self.start else self.entries[index - self.start - 1].chain
 
     def entry(self, index: int) -> Entry:
-        """An entry that has not been cut."""
+        """Return the entry at `index`, which must not be compacted."""
         return self.entries[index - self.start - 1].entry
 
     def holds(self, index: int, chain: Chain) -> bool:
-        """Whether the log has this very entry and has not cut it."""
+        """Return whether the log has this exact entry and has not compacted it."""
         return self.start <= index <= self.last and self.chain(index) == chain
 
     def copy(self) -> "ShadowLog":
-        """An independent copy."""
+        """Return an independent copy."""
         return ShadowLog(self.replica, self.start, self.base, list(self.entries), self.hard_state)
 
     def fingerprint(self) -> tuple[ReplicaId, int, Chain, HardState]:
-        """Whose log it is, where it ends, what it is, and the hard state: enough to tell two
-        logs apart."""
+        """Return a value that distinguishes this log from any different one."""
         return self.replica, self.last, self.chain(self.last), self.hard_state
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What a replica said of itself after a turn."""
+    """The status that a replica reported after a turn."""
 
     replica: ReplicaId = 0
     term: int = 0
@@ -93,8 +91,8 @@ class ShadowNode:
     unsynced: list[tuple[Record, ...]] = field(default_factory=list)
     leads: set[tuple[GroupId, int]] = field(default_factory=set)
     seen: dict[GroupId, Look] = field(default_factory=dict)
-    """The last look of this life."""
+    """The last status reported by the current process."""
     changes: dict[GroupId, list[int]] = field(default_factory=dict)
-    """Indexes of configurations appended since the last look."""
+    """The indexes of the configurations appended since the last status check."""
     compared: dict[GroupId, int] = field(default_factory=dict)
     """The applied index at which the rows were compared last."""

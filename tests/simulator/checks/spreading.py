@@ -1,10 +1,9 @@
-"""Where there are several partitions: never too few replicas, and in the end all of it even.
+"""Checks of replica counts and balance in clusters with several partitions.
 
-While members come, go, drain and die, no configuration of a partition may have fewer voters than
-there shall be replicas. When everything is repaired, each partition has to end with exactly the
-voters that its placement wants, led by the first of them. As few of them as possible may stand in
-one zone. Nodes that are alike may not differ by more than one replica, nor by more than one
-partition that they lead; where they have zones and weights, the ring may find nothing left to move.
+While members join, leave, drain and fail, no partition may have fewer voters than the replication
+factor. After all faults are repaired, each partition must have exactly the voters of its placement,
+led by the first one, with as few as possible in one zone. Equivalent nodes may differ by at most
+one replica and one leadership. With zones and weights, the ring must have nothing left to move.
 """
 
 import itertools
@@ -20,7 +19,7 @@ from tests.simulator.world.cluster import Cluster
 
 
 def check_replicas(cluster: Cluster) -> None:
-    """Raises Violation when a partition has ever been left with too few voters."""
+    """Raise Violation if a partition ever had too few voters."""
     wanted = cluster.options.replicas
     for group in cluster.key_groups:
         for entry in cluster.checkers.log(group):
@@ -30,7 +29,7 @@ def check_replicas(cluster: Cluster) -> None:
 
 
 def missing_to_be_even(cluster: Cluster) -> str:
-    """What is not where it belongs; empty when everything is."""
+    """Describe a remaining imbalance, or return an empty string if there is none."""
     roster = cluster.roster()
     if roster is None:
         return "nobody has a catalog"
@@ -70,7 +69,7 @@ def _unevenness(roster: Roster, cluster: Cluster) -> str:
 
 
 def _misplaced(roster: Roster, cluster: Cluster, takers: Mapping[NodeId, MemberInfo]) -> str:
-    """What zones and weights ask for and is not so."""
+    """Describe a placement that violates the zones or weights, if there is one."""
     replicas, partitions = cluster.options.replicas, cluster.options.partitions
     present = {
         group: tuple(seat.identity for seat in roster.placements[group].seats if seat.voter)

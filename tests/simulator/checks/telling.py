@@ -1,11 +1,8 @@
-"""What watches were told, compared with what happened.
+"""Compares the events that watches received with those of the replayed log (``replay.py``).
 
-What happened is in the committed log, executed once more (``replay.py``).
-
-A watch must have been told every event of its range once, in order, with the right item before. It
-may have missed only what lies before the oldest revision that a node named when it said COMPACTED,
-and that must have been compacted indeed. And it must have got as far as the clients knew that the
-group had come.
+A watch must receive every event in its range once, in order, with the correct previous item. It may
+miss only events before the oldest revision in a COMPACTED error, and these must really be
+compacted. It must also reach the newest revision known to the clients.
 """
 
 from collections.abc import Sequence
@@ -18,7 +15,7 @@ from tests.simulator.clients.watcher import Diary
 def check_telling(
     diaries: Sequence[Diary], happened: Sequence[WatchEvent], compacted_revision: int
 ) -> None:
-    """Raises Violation unless every watch was told what happened."""
+    """Raise Violation unless every watch received the events in `happened`."""
     for diary in diaries:
         gaps = list(diary.gaps)
         since, told = diary.begin, 0

@@ -1,4 +1,4 @@
-"""What an operation touches, and what an outcome tells, without running either."""
+"""Properties of operations and outcomes that can be determined without running them."""
 
 from dataclasses import replace
 from typing import assert_never
@@ -35,7 +35,7 @@ from tests.simulator.checks.model import (
 
 
 def keys_of(operation: Operation) -> frozenset[bytes] | None:
-    """The keys that an operation touches; None when it touches a range.
+    """Return the keys that `operation` touches, or None if it touches a range.
 
     >>> sorted(keys_of(Transaction(((b"a", None),), (Put(b"b", b""),), ())))
     [b'a', b'b']
@@ -60,7 +60,7 @@ def keys_of(operation: Operation) -> frozenset[bytes] | None:
 
 
 def without_revisions(outcome: Outcome) -> Outcome:
-    """The outcome as a model without numbers would give it.
+    """Return `outcome` as an unnumbered model would produce it.
 
     >>> without_revisions(Deleted(17, 1))
     Deleted(revision=0, count=1)
@@ -88,7 +88,7 @@ def without_revisions(outcome: Outcome) -> Outcome:
 
 
 def revision_of(outcome: Outcome) -> int | None:
-    """The revision that the group had after the operation, as its answer says; None: it does not.
+    """Return the group's revision in `outcome`, or None if it has none.
 
     >>> revision_of(Written(7)), revision_of(Refused(4))
     (7, None)
@@ -99,12 +99,12 @@ def revision_of(outcome: Outcome) -> int | None:
 
 
 def is_read(operation: Operation) -> bool:
-    """Whether an operation can change nothing, whatever it meets."""
+    """Return whether `operation` is read-only."""
     return isinstance(operation, Get | Scan)
 
 
 def is_about_the_past(operation: Operation) -> bool:
-    """Whether an operation reads old revisions or forgets them; the present stays as it is."""
+    """Return whether `operation` is a historical read or a compaction."""
     return isinstance(operation, Compact) or (
         isinstance(operation, Get | Scan) and operation.revision > 0
     )

@@ -1,10 +1,8 @@
-"""Between the model's operations and the protocol's messages, both ways.
+"""Translation between the operations of ``model.py`` and the messages of ``command.proto``.
 
-The simulator's clients think in operations of ``model.py`` and speak ``command.proto``, as any
-client would; what they sent is found again in the log, and what the SDK sends by itself (the pages
-of a scan, the steps of a long deletion) is read from its messages. An answer may be shorter than
-what was asked (a page of a scan): then the operation that really ran is the shorter one, and that
-is what the history records.
+Simulated clients translate operations to messages. The reverse direction decodes the log and the
+messages that the SDK generates, such as scan pages and the steps of a large delete. If a response
+covers less than was requested, the history records the shorter operation that actually ran.
 """
 
 import struct
@@ -50,31 +48,31 @@ from tests.simulator.checks.model import (
 )
 
 TO_THE_END = b"\x00"
-"""The range_end that stands for the end of the key space."""
+"""The `range_end` that denotes the end of the key space."""
 
 AFTER_ALL_KEYS = b"\xff" * 8
-"""The same as a key: no key of a simulation comes after it."""
+"""A key that sorts after every key in a simulation."""
 
 
 NAMED = 1 << 63
-"""Added to whoever gives request ids: no session of the product has so large a number."""
+"""Added to the number of a client that uses request IDs. No session ID is this large."""
 
 NUMBERS = struct.Struct(">QQ")
 
 
 PartOutcome = Written | Deleted | Incremented | Found | Decided
-"""What an operation of a transaction that was not refused is answered."""
+"""The outcome of one operation in a transaction that was not rejected."""
 
 
 class UnexpectedAnswer(AssertionError):
-    """A node answered something that the protocol does not allow as an answer to the question."""
+    """A node sent a response that the protocol does not allow for the request."""
 
 
 # --- To messages ---
 
 
 def query_of(operation: Get | Scan) -> command_pb2.Query:
-    """The wire form of a read."""
+    """Return the message for a read."""
     if isinstance(operation, Get):
         get = command_pb2.Get(key=operation.key, revision=operation.revision)
         return command_pb2.Query(get=get)
@@ -82,7 +80,7 @@ def query_of(operation: Get | Scan) -> command_pb2.Query:
 
 
 def submission_of(operation: Operation) -> command_pb2.Submission:
-    """The wire form of a write; session and sequence are still to be filled in."""
+    """Return the message for a write, without session and sequence."""
     match operation:
         case Put():
             return command_pb2.Submission(put=_put_of(operation))
@@ -177,7 +175,7 @@ def _operation_of(part: Part) -> command_pb2.Operation:
 
 
 def request_of(giver: int, sequence: int) -> command_pb2.RequestId:
-    """The request id that stands for a number of somebody without a session."""
+    """Return the request ID for a client without a session and its sequence number."""
     name = NUMBERS.pack(NAMED + giver, sequence)
     return command_pb2.RequestId(id=name, digest=name)
 
@@ -186,7 +184,7 @@ def request_of(giver: int, sequence: int) -> command_pb2.RequestId:
 
 
 def number_of(submission: command_pb2.Submission) -> tuple[int, int]:
-    """Session and sequence of a command, or what stands for them; (0, 0): it may come twice."""
+    """Return a command's session and sequence or their equivalent, or (0, 0) if it has none."""
     if submission.HasField("request"):
         giver, sequence = NUMBERS.unpack(submission.request.id)
         return giver, sequence
@@ -194,7 +192,7 @@ def number_of(submission: command_pb2.Submission) -> tuple[int, int]:
 
 
 def operation_of_query(query: command_pb2.Query) -> Get | Scan:
-    """The read that a message asks for; a limit shows in the answer only."""
+    """Return the read in `query`. A limit affects only the response."""
     if query.WhichOneof("query") == "get":
         return Get(query.get.key, query.get.revision)
     return _scan_from(query.range)
@@ -203,8 +201,7 @@ def operation_of_query(query: command_pb2.Query) -> Get | Scan:
 def operation_of_submission(
     submission: command_pb2.Submission, range_keys_max: int
 ) -> Operation | None:
-    """The command that a client asks for; None: no client's operation, but about sessions or
-    upkeep."""
+    """Return the operation in `submission`, or None for session and maintenance commands."""
     match submission.WhichOneof("command"):
         case "put":
             return _put_from(submission.put)
@@ -293,13 +290,13 @@ def _part_from(message: command_pb2.Operation, limit: int) -> Part:
             raise ValueError(f"no simulated client sends {arm} in a transaction")
 
 
-# --- Answers ---
+# --- Responses ---
 
 
 def outcome_of(
     operation: Operation, result: command_pb2.Result, *, reverse: bool = False
 ) -> tuple[Operation, Outcome]:
-    """What really ran, and what came of it. ``reverse``: the scan went backwards."""
+    """Return the operation that actually ran and its outcome. `reverse` marks a reverse scan."""
     arm = result.WhichOneof("result")
     match operation, arm:
         case _, "error":

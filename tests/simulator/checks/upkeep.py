@@ -1,7 +1,7 @@
-"""Liveness of upkeep, checked while the load is running.
+"""Checks under load that background maintenance is not overdue.
 
 Everything that a leader should delete or repeat has a deadline here. The checks read the leader's
-rows, not the tables from which it decides what is due.
+rows, not the tables that the leader uses for scheduling.
 """
 
 from kvorum_server.kv.compaction import SLACK

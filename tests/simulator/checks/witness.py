@@ -1,29 +1,25 @@
-"""The log as a witness: it names the order, and the clients' histories must fit it.
+"""Checks the client history against the order of the committed log.
 
-Looking for an order that explains a history is hard when nothing is known about it
-(``linearizability.py``). The simulator knows more: the order in which commands took effect is the
-order of the committed log. So there is nothing to search. Each write stands where the log has it;
-each read goes into a gap between two commands in which the model would have answered it as it
-was answered; and no operation may stand before one that had ended when it began.
+Unlike ``linearizability.py``, this check needs no search, because the log gives the order of the
+writes. Each read is placed in a gap between two commands where the model returns the same response.
+No operation may precede one that finished before it started.
 
-*Why a wrong witness cannot hide a violation.* The log only proposes. What is accepted is an order
-in which every write that has an effect is one that a client sent, every answer that a client got
-was computed again by the model (in ``replay.py`` for commands, here for reads), and real time was
-compared for every pair: that is the definition of a linearizable history, wherever the order came
-from. And *why a refusal is one*: for the order of the writes that the log has, each read takes the
-first gap that fits and that time allows; constraints only push later, so if the first does not do,
-none does. Another order of the writes may exist that explains what clients saw, but it is not the
-order in which the replicas executed them.
+*A wrong log cannot hide a violation.* An order is accepted only if a client sent every effective
+write, the model reproduces every response (``replay.py`` for commands, this module for reads), and
+real time is respected. That is the definition of linearizability, wherever the order came from.
 
-The same bookkeeping answers for exactly-once:
+*A rejection is a real violation.* Each read takes the first matching gap that real time allows.
+Constraints only move later operations further back, so no other gap can succeed if that one fails.
+Another write order might explain the history, but the replicas did not execute it.
 
-*   a write that was acknowledged is in the log, with that outcome (nothing acknowledged is lost);
-*   every effect in the log belongs to one call of a client, and no two effects to the same one;
-*   a call that ended with an unknown outcome is found there once, or never;
-*   a call that was told that nothing was done appears in no history, so its effect would belong to
-    nobody.
+The same data is used to check exactly-once semantics:
 
-Reads of the past, and compactions, are judged here as well: ``Replay.past`` has every revision.
+* Every acknowledged write is in the log, with the same outcome.
+* Every effect in the log belongs to one client call, and no call has two effects.
+* A call with an unknown outcome is in the log at most once.
+* A call reported as not applied is not in the history, so its effect would have no owner.
+
+Historical reads and compactions are also checked here, using ``Replay.past``.
 """
 
 import heapq
@@ -51,22 +47,22 @@ from tests.simulator.checks.replay import Applied, Replay
 from tests.simulator.checks.traits import is_read, revision_of
 
 Place = int
-"""2, 4, 6...: the first, second, third command of the log. 1, 3, 5...: the gaps around them."""
+"""A position in the log: 2, 4, 6... are the commands and 1, 3, 5... are the gaps around them."""
 
 
 @dataclass(slots=True)
 class Witness:
-    """One history against one replayed log."""
+    """Checks one history against one replayed log."""
 
     replayed: Replay
     history: Sequence[Call]
     places: dict[int, Place] = field(default_factory=dict)
-    """Where the log has a call, by its number in the history."""
+    """The log position of each call, by its number in the history."""
     models: list[Model] = field(default_factory=list)
-    """Before the first command, and after each."""
+    """The model before the first command and after each command."""
 
     def judge(self) -> None:
-        """Raises Violation unless the order of the log explains the history."""
+        """Raise Violation unless the order of the log explains the history."""
         applied = self.replayed.applied
         first = applied[0].before if applied else self.replayed.model
         self.models = [first, *(one.after for one in applied)]
@@ -74,10 +70,10 @@ class Witness:
         self._require_owners()
         self._place()
 
-    # --- Whose is which effect? ---
+    # --- Matching effects to calls ---
 
     def _find_writes(self) -> None:
-        """Calls with a session have a number in the log; the others are known by what they did."""
+        """Match writes to log commands by session and sequence, or else by their effect."""
         numbered = {
             (one.session, one.sequence): position
             for position, one in enumerate(self.replayed.applied)
@@ -116,9 +112,11 @@ class Witness:
         )
 
     def _find_lost(self, lost: list[int], left: Iterable[deque[int]]) -> None:
-        """Calls without number and without answer: equal ones are as good as each other, so the
-        one that began first gets the effect that came first. A compaction may have been the
-        leader's own idea, so it is nobody's."""
+        """Match the calls that have neither a session nor a response.
+
+        Equal calls are interchangeable, so the earliest call gets the earliest effect. Compactions
+        are not matched, because the leader may have proposed them.
+        """
         positions: dict[Operation, deque[int]] = {}
         for position in sorted(position for some in left for position in some):
             one = self.replayed.applied[position]
@@ -141,10 +139,10 @@ class Witness:
                 "sent once and applied again, or its client was told that nothing was done",
             )
 
-    # --- When? ---
+    # --- Real-time order ---
 
     def _place(self) -> None:
-        """Every call in the order of their beginnings, as early as what has ended allows."""
+        """Place the calls in order of their start, each as early as finished calls allow."""
         revisions = [model.revision for model in self.models]
         ended: list[tuple[int, int, Place]] = []
         bound: Place = 0
@@ -169,8 +167,7 @@ class Witness:
             heapq.heappush(ended, (call.end, number, place))
 
     def _gap(self, call: Call, bound: Place, revisions: list[int]) -> Place:
-        """The first gap, not before ``bound``, that gives the answer that was given; an earlier
-        one if only such do."""
+        """Return the first matching gap at or after `bound`, or else an earlier matching gap."""
         assert call.outcome is not None
         revision = revision_of(call.outcome)
         low, high = 0, len(self.models)
@@ -188,7 +185,7 @@ class Witness:
         return early
 
     def _answer(self, operation: Operation, model: Model) -> Outcome | None:
-        """What an operation that changes nothing is answered; None: here it changes something."""
+        """Return the outcome of `operation` on `model`, or None if it would change the model."""
         if isinstance(operation, Get | Scan) and operation.revision:
             return self._answer_from_the_past(operation, model)
         after, outcome = model.apply(operation)
@@ -218,10 +215,10 @@ def _has_effect(outcome: Outcome) -> bool:
 
 
 def _is_automatic(one: Applied) -> bool:
-    """A compaction that the leader may have proposed by itself, or the end of leases."""
+    """Return whether the command is a lease expiry or may be an automatic compaction."""
     return isinstance(one.asked, Compact | Expire) and not one.session
 
 
 def judge(history: Sequence[Call], replayed: Replay) -> None:
-    """Raises Violation unless the order of a log explains a history."""
+    """Raise Violation unless the order of the log explains `history`."""
     Witness(replayed, history).judge()

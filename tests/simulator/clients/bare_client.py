@@ -1,16 +1,16 @@
-"""Clients of the simulated cluster: they ask, wait, ask again, and write down what they were told.
+"""A low-level simulated client that sends requests, retries them and records the responses.
 
-There are two kinds. ``library_user.py`` uses the product's own library. The one here is made for
-what that library never does: it knows no streams, so its frames are lost, repeated and overtaken
-one by one, it sends the same command to several nodes at once, and it does not wait.
+``library_user.py`` uses the real client library. This client covers behavior that the library never
+produces: it has no streams, so individual frames are lost, duplicated and reordered, and it sends
+the same command to several nodes concurrently without waiting.
 
-It follows the rules that every client has to follow (exactly-once sessions): one session, dense
-sequences, the same sequence again after a lost answer, nothing beyond the window. What it was never
-told goes into the history with an unknown outcome: a request that it gave up, one without a session
-that got no answer, and all unanswered requests of a session that expired.
+It follows the exactly-once session rules: one session, consecutive sequence numbers, the same
+number for a retry, and nothing beyond the window. The history records an unknown outcome for
+abandoned requests, for unanswered requests without a session, and for unanswered requests of an
+expired session.
 
-A client is driven by the scheduler alone. It sends ``ClientFrame`` bytes and gets ``ServerFrame``
-bytes, the same that travel over gRPC; one frame carries everything that was started at one instant.
+The scheduler drives the client. It exchanges the same ``ClientFrame`` and ``ServerFrame`` bytes as
+gRPC does. One frame carries all requests started at the same instant.
 """
 
 import random
@@ -52,44 +52,45 @@ NEVER_APPENDED = frozenset(
         command_pb2.UNAUTHENTICATED,  # on a stream that was opened before auth was enabled
     )
 )
-"""The node refused; nothing was logged."""
+"""Errors with which a node rejects a request without logging it."""
 
 
 class Asker(Protocol):
-    """What the cluster and the nemesis know of a client."""
+    """The client interface that the cluster and the nemesis use."""
 
     endpoint: int
     reads: float
-    """How many of its operations are reads. One that only reads is never stuck with a write."""
+    """The fraction of operations that are reads. A read-only client never blocks on a write."""
     budget: int
-    """Operations that may still be started."""
+    """The number of operations that may still be started."""
     completed: int
     unknown: int
     patient: bool
-    """The quiet phase: nothing is given up any more."""
+    """True in the quiet phase, in which requests are never abandoned."""
 
     def start(self) -> None:
-        """Begins to work."""
+        """Start the workload."""
         ...
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is on its way and nothing is left to start."""
+        """Whether no operation is in flight or left to start."""
         ...
 
     def describe(self) -> str:
-        """What the client waits for."""
+        """Describe the pending operations."""
         ...
 
     def receive(self, source: int, frame: ClientBytes) -> None:
-        """Something of a node has arrived."""
+        """Handle a frame from a node."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What all clients of a run share. ``history`` gets a Call for each operation that ended,
-    ``nodes`` tells the endpoint of an address.
+    """The state shared by all clients of a run.
+
+    `history` gets a ``Call`` for each finished operation. `nodes` maps addresses to endpoints.
     """
 
     options: Options
@@ -101,7 +102,7 @@ class Surroundings:
     trace: Trace
 
     def record(self, call: Call) -> None:
-        """An operation has ended."""
+        """Record a finished operation."""
         self.history.append(call)
         if call.outcome is not None:
             self.workload.heard(revision_of(call.outcome) or 0)
@@ -109,28 +110,28 @@ class Surroundings:
 
 @dataclass(slots=True)
 class Request:
-    """One operation on its way. ``sequence`` 0: outside of the session."""
+    """An operation in flight. Its `sequence` is 0 if it is sent outside the session."""
 
     number: int
     operation: Operation | None
-    """None: opens or closes the session."""
+    """None for a request that opens or closes the session."""
     submission: command_pb2.Submission | None
-    """None: a read."""
+    """None for a read."""
     begin: int
     staleness: int | None = None
     attempts: int = 0
     pause: int = 0
-    """How much longer than usual its answer is waited for."""
+    """The backoff that is added to the response timeout."""
 
 
 def may_be_named(request: Request) -> bool:
-    """Whether a request id would do for the command."""
+    """Return whether the command supports a request ID."""
     return request.submission is not None and request.submission.WhichOneof("command") in COMMANDS
 
 
 @dataclass(slots=True)
 class Client:
-    """See the module's text."""
+    """A client that sends individual frames without a stream."""
 
     endpoint: int
     around: Surroundings
@@ -151,7 +152,7 @@ class Client:
     outgoing: list[Request] = field(default_factory=list)
 
     def start(self) -> None:
-        """Begins to work."""
+        """Start the workload."""
         self.target = self._any_node()
         self._think()
 
@@ -160,11 +161,11 @@ class Client:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is on its way and nothing is left to start."""
+        """Whether no operation is in flight or left to start."""
         return self.budget == 0 and not self.requests and not self.waiting
 
     def describe(self) -> str:
-        """What the client waits for."""
+        """Describe the pending operations."""
         return (
             f"{self.budget} to start, {self.waiting} for a session, {list(self.requests.values())}"
         )
@@ -215,7 +216,7 @@ class Client:
     # --- The session ---
 
     def _send_waiting(self) -> None:
-        """Gives out sequences as far as the window allows; opens a session if there is none."""
+        """Assign sequence numbers as far as the window allows, opening a session if needed."""
         if not self.waiting:
             return
         if not self.session:
@@ -256,7 +257,7 @@ class Client:
         self.next_sequence = 1
 
     def _session_expired(self, session: int) -> None:
-        """What was sent in the session and not answered may have been applied or not."""
+        """Record unknown outcomes for the unanswered requests of an expired session."""
         if session != self.session:
             return
         idle_ms = self.around.options.config.session_idle_ms
@@ -284,7 +285,7 @@ class Client:
     def _flush(self) -> None:
         requests = [request for request in self.outgoing if request.number in self.requests]
         self.outgoing = []
-        # Any of its frames may be the first that arrives.
+        # Every frame has a hello, because any of them may arrive first.
         frame = kv_pb2.ClientFrame(hello=kv_pb2.ClientHello(wire_version=WIRE_VERSION))
         repeatable = True
         proposal = kv_pb2.Proposal(group=KEY_GROUP)
@@ -298,7 +299,7 @@ class Client:
             if request.submission.session:
                 request.submission.acknowledged_below = self._acknowledged_below()
             elif self._is_at_most_once(request):
-                # Nothing protects it from being applied twice; a stream does not repeat frames.
+                # A duplicate would be applied twice, and real streams never duplicate frames.
                 repeatable = False
             proposal.ids.append(request.number)
             batch.submissions.append(request.submission)
@@ -329,7 +330,7 @@ class Client:
             self._end(request, None)
             return
         if self.patient:
-            # Each copy is an entry: who repeats faster than the log takes them shuts everybody out.
+            # Back off: each retry is a log entry, and fast retries would starve other clients.
             request.pause = min(2 * request.pause + PAUSE_MIN, PAUSE_MAX)
         self._send(request)
 
@@ -350,7 +351,7 @@ class Client:
             if self.requests.get(request.number) is not request or request.attempts != attempt:
                 return
             if self._is_at_most_once(request):
-                # A new number: a late copy of this refusal must not pass for one of the next.
+                # Renumber the request so that a late duplicate of this rejection is ignored.
                 del self.requests[request.number]
                 self._register(request)
             self._send(request)
@@ -360,7 +361,7 @@ class Client:
     # --- Receiving ---
 
     def receive(self, source: int, frame: ClientBytes) -> None:
-        """Takes a ``ServerFrame`` in; answers to what is not awaited any more are dropped."""
+        """Handle a ``ServerFrame``, dropping responses to requests that are not pending."""
         assert isinstance(frame, bytes), "this client has no streams"
         for replies in kv_pb2.ServerFrame.FromString(frame).replies:
             assert replies.group == KEY_GROUP, f"an answer of group {replies.group}"
@@ -413,7 +414,7 @@ class Client:
             case _ if request.operation is None:
                 self._retry_later(request)
             case command_pb2.LIMIT_EXCEEDED | command_pb2.REQUEST_IDS_FULL:
-                # There is no room for the answer. Another copy may yet be applied.
+                # There is no space for the result. A duplicate may still be applied.
                 self._end(request, None)
             case code:
                 _, outcome = outcome_of(

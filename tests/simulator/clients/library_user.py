@@ -1,12 +1,11 @@
-"""What a simulated process does with the product's library: the usual workload, and bad manners.
+"""The default workload of a simulated process that uses the real client library.
 
-Callers wait for one call, page through a scan, loop over a long deletion, give up in the middle of
-anything, set short deadlines, and close the client to go on with a new one.
+Callers make single calls, page through scans and loop over large deletes. They also cancel calls at
+any point, set short deadlines, and replace the client with a new one.
 
-What the library promises is taken at its word. A call that failed with UnknownOutcome goes into the
-history as unknown; one that failed with any other error that does not come from the state machine
-was *not applied*, says the library, and is left out of the history: if the log has it, the judge
-finds an effect that belongs to nobody.
+The history relies on the library's error contract. A call that raises UnknownOutcome is recorded as
+unknown. Any other error that does not come from the state machine means *not applied*, so the call
+is omitted. If the log contains it anyway, the checker reports an effect without an owner.
 """
 
 import asyncio
@@ -55,7 +54,7 @@ REFUSALS: dict[type[KvorumError], int] = {
     NotAnInteger: command_pb2.NOT_AN_INTEGER,
     OutOfBounds: command_pb2.OUT_OF_BOUNDS,
 }
-"""Errors that are answers of the state machine: they have a place in the history."""
+"""Errors returned by the state machine, which are recorded in the history."""
 
 
 def _as_it_is(result: Result) -> Result:
@@ -64,7 +63,7 @@ def _as_it_is(result: Result) -> Result:
 
 @dataclass(slots=True)
 class LibraryUser:
-    """The program of one process, and its habits."""
+    """The program of one process and its random behavior settings."""
 
     around: Surroundings
     generator: random.Random
@@ -85,7 +84,7 @@ class LibraryUser:
         return probability > 0 and self.generator.random() < probability
 
     async def run(self, process: Process) -> None:
-        """Works until the run is over, with one client after the other."""
+        """Run the workload with successive clients until the run is over."""
         while not process.over:
             async with process.client(sessions=not self._without_sessions) as self.kv:
                 await self._work(process)
@@ -119,17 +118,17 @@ class LibraryUser:
             case _:
                 await self._command(process, operation)
 
-    # --- What callers do ---
+    # --- Operations ---
 
     async def _delete_range(self, process: Process, operation: DeleteRange) -> None:
-        """Step by step, as ``AsyncClient.delete_range``."""
+        """Delete a range in steps, like ``AsyncClient.delete_range``."""
         start = operation.start
         while start:
             step = DeleteRange(start, operation.end, operation.limit)
             start = (await self._command(process, step)).delete_range.next_key
 
     async def _get_many(self, process: Process, get: Get, staleness: int | None) -> None:
-        """One key, or several at once, each read for itself."""
+        """Read one key, or several keys with concurrent independent reads."""
         keys = [get.key]
         if self._chance(0.2):
             keys += [b"key%d" % number for number in range(self.around.options.keys)]
@@ -142,7 +141,7 @@ class LibraryUser:
                 raise answer
 
     async def _scan(self, process: Process, scan: Scan, staleness: int | None) -> None:
-        """All pages, merged as for the callers of ``AsyncClient.scan``."""
+        """Read all pages and merge them like ``AsyncClient.scan``."""
         query = query_of(scan)
         query.range.limit = self.generator.choice((1, 3, 1000))
         query.range.reverse = self._chance(0.3)
@@ -203,7 +202,7 @@ class LibraryUser:
         *,
         reverse: bool = False,
     ) -> Result:
-        """Waits for an answer and writes down what it says."""
+        """Await `answer` and record its outcome."""
         try:
             result = await answer
         except tuple(REFUSALS) as refusal:

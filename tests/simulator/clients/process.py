@@ -1,19 +1,18 @@
-"""A simulated process of somebody who uses the library: the real ``AsyncClient`` on a virtual loop.
+"""A simulated client process that runs the real ``AsyncClient`` on a virtual event loop.
 
-A process has an endpoint of the simulated network, an event loop of its own (``virtual_loop.py``)
-and streams (``streams.py``). It can be paused, as by SIGSTOP: its code stands still while time goes
-on, the kernel goes on confirming what arrives, and what has arrived is read before anything else
-when it wakes up. Its machine can be suspended: then the kernel sleeps, too, and the clock of the
-loop stands still. It can be killed: nothing of it runs any more, and its streams are reset.
-Whatever cuts a link cuts it off.
+A process has a network endpoint, its own event loop (``virtual_loop.py``) and streams
+(``streams.py``). It can be *paused*, as by SIGSTOP: its code stops while time passes, the kernel
+still acknowledges frames, and the process reads them first when it resumes. Its machine can be
+*suspended*: the kernel and the loop's clock stop too. It can be *killed*, which resets its streams.
+Network partitions also affect it.
 
-What it does is its *program*, a coroutine. To the cluster and the nemesis it is a client like
-every other (``Asker``): a program asks :meth:`Process.goes_on` before each of its acts, which are
-counted against a budget, so that a run can say "five more of each" and wait until it is so.
+A process runs a coroutine, its *program*, and implements ``Asker``. The program calls
+:meth:`Process.goes_on` before each *act* (unit of work). Acts count against a budget, so a run can
+request a number of acts and wait for them.
 
-A process that was killed leaves coroutines behind that will never go on. Python would run their
-``finally`` clauses whenever it collects them; :meth:`Process.bury` does it at a known time, in a
-world of their own that nobody else is part of.
+A killed process leaves suspended coroutines, whose ``finally`` clauses Python would run at an
+arbitrary garbage collection. :meth:`Process.bury` runs them at a known time on an isolated
+scheduler.
 """
 
 import asyncio
@@ -38,9 +37,9 @@ from tests.simulator.world.virtual_loop import PASS_MAX, VirtualLoop
 
 KEEPALIVE = 1 * SECOND
 UNCONFIRMED_MAX = 16
-"""Frames that may be on their way before a writer has to wait."""
+"""The number of unacknowledged frames above which a writer waits."""
 AFTERLIFE = 600 * SECOND
-"""How long the code of a killed process may take to understand that it is over."""
+"""The time allowed for the tasks of a killed process to finish after cancellation."""
 
 
 class ProcessStream:
@@ -107,7 +106,7 @@ class ProcessStream:
 
 
 class ProcessClient(AsyncClient):
-    """The client of the library, with the streams and the chance of a process."""
+    """An ``AsyncClient`` that uses the streams, clock and random generator of a process."""
 
     def __init__(self, process: "Process", endpoints: list[str], **options: Any) -> None:
         self._environment = Environment(
@@ -120,7 +119,7 @@ Program = Callable[["Process"], Coroutine[Any, Any, None]]
 
 
 class Process:
-    """See the module's text. ``nodes`` tells the endpoint of an address."""
+    """A simulated client process. `nodes` maps addresses to endpoints."""
 
     def __init__(
         self,
@@ -158,31 +157,32 @@ class Process:
         self._last_stream = 0
         self._main: asyncio.Task[None] | None = None
         self.acts = 0
-        """How many are under way."""
+        """The number of acts in progress."""
         self._knows_at = 0
 
     @property
     def name(self) -> str:
-        """As in the trace."""
+        """The name used in the trace."""
         return f"c{self.endpoint}"
 
     def note(self, what: str) -> None:
-        """Something for the timeline."""
+        """Add a line to the timeline."""
         self._trace.note(self.name, what)
 
     def require(self, condition: bool, message: str) -> None:
-        """Raises Violation, here and out of the simulation: before the code around the caller has
-        cleaned up.
+        """Raise Violation unless `condition` holds.
+
+        The violation also ends the simulation, without waiting for the caller's cleanup code.
         """
         if not condition:
             violation = Violation(message)
             self.loop.complain(violation)
             raise violation
 
-    # --- Life and death ---
+    # --- Lifecycle ---
 
     def start(self) -> None:
-        """Begins its program."""
+        """Start the program."""
         self._main = self.loop.create_task(self._program(self), name=self.name)
         self._main.add_done_callback(self._ended)
 
@@ -191,21 +191,22 @@ class Process:
             main.result()
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Pause the process, like SIGSTOP."""
         self.note("pause")
         self.paused = True
         self.loop.pause()
 
     def suspend(self, *, is_frozen: bool = False) -> None:
-        """Its machine sleeps until :meth:`resume` and confirms nothing; ``is_frozen``: it is a
-        virtual one, and will not notice.
+        """Suspend the machine until :meth:`resume`, so that it acknowledges nothing.
+
+        With `is_frozen`, simulate a frozen virtual machine, which cannot detect the gap.
         """
         self.note("freeze" if is_frozen else "suspend")
         self.paused = self.suspended = True
         self.loop.suspend(is_frozen=is_frozen)
 
     def resume(self) -> None:
-        """SIGCONT, or its machine wakes up."""
+        """Resume a paused or suspended process."""
         if self.suspended:
             self.suspended = False
             self._knows_at = self._scheduler.now + int(POLL_SECONDS * SECOND) + PASS_MAX
@@ -214,7 +215,7 @@ class Process:
         self.loop.resume()
 
     def kill(self) -> None:
-        """SIGKILL: its streams end, nothing else is said to anybody."""
+        """Kill the process, like SIGKILL. Its streams close without any other message."""
         self.note("killed")
         self._end()
 
@@ -225,7 +226,7 @@ class Process:
             self.close_stream(stream)
 
     def bury(self) -> bool:
-        """Ends what code of the process still waits for; False when that takes for ever."""
+        """Cancel the remaining tasks. Return False if they do not finish in time."""
         self._end()
         afterlife = Scheduler()
         afterlife.now = self._scheduler.now
@@ -240,14 +241,14 @@ class Process:
 
     @property
     def is_awake(self) -> bool:
-        """Whether it runs, has done all that was due by now, and knows how long it has slept."""
+        """Whether the process is running, has no overdue work and has detected any suspend."""
         is_late = self.loop.is_late or self._scheduler.now < self._knows_at
         return self.alive and not self.paused and not is_late
 
     # --- Acts ---
 
     async def goes_on(self) -> bool:
-        """Waits until another act may begin; False: the run is over, say goodbye."""
+        """Wait until another act may start. Return False if the run is over."""
         while not self.over:
             pause = self.generator.expovariate(1 / self._think_mean) / SECOND
             await asyncio.sleep(min(pause, 0.05) if self.patient else pause)
@@ -258,9 +259,7 @@ class Process:
 
     @contextlib.contextmanager
     def acting(self) -> Iterator[None]:
-        """One act. What the library refuses, or what took too long, is an act that failed; in the
-        quiet phase it has to be done again.
-        """
+        """Count one act. A library error or timeout fails it; the quiet phase retries it."""
         self.acts += 1
         try:
             yield
@@ -272,38 +271,38 @@ class Process:
             self.acts -= 1
 
     def begin(self, act: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Begins an act beside others; it counts from this moment."""
+        """Start a concurrent act, which is counted immediately."""
         self.acts += 1
         task = self.loop.create_task(self._finish(act))
         task.add_done_callback(self._ended)
         return task
 
     async def _finish(self, act: Coroutine[Any, Any, None]) -> None:
-        self.acts -= 1  # From here on it counts as all others do.
+        self.acts -= 1  # acting() counts it from here on.
         with self.acting():
             await act
 
     @property
     def now(self) -> int:
-        """Microseconds since the run began."""
+        """Microseconds since the start of the run."""
         return self._scheduler.now
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is on its way and nothing is left to start."""
+        """Whether no act is in progress or left to start."""
         return not self.alive or (self.budget == 0 and not self.acts)
 
     def describe(self) -> str:
-        """What the process is at."""
+        """Describe the pending acts and tasks."""
         return f"{self.budget} to start, {self.acts} under way, {self.loop.pending_tasks()}"
 
     @property
     def has_ended(self) -> bool:
-        """Whether its program has come to its end, or was killed."""
+        """Whether the program has finished or was killed."""
         return not self.alive or (self._main is not None and self._main.done())
 
     def check_end(self) -> None:
-        """Raises Violation when a program that has ended has left anything behind."""
+        """Raise Violation if the finished program left tasks or unretrieved exceptions."""
         if self.alive:
             pending = self.loop.pending_tasks()
             require(not pending, f"{self.name} has ended, and these tasks go on: {pending}")
@@ -313,13 +312,13 @@ class Process:
     # --- Streams ---
 
     def client(self, **options: Any) -> AsyncClient:
-        """A client of the cluster that knows some of its addresses."""
+        """Return a client that knows a random subset of the cluster's addresses."""
         addresses = list(self.nodes)
         known = self.generator.sample(addresses, self.generator.randrange(1, len(addresses) + 1))
         return ProcessClient(self, known, **options)
 
     def connect(self, address: str, method: str) -> ProcessStream:
-        """See ``Outside``."""
+        """Open a stream for the client library."""
         return ProcessStream(self, address, method)
 
     def open_stream(
@@ -330,7 +329,7 @@ class Process:
         *,
         watches: bool,
     ) -> Stream:
-        """A stream to a node; a dead process gets one that is broken."""
+        """Open a stream to a node. A dead process gets a broken stream."""
         self._last_stream += 1
         number = self._last_stream
 
@@ -360,7 +359,7 @@ class Process:
             self._scheduler.after(KEEPALIVE, lambda: self._keep_alive(stream))
 
     def close_stream(self, stream: Stream) -> None:
-        """Ends a stream from here; idempotent."""
+        """Close a stream. This is idempotent."""
         stream.close()
         self._streams.pop(stream.number, None)
 
@@ -369,7 +368,7 @@ class Process:
             self._network.send(self.endpoint, node, frame)
 
     def receive(self, source: int, frame: ClientBytes) -> None:
-        """A frame of a stream; one of a stream that is gone is told so."""
+        """Handle a stream frame, and reject it if the stream is unknown."""
         assert isinstance(frame, StreamFrame), "processes open streams"
         if self.suspended:
             return

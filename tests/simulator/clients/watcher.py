@@ -1,15 +1,14 @@
-"""A client that watches: over streams that break, on whatever node it finds, for the whole run.
+"""A simulated client that watches keys for the whole run, across broken streams and nodes.
 
-It follows the rule by which every client resumes. It knows the last revision that it was told of
-and how many events of that revision there were; on the next node it begins at that revision and
-skips as many, which must be those that it knows. After a progress mark nothing is left to skip.
+It resumes like every client: it remembers the last revision and the number of events received for
+it. On the next node, it starts at that revision and skips that many events, which must match the
+known ones. After a progress notification, there is nothing to skip.
 
-Its watches begin anywhere: now, long ago, in the future. It writes down what each of them is told
-(``Diary``), and where a node said COMPACTED instead; ``telling.py`` judges that when the committed
-log is known.
+Its watches start at current, past or future revisions. It records their events and COMPACTED errors
+in a ``Diary``, which ``telling.py`` checks against the committed log.
 
-It is restless: from time to time it goes elsewhere, begins another watch or ends one. In the end it
-stays where it is, and relies on being told by a node that cannot serve it.
+It occasionally switches nodes, starts a watch or cancels one. In the quiet phase, it stays on its
+node and relies on the node to report if it cannot serve the watches.
 """
 
 import random
@@ -36,25 +35,23 @@ WATCHES_MAX = 4
 
 @dataclass(slots=True)
 class Diary:
-    """What one watch was told, over all streams that it has been on."""
+    """The events that one watch received across all its streams."""
 
     wanted: WatchCreate
     begin: int
-    """The first revision that matters; 0 = not known before the first word of a node."""
+    """The first revision of the watch, or 0 if no node has reported it yet."""
     events: list[WatchEvent] = field(default_factory=list)
     gaps: list[tuple[int, int]] = field(default_factory=list)
-    """(how many events had been told, oldest revision that was left): everything between was
-    compacted.
-    """
+    """The compacted gaps, as (number of events received before, oldest remaining revision)."""
     since: int = 0
-    """Where to go on."""
+    """The revision at which to resume."""
     seen: int = 0
-    """Events of that revision that it has had."""
+    """The number of events received for that revision."""
     to_skip: int = 0
     is_over: bool = False
 
     def resume(self, number: int) -> WatchCreate:
-        """The watch, as the next stream has it."""
+        """Return the request that resumes the watch on a new stream."""
         self.to_skip = self.seen
         created = WatchCreate()
         created.CopyFrom(self.wanted)
@@ -62,7 +59,7 @@ class Diary:
         return created
 
     def hear(self, event: WatchEvent) -> None:
-        """The next event, or one that is told again."""
+        """Record a new event, or verify a redelivered one."""
         if self.to_skip:
             known = self.events[len(self.events) - self.to_skip]
             require(event == known, f"{self.wanted} was told {known} and now {event}")
@@ -76,13 +73,13 @@ class Diary:
         self.events.append(event)
 
     def reach(self, revision: int) -> None:
-        """It has had everything up to a revision."""
+        """Record that all events up to `revision` were received."""
         self.begin = self.begin or revision + 1
         if revision >= self.since:
             self.since, self.seen = revision + 1, 0
 
     def miss(self, oldest_revision: int) -> None:
-        """What comes before a revision is gone."""
+        """Record that the events before `oldest_revision` were compacted."""
         require(oldest_revision > self.since, f"{self.wanted}: nothing is missing at {self.since}")
         self.gaps.append((len(self.events), oldest_revision))
         self.since, self.seen = oldest_revision, 0
@@ -90,13 +87,13 @@ class Diary:
 
 @dataclass(slots=True)
 class Watcher:
-    """See the module's text. To the cluster it is a client that never asks for anything."""
+    """A client that only watches and sends no other requests."""
 
     endpoint: int
     around: Surroundings
     generator: random.Random
     restless: float
-    """How likely it is to do something new every 100 ms."""
+    """The probability of a random action every 100 ms."""
     reads: float = 1.0
     budget: int = 0
     completed: int = 0
@@ -107,34 +104,34 @@ class Watcher:
     _last_stream: int = 0
     _last_watch: int = 0
     _numbers: dict[int, Diary] = field(default_factory=dict)
-    """The watches of the present stream."""
+    """The watches on the current stream."""
 
     def start(self) -> None:
-        """Begins to watch."""
+        """Start watching."""
         self._begin()
         self._dial()
         self._think()
 
     @property
     def idle(self) -> bool:
-        """Whether it has been told all that any client knows of."""
+        """Whether all watches have reached the newest revision known to any client."""
         newest = self.around.workload.newest_revision
         return self.patient and all(one.is_over or one.since > newest for one in self.diaries)
 
     def describe(self) -> str:
-        """How far it is."""
+        """Describe the progress of the watches."""
         newest = self.around.workload.newest_revision
         return f"watches at {[one.since for one in self.diaries if not one.is_over]} of {newest}"
 
     def receive(self, source: int, frame: ClientBytes) -> None:
-        """A frame of a stream; one of a stream that is gone is told so."""
+        """Handle a stream frame, and reject it if the stream is unknown."""
         assert isinstance(frame, StreamFrame), "this client opens streams"
         if self._stream is not None and self._stream.number == frame.stream:
             self._stream.receive(frame)
         else:
             refuse(frame, lambda answer: self.around.network.send(self.endpoint, source, answer))
 
-    # --- What it does ---
+    # --- Actions ---
 
     def _think(self) -> None:
         self.around.scheduler.after(100 * MILLISECOND, self._work)
@@ -147,7 +144,7 @@ class Watcher:
         self._think()
 
     def _begin(self) -> None:
-        """Another watch of some keys, from anywhere in time."""
+        """Start a watch on random keys at a random revision."""
         if sum(not one.is_over for one in self.diaries) >= WATCHES_MAX:
             return
         choice, newest = self.generator.choice, self.around.workload.newest_revision
@@ -167,7 +164,7 @@ class Watcher:
             self._say(WatchFrame(created=[self._number(diary)]))
 
     def _cancel(self) -> None:
-        """A watch is not wanted any more."""
+        """Cancel a random watch."""
         if self._numbers:
             number = self.generator.choice(list(self._numbers))
             self._numbers.pop(number).is_over = True
@@ -181,7 +178,7 @@ class Watcher:
     # --- Streams ---
 
     def _dial(self) -> None:
-        """Goes to some node, with all that it watches."""
+        """Connect to a random node and resume all watches there."""
         if self._stream is not None:
             self._stream.close()
         self._last_stream += 1
@@ -205,7 +202,7 @@ class Watcher:
         self._stream.send(frame.SerializeToString())
 
     def _lose(self, number: int) -> None:
-        """The stream broke: somewhere else, after a moment."""
+        """Reconnect after a short delay, because the stream broke."""
         if self._stream is not None and self._stream.number == number:
             self._stream = None
             self._numbers.clear()
@@ -230,7 +227,7 @@ class Watcher:
             self._end(end)
 
     def _end(self, end: WatchEnd) -> None:
-        """A node has ended a watch: it is begun anew, here or elsewhere."""
+        """Restart a watch that a node ended, on the same node or another one."""
         diary = self._numbers.pop(end.watch, None)
         if diary is None or self._stream is None:
             return

@@ -1,15 +1,14 @@
-"""What the clients of a run ask for: few keys, many kinds of operations, unique values.
+"""The operation generator for simulated clients: few keys, many operation types, unique values.
 
-Few keys make operations meet. Each written value is unique, so that a read names the write that
-it saw; most are integers, so that increments work, and some are not, so that increments are
-refused. How often each kind comes is drawn by the seed: a run in which every third command is a
-compaction finds other things than one that only increments.
+Few keys cause contention. Unique values let a read identify the write that it saw. Most values are
+integers, so that increments succeed, and some are not, so that increments are rejected. The seed
+determines the mix of operation types, because different mixes find different bugs.
 
-Runs without ranges keep to one key an operation, so that each key can be judged by itself.
+Runs without ranges use one key per operation, so that each key can be checked separately.
 
-*Leases* live for some hundred milliseconds and are renewed often, so that some live on and some end
-at any moment. What has to do with them is drawn from a source of its own: runs without leases are
-what they would be without these lines.
+Leases have a TTL of a few hundred milliseconds and are renewed often, so some survive and some
+expire at any time. Lease operations use a separate random generator, so they do not affect runs
+without leases.
 """
 
 import random
@@ -48,16 +47,15 @@ LEASE_WRITES = {
 }
 TTLS_MS = (50, 300, 1000, 2000)
 LEASES_KNOWN = 2
-"""Clients speak of so many leases, those that were granted last."""
+"""Clients use this number of the most recently granted leases."""
 
 Choice = tuple[Operation, int | None]
-"""An operation, and for a read how old its answer may be (microseconds; 0 = however old; None =
-it must be linearizable)."""
+"""An operation and its staleness bound in microseconds (0: unbounded, None: linearizable)."""
 
 
 @dataclass(slots=True)
 class Workload:
-    """Chooses operations; one for all clients of a run."""
+    """Generates the operations for all clients of a run."""
 
     options: Options
     generator: random.Random
@@ -65,7 +63,7 @@ class Workload:
     written: int = 0
     granted: int = 0
     newest_revision: int = 1
-    """The largest that any client was told."""
+    """The highest revision that any client has received."""
     _kinds: list[str] = field(default_factory=list)
     _weights: list[float] = field(default_factory=list)
     _past: float = 0.0
@@ -79,13 +77,13 @@ class Workload:
         self._past = self.generator.choice((0.0, 0.1, 0.3))
 
     def choose(self, reads: float) -> Choice:
-        """The next operation."""
+        """Return the next operation, which is a read with probability `reads`."""
         if self.generator.random() < reads:
             return self._read(), self._staleness()
         return self._write(), None
 
     def heard(self, revision: int) -> None:
-        """A client was told that the group has this revision."""
+        """Record that a client received `revision`."""
         self.newest_revision = max(self.newest_revision, revision)
 
     # --- Reads ---
@@ -106,7 +104,7 @@ class Workload:
         return Scan(*self._range(), revision)
 
     def _old_revision(self) -> int:
-        """Mostly one that still exists, sometimes one that does not exist yet."""
+        """Return a revision that is usually recent and sometimes in the future."""
         back = int(self.generator.expovariate(0.1))
         return max(1, self.newest_revision - back + self.generator.randrange(2))
 
@@ -152,12 +150,12 @@ class Workload:
                 return Put(self._key(), self._value(), ttl_ms=ttl_ms)
 
     def _lease(self) -> int:
-        """One of those granted last."""
+        """Return a recently granted lease."""
         number = self.granted - self.lease_generator.randrange(LEASES_KNOWN)
         return max(1, number) % CHOSEN_MAX + 1
 
     def _maybe_guarded(self, put: Put) -> Operation:
-        """The put, or a transaction that creates the key under its lease, as a lock does."""
+        """Return `put`, or a transaction that runs it only if the key is absent, like a lock."""
         if self.lease_generator.random() < 0.5:
             return put
         return Transaction(((put.key, None),), (put,), ())
@@ -194,7 +192,7 @@ class Workload:
                 return Increment(self._key(), by)
 
     def _condition(self, key: bytes) -> Condition:
-        """Absent, or a value that may still be there, or a revision that may still be the last."""
+        """Return a condition on absence, or on a value or revision that may be current."""
         match self.generator.randrange(6):
             case 0 | 1:
                 return key, None
@@ -204,14 +202,14 @@ class Workload:
                 return key, b"%d" % (self.generator.randrange(self.written + 1) * 1000)
 
     def _compare_and_set(self) -> Transaction:
-        """Creates a key, or replaces a value that may still be there; else reads it."""
+        """Return a compare-and-set, which sometimes reads the key on failure."""
         key = self._key()
         read = Scan(key, key + b"\0")
         otherwise = (read,) if self.generator.random() < 0.5 else ()
         return Transaction((self._condition(key),), (Put(key, self._value()),), otherwise)
 
     def _transfer(self) -> Transaction:
-        """Reads everything and writes two keys, if a third one is absent; else deletes that one."""
+        """Return a transaction that scans, and writes two keys or deletes a third if it exists."""
         keys = self._keys()
         everything = Scan(RANGE_START, RANGE_END)
         writes = tuple(Put(key, self._value()) for key in keys[:2])
@@ -220,7 +218,7 @@ class Workload:
         )
 
     def _nested(self) -> Transaction:
-        """A choice inside a choice; each key is written once at most, as the product wants it."""
+        """Return a nested transaction that writes each key at most once, as the server requires."""
         keys = self._keys()
         parts = [self._part(key) for key in keys]
         middle = len(parts) // 2

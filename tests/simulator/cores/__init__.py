@@ -1,1 +1,1 @@
-"""Random histories of consensus cores alone: no host, no shell, no clients, many seeds a second."""
+"""Fast random histories of consensus cores, without a replica manager, I/O or clients."""

@@ -1,10 +1,10 @@
-"""``python -m tests.simulator.cores``: runs core histories and says which broke a promise, and how.
+"""Run consensus core histories and report invariant violations.
 
     python -m tests.simulator.cores --seeds 5000                both protocols
-    python -m tests.simulator.cores --protocol paxos --seed 17  one history with its course
-    python -m tests.simulator.cores --mutant NAME --seed 17     the same with a mistake planted
+    python -m tests.simulator.cores --protocol paxos --seed 17  one history with its trace
+    python -m tests.simulator.cores --mutant NAME --seed 17     the same with a mutant
 
-The exit status is 1 when a seed has failed.
+The exit status is 1 if a seed fails.
 """
 
 import argparse
@@ -19,7 +19,7 @@ from tests.simulator.cores.run import Report, run_cores
 
 
 def parse_arguments(arguments: list[str]) -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator.cores", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument("--seeds", type=int, default=500, help="how many seeds to run (500)")
@@ -34,7 +34,7 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
 
 
 def main(arguments: list[str]) -> int:
-    """Runs what the command line asks for; the exit status."""
+    """Run the requested seeds and return the exit status."""
     options = parse_arguments(arguments)
     one = options.seed is not None
     seeds = [options.seed] if one else range(options.first, options.first + options.seeds)
@@ -56,7 +56,7 @@ def main(arguments: list[str]) -> int:
 
 
 def courses(options: argparse.Namespace) -> Iterator[tuple[str, Callable[..., Report]]]:
-    """What is run for each seed, and how the command line asks for it."""
+    """Yield each function to run per seed, with the command-line option that selects it."""
     if options.mutant:
         (broken,) = (each for each in MUTANTS if each.name == options.mutant)
         print(f"{broken.mistake} Seen in: {broken.seen_in}.")

@@ -1,17 +1,16 @@
-"""One group of bare consensus cores on machines that come and go, watched at every step.
+"""A group of consensus cores on changing machines, checked at every step.
 
-It does what a node does around a core, and no more: a write becomes durable before what waits for
-it leaves, a leader's message makes a replica where there is none, members change by the product's
-own ``next_step``, snapshots are flushed before they are installed. Nothing happens by itself;
-``run.py`` says what happens next.
+The group provides only the minimal node behavior around a core: messages wait for their writes to
+be durable, a leader's message creates a missing replica, membership changes use the product's
+``next_step``, and snapshots are flushed before they are installed. ``run.py`` drives all events.
 
-What must hold is asserted where it would break:
+These invariants are asserted:
 
-*   one leader a term, which has everything that was committed before it, and the votes of a quorum
-    whose logs go no further than its own;
-*   what a leader commits is durable on a quorum, of both halves of a joint configuration;
-*   what is committed at an index is the same everywhere, and is delivered once and in order;
-*   no read is answered with a state older than what somebody had applied when it was asked for.
+* Each term has at most one leader. It has all committed entries, and the votes of a quorum whose
+  logs are not ahead of its own.
+* A committed entry is durable on a quorum, in both halves of a joint configuration.
+* A committed entry is the same on all replicas, and is delivered once and in order.
+* A read sees at least the state that any replica had applied when the read started.
 """
 
 from collections.abc import Callable, Sequence
@@ -45,7 +44,7 @@ from tests.simulator.cores.machine import Machine, Write
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """A message on its way: from a replica on a machine to a replica on another one."""
+    """A message in flight between two replicas."""
 
     machine: NodeId
     replica: ReplicaId
@@ -55,7 +54,7 @@ class Packet:
 
 
 class Group:
-    """``tell`` gets a line for everything that a reader of the history wants to see."""
+    """The machines and network of one group. `tell` receives the trace lines."""
 
     def __init__(
         self,
@@ -74,19 +73,19 @@ class Group:
         self.network: list[Packet] = []
         self.blocked: set[tuple[NodeId, NodeId]] = set()
         self.committed: list[Entry] = []
-        """What is committed at 1 and on."""
+        """The committed entries, starting at index 1."""
         self.leaders: dict[int, NodeId] = {}
         self.reads_served = 0
         self.changes = 0
-        """How often a leader has begun to change the members."""
+        """The number of membership changes that leaders have started."""
         self.reported: tuple[int, Configuration] = (0, configuration)
-        """Index and members that a leader has told the catalog last."""
+        """The index and configuration that a leader last reported to the catalog."""
         self._known_by: list[int] = []
-        """The term in which somebody first knew that an entry is committed."""
+        """For each entry, the term in which it was first known to be committed."""
         self._counted = 0
         """The last index that a leader has committed."""
         self._floors: dict[int, int] = {}
-        """Read -> what somebody had applied when it was asked for."""
+        """For each read, the highest applied index when the read started."""
         self._generator = generator
         self.tell = tell
         for member in configuration.members:
@@ -95,25 +94,25 @@ class Group:
             self.start(machine)
 
     def start(self, machine: Machine) -> None:
-        """A process starts from what the disk holds."""
+        """Start a process from the machine's disk."""
         machine.boot_up(self.protocol, self.config, self._generator)
         self.tell(f"{machine} starts, r{machine.replica}, applied {machine.applied}")
 
     def running(self) -> list[Machine]:
-        """The machines on which a replica runs."""
+        """Return the machines that run a replica."""
         return [machine for machine in self.machines.values() if machine.core is not None]
 
     def leading(self) -> list[Machine]:
-        """The machines that lead and have a state, as far as they know."""
+        """Return the machines that consider themselves leader and have a state."""
         return [machine for machine in self.running() if machine.serves]
 
-    # --- Out of a core ---
+    # --- Core output ---
 
     def drain(self, machine: Machine) -> None:
-        """Takes everything out of a core: sends what may leave, queues what must be written."""
+        """Drain a core: send the messages that may be sent and queue the writes."""
         core = machine.core
         if core is not None:
-            self._check_commit(core)  # it brings no Ready before it is durable on the leader
+            self._check_commit(core)  # no Ready reports it until it is durable on the leader
         while core is not None and core is machine.core and core.has_ready():
             ready = core.ready()
             for change in ready.transitions:
@@ -144,7 +143,7 @@ class Group:
             machine.next_write = Write()
 
     def sync(self, machine: Machine) -> None:
-        """The oldest write is durable: what waited for it leaves."""
+        """Make the oldest write durable and send the messages that waited for it."""
         assert machine.core is not None
         assert machine.disk is not None
         core, write = machine.core, machine.writes.popleft()
@@ -187,7 +186,7 @@ class Group:
         self._check_votes(machine, core, term)
 
     def _check_votes(self, machine: Machine, core: ConsensusCore, term: int) -> None:
-        """A leader has the votes of a quorum whose logs go no further than its own."""
+        """Check that a leader has the votes of a quorum whose logs are not ahead of its own."""
         behind = set()
         for other in self.machines.values():
             if other.disk is not None:
@@ -217,7 +216,7 @@ class Group:
     def send(
         self, machine: Machine, target: ReplicaId, message: ConsensusMessage | ReplicaRemoved
     ) -> None:
-        """Puts a message on the way, if it is known where the other replica is."""
+        """Send a message if the machine of the target replica is known."""
         identity = machine.identity_of(target)
         if identity is not None and identity != machine.identity:
             self._send(Packet(machine.identity, machine.replica, identity, target, message))
@@ -227,7 +226,7 @@ class Group:
             self.network.append(packet)
 
     def deliver(self, packet: Packet) -> None:
-        """Hands a message over, as a node does it with what comes from another one."""
+        """Deliver a message as a node would."""
         machine = self.machines[packet.target_machine]
         if not machine.is_up or not self._is_here(machine, packet):
             return
@@ -250,7 +249,7 @@ class Group:
             self.drain(machine)
 
     def _is_here(self, machine: Machine, packet: Packet) -> bool:
-        """Whether the replica is on this machine, be it from now on."""
+        """Return whether the target replica is on `machine`, creating it if appropriate."""
         if machine.replica == packet.target:
             return True
         if packet.target <= max(machine.retired, machine.replica):
@@ -274,12 +273,12 @@ class Group:
     # --- Members ---
 
     def end(self, machine: Machine) -> None:
-        """A replica is a member no more."""
+        """Retire a replica that is no longer a member."""
         self.tell(f"{machine} ends r{machine.replica}")
         machine.retire()
 
     def _dismiss(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
-        """A leader tells those whom committed entries have left out."""
+        """If the replica is the leader, notify the replicas that committed entries removed."""
         if isinstance(core.state, Leader):
             for member in before.members:
                 if machine.applied_configuration.has_lost(member.replica):
@@ -288,7 +287,7 @@ class Group:
                     self._send(Packet(*here, *there, ReplicaRemoved(member.replica)))
 
     def reconcile(self, machine: Machine, placement: Placement) -> None:
-        """A node's tick: a leader takes a step towards the placement, who was removed ends."""
+        """Move a leader one step toward `placement`, or retire a removed replica."""
         core = machine.core
         if core is None:
             return
@@ -327,7 +326,7 @@ class Group:
                 self.tell(f"{machine}@{core.term} wants members {members} at {entry.index}")
 
     def _is_gone(self, machine: Machine, core: ConsensusCore) -> bool:
-        """As ``Membership`` judges it: by committed entries, and by what the catalog was told."""
+        """Return whether the replica was removed, by the same rules as ``Membership``."""
         applied = machine.applied_configuration
         if machine.was_removed or applied.has_lost(machine.replica):
             return True
@@ -340,10 +339,10 @@ class Group:
         is_forgotten = not is_voter and core.elapsed >= wait_timeout
         return members.next_replica > machine.replica or is_forgotten
 
-    # --- What clients do ---
+    # --- Client operations ---
 
     def propose(self, machine: Machine, payload: bytes) -> Entry | None:
-        """A command for whoever takes it."""
+        """Propose a command. Return its entry, or None if it is rejected."""
         core = machine.core
         if core is None or not machine.serves:
             return None
@@ -351,7 +350,7 @@ class Group:
         return outcome if isinstance(outcome, Entry) else None
 
     def read(self, machine: Machine, token: int) -> None:
-        """A linearizable read."""
+        """Start a linearizable read."""
         assert machine.core is not None
         if machine.core.read(token):
             self._floors[token] = len(self.committed)
@@ -359,7 +358,7 @@ class Group:
     # --- Snapshots and states ---
 
     def begin_snapshot(self, machine: Machine, target: ReplicaId) -> None:
-        """A leader takes a view of its state for a follower, unless one is on its way there."""
+        """Start a snapshot transfer to `target`, unless one is in progress."""
         self.end_snapshot(machine, target)
         if target not in machine.sending:
             term = stamp = 0
@@ -371,7 +370,7 @@ class Group:
             )
 
     def end_snapshot(self, machine: Machine, target: ReplicaId) -> None:
-        """A transfer is over when the follower's log goes on from there."""
+        """End the transfer if the follower's log has reached the snapshot."""
         assert machine.core is not None
         meta = machine.sending.get(target)
         matched = machine.core.status().matched.get(target, 0)
@@ -379,7 +378,7 @@ class Group:
             del machine.sending[target]
 
     def receive_snapshot(self, leader: Machine, target: ReplicaId) -> bool:
-        """All rows of a snapshot have come: they are being flushed; False if nobody wants them."""
+        """Deliver a complete snapshot and start its flush. Return False if it is rejected."""
         assert leader.core is not None
         machine = self.machines.get(leader.core.configuration.identity_of(target) or 0)
         if machine is None or machine.core is None or machine.replica != target:
@@ -397,7 +396,7 @@ class Group:
         return True
 
     def install(self, machine: Machine) -> None:
-        """The flush is done: the replica goes over to the rows of the snapshot, if it still can."""
+        """Finish the flush and install the snapshot, if it is still applicable."""
         meta, machine.snapshot = machine.snapshot, None
         core = machine.core
         assert meta is not None
@@ -414,7 +413,7 @@ class Group:
         self.drain(machine)
 
     def ask_for_state(self, machine: Machine) -> None:
-        """Who has lost its state wants a snapshot of its leader."""
+        """Request a snapshot from the leader if the replica has lost its state."""
         core = machine.core
         if core is None or not core.rebuilding or machine.snapshot is not None:
             return
@@ -426,7 +425,7 @@ class Group:
                 self.begin_snapshot(leader, machine.replica)
 
     def lose_state(self, machine: Machine) -> None:
-        """What was applied is lost, and the log says so."""
+        """Discard the applied state and record the loss in the log."""
         assert machine.core is not None
         self.tell(f"{machine} loses its state")
         machine.core.lose_state()
@@ -434,7 +433,7 @@ class Group:
         self.drain(machine)
 
     def compact(self, machine: Machine, index: int) -> None:
-        """A checkpoint is durable: the log is cut, in memory and on disk."""
+        """Compact the log up to `index`, in memory and on disk."""
         assert machine.core is not None
         assert machine.disk is not None
         machine.disk.cut(machine.core.compact(index))

@@ -1,9 +1,8 @@
-"""A machine of a core history: its disk, and the replica on it with nothing around it.
+"""A machine in a core history: a disk and one consensus core.
 
-What a drained consensus object gives to the disk is one :class:`Write`. It lies in ``writes`` until
-it is synced, and a crash keeps as many of the oldest writes as the disk had got to. What was
-applied is kept apart, as an engine does: a crash takes some of it back, never below the start of
-the log.
+Each drain of the core produces one :class:`Write`, which stays in ``writes`` until it is synced. A
+crash keeps a prefix of these writes. The applied state is stored separately, as in an engine. A
+crash may roll it back, but never to before the start of the log.
 """
 
 import random
@@ -27,26 +26,26 @@ from kvorum_server.types import (
 
 @dataclass(slots=True)
 class Write:
-    """What is durable together, and the promises that wait for it."""
+    """An atomic write and the messages that wait for it."""
 
     term: int = 0
     ready: Ready = field(default_factory=Ready)
     installed: SnapshotMeta | None = None
     state_lost: bool | None = None
-    """What the log says from now on about the state; None: what it said before."""
+    """The new value of the log's "state lost" flag, or None if it is unchanged."""
     applied_before: int | None = None
-    """How far the state had come that this write replaces."""
+    """The applied index of the state that this write replaces."""
 
     @property
     def is_empty(self) -> bool:
-        """Nothing to write: its promises wait for the writes before it only."""
+        """Whether there is nothing to write, so the messages wait only for earlier writes."""
         is_said = self.installed is None and self.state_lost is None
         return is_said and not (self.ready.entries or self.ready.hard_state)
 
 
 @dataclass(slots=True)
 class Disk:
-    """What a replica finds when its process starts."""
+    """The durable state from which a replica starts."""
 
     replica: ReplicaId
     start: SnapshotMeta
@@ -55,7 +54,7 @@ class Disk:
     state_lost: bool = False
 
     def apply(self, write: Write) -> None:
-        """Makes a write durable."""
+        """Make a write durable."""
         if write.installed is not None:
             self.start, self.entries = write.installed, []
             old = self.hard_state
@@ -75,23 +74,23 @@ class Disk:
             self.entries[place:] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
-        """Lets go of what is in the checkpoint."""
+        """Discard the entries that the checkpoint covers."""
         del self.entries[: start.index - self.start.index]
         self.start = start
 
     @property
     def last_index(self) -> int:
-        """The last durable entry."""
+        """The index of the last durable entry."""
         return self.start.index + len(self.entries)
 
     def holds(self, entry: Entry) -> bool:
-        """Whether a committed entry is durable here, or in what was cut."""
+        """Return whether a committed entry is durable here or was compacted."""
         place = entry.index - self.start.index - 1
         return place < 0 or (place < len(self.entries) and self.entries[place] == entry)
 
 
 class Machine:
-    """See the module's text. ``core`` is None while no process runs, or none with a replica."""
+    """A simulated machine. ``core`` is None while it is down or has no replica."""
 
     def __init__(self, identity: NodeId) -> None:
         self.identity = identity
@@ -99,39 +98,39 @@ class Machine:
         self.disk: Disk | None = None
         self.core: ConsensusCore | None = None
         self.retired: ReplicaId = 0
-        """The largest id of a replica that has ended here."""
+        """The highest ID of a replica that was retired here."""
         self.boot = 0
         self.writes: deque[Write] = deque()
         self.next_write = Write()
-        """What the next drained Ready is written with."""
+        """The write to which the next drained Ready is added."""
         self.applied = 0
         self.applied_configuration = Configuration((), (), (), (), 0)
         self.configuration_index = 0
-        """Which entry brought it."""
+        """The index of the applied configuration."""
         self.heard_from: dict[ReplicaId, NodeId] = {}
-        """Where replicas are that the log does not name."""
+        """The machines of replicas that are not in the log's configuration."""
         self.was_removed = False
         self.gone: set[ReplicaId] = set()
-        """Replicas that will never be served by the nodes they are named on."""
+        """Replicas that their assigned nodes will never serve."""
         self.snapshot: SnapshotMeta | None = None
-        """Has arrived in full, and is being flushed."""
+        """A fully received snapshot that is being flushed."""
         self.sending: dict[ReplicaId, SnapshotMeta] = {}
         self.rebuilding: set[ReplicaId] = set()
-        """Whom it is sending a state that they have lost: their logs need none."""
+        """The snapshot targets that lost their state but whose logs need no snapshot."""
 
     def __repr__(self) -> str:
         return f"n{self.identity}"
 
-    # --- Life ---
+    # --- Lifecycle ---
 
     def hold(self, replica: ReplicaId, configuration: Configuration) -> None:
-        """An empty replica; ``configuration`` is in force before its first entry."""
+        """Create an empty replica with the initial `configuration`."""
         assert self.disk is None, "one replica of a group on each machine"
         self.disk = Disk(replica, SnapshotMeta(0, 0, 0, configuration))
         self.applied = 0
 
     def boot_up(self, protocol: str, config: Config, generator: random.Random) -> None:
-        """A process starts; a state that the whole log can make again is not lost."""
+        """Start the process. A state that the complete log can rebuild does not count as lost."""
         self.is_up = True
         self.boot += 1
         self.heard_from = {}
@@ -167,7 +166,7 @@ class Machine:
         )
 
     def crash(self, kept: int) -> None:
-        """The machine loses its power when the disk has got to so many of the oldest writes."""
+        """Simulate a power loss that keeps the oldest `kept` pending writes."""
         for _ in range(kept):
             assert self.disk is not None
             self.disk.apply(self.writes.popleft())
@@ -178,14 +177,14 @@ class Machine:
         self.is_up = False
 
     def retire(self) -> None:
-        """The replica is no member any more: it goes, with its log and its rows."""
+        """Delete the replica with its log and rows."""
         assert self.disk is not None
         self.retired = max(self.retired, self.disk.replica)
         self.disk = None
         self.stop()
 
     def stop(self) -> None:
-        """What a process forgets."""
+        """Discard the volatile state."""
         self.core = None
         self.writes.clear()
         self.next_write = Write()
@@ -193,31 +192,31 @@ class Machine:
         self.snapshot = None
 
     def stop_sending(self) -> None:
-        """The leadership is over, and with it all transfers."""
+        """Cancel all snapshot transfers, because the leadership has ended."""
         self.sending, self.rebuilding = {}, set()
 
-    # --- Looking ---
+    # --- Inspection ---
 
     @property
     def replica(self) -> ReplicaId:
-        """The replica that the machine holds; 0: none."""
+        """The ID of the machine's replica, or 0 if it has none."""
         return self.disk.replica if self.disk is not None else 0
 
     @property
     def serves(self) -> bool:
-        """Whether it leads and has a state to serve from."""
+        """Whether the replica is the leader and has a state."""
         core = self.core
         return core is not None and isinstance(core.state, Leader) and not core.rebuilding
 
     @property
     def has_state(self) -> bool:
-        """Whether its replica has a state to serve from, or will have one when it starts."""
+        """Whether the replica has a state, or will have one when it starts."""
         if self.core is not None:
             return not self.core.rebuilding
         return self.disk is not None and not self.disk.state_lost
 
     def entries(self) -> list[Entry]:
-        """The log that is not cut: as its core has it, or as the disk does."""
+        """Return the uncompacted entries of the core, or of the disk if no core is running."""
         if self.core is not None:
             log = self.core.log
             return log.entries(log.first_index, log.last_index)
@@ -225,7 +224,7 @@ class Machine:
 
     @property
     def start(self) -> tuple[int, int]:
-        """Index and term of the last entry that was cut."""
+        """The index and term of the last compacted entry."""
         if self.core is not None:
             return self.core.log.start_index, self.core.log.start_term
         return (0, 0) if self.disk is None else (self.disk.start.index, self.disk.start.term)
@@ -237,7 +236,7 @@ class Machine:
         return (entries[-1].term, entries[-1].index) if entries else self.start[::-1]
 
     def agrees_with(self, place: tuple[int, int]) -> bool:
-        """Whether the log has an entry of this index and term, or had it."""
+        """Return whether the log has, or has compacted, an entry with this index and term."""
         index, term = place
         first = self.start[0]
         if index <= first:
@@ -246,17 +245,17 @@ class Machine:
         return index - first <= len(entries) and entries[index - first - 1].term == term
 
     def members(self) -> list[ReplicaId]:
-        """The others of its configuration."""
+        """Return the other replicas in the configuration."""
         assert self.core is not None
         return [one for one in self.core.configuration.replicas() if one != self.replica]
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Where another replica is, as far as is known here."""
+        """Return the machine of `replica`, if it is known here."""
         assert self.core is not None
         return self.core.configuration.identity_of(replica) or self.heard_from.get(replica)
 
     def describe(self) -> str:
-        """One line for whoever looks for the cause."""
+        """Return a one-line summary for debugging."""
         core = self.core
         if core is None:
             return f"{self}: {'nothing' if self.is_up else f'r{self.replica} down'}"

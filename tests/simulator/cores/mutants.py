@@ -1,8 +1,8 @@
-"""Broken on purpose: mistakes that core histories have to notice, most of them within seconds.
+"""Mutants that the core histories must detect.
 
-See ``tests/simulator/mutants/mutants.py``, which has the same for whole clusters. Some mistakes
-need a course of events that random clusters hardly ever take; here thousands of them cost no more
-than a few clusters do.
+``tests/simulator/mutants/mutants.py`` has the mutants for whole clusters. Some bugs need event
+sequences that random clusters rarely produce. Core histories find them because thousands of
+histories cost as much as a few cluster runs.
 """
 
 from collections.abc import Iterator
@@ -18,24 +18,24 @@ from tests.simulator.mutants import membership, paxos
 from tests.simulator.mutants.planted import Planted, seeds_from
 
 SEEDS_MAX = 1000
-"""A mutant is caught within so many seeds of its own profile."""
+"""The number of seeds of its profile within which a mutant must be detected."""
 
 
 @dataclass(frozen=True, slots=True)
 class CoreMutant(Planted):
-    """A mistake, whose it was, and where it shows."""
+    """A mutant with the protocol and profile that expose it."""
 
     protocol: str = "raft"
     profile: Profile = as_drawn
     hint: int = 1
-    """The seed that caught it lately; tried first, worth nothing else."""
+    """The seed that last detected the mutant. It only determines which seed is tried first."""
 
     def seeds(self) -> Iterator[int]:
-        """1 to SEEDS_MAX, the one that caught it lately first."""
+        """Return the seeds 1 to SEEDS_MAX, starting with the hint."""
         return seeds_from(self.hint, SEEDS_MAX)
 
     def run(self, seed: int, *, print_lines: bool = False) -> Report:
-        """A seed with the mistake planted."""
+        """Run a seed with the mutant applied."""
         with pytest.MonkeyPatch.context() as patch:
             self.plant(patch)
             return run_cores(seed, self.protocol, self.profile, print_lines=print_lines)

@@ -1,8 +1,7 @@
-"""What the seed of a core history decides before it begins: sizes, limits, and how often what
-happens.
+"""The sizes, limits and event frequencies that the seed of a core history determines.
 
-As in the simulator of whole clusters, each seed has faults that it does without and faults that it
-has far too many of, and limits so small that windows fill, requests are cut and logs get too long.
+As in the cluster simulator, each seed disables some faults and exaggerates others. Limits are
+small, so that windows fill up, requests are truncated and logs grow too long.
 """
 
 from collections.abc import Callable
@@ -20,7 +19,7 @@ USUAL = {
     "read": 4.0,
     "reconcile": 10.0,
 }
-"""Without these nothing would go on."""
+"""The events that are required for progress."""
 
 FAULTS = {
     "work": 3.0,
@@ -45,31 +44,31 @@ FAULTS = {
     "fill_disk": 0.3,
     "leave_behind": 0.2,
 }
-"""How often they strike on average; each seed has its own measure of each."""
+"""The average weight of each fault. Each seed scales each weight."""
 
 MEASURES = (0.0, 0.1, 0.5, 1.0, 2.0, 4.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """``happenings`` are the names of what may happen, with their weights."""
+    """The options of a core history. `happenings` maps event names to weights."""
 
     protocol: str
     machines: int
     voters: int
     wanted: int
-    """So many machines shall vote from the beginning on."""
+    """The number of voters in the initial placement."""
     write_quorum: int
     payload_bytes_max: int
     config: Config
     steps: int
     pace: int
-    """So many messages arrive, and so many writes become durable, between two other events."""
+    """The number of messages delivered, or writes synced, in one step."""
     happenings: dict[str, float]
 
 
 def draw_options(seed: int, protocol: str) -> Options:
-    """The options of a seed."""
+    """Return the options for `seed`."""
     assert protocol in PROTOCOLS
     generator = Random(f"options {protocol} {seed}")
     machines = generator.choice((3, 4, 5, 6))
@@ -103,11 +102,11 @@ def draw_options(seed: int, protocol: str) -> Options:
 
 
 Profile = Callable[[Options], Options]
-"""Turns what a seed has drawn, so that a certain kind of mistake shows soon."""
+"""Adjusts a seed's options to expose a certain kind of bug quickly."""
 
 
 def as_drawn(options: Options) -> Options:
-    """What the seed has drawn, untouched."""
+    """Return the options unchanged."""
     return options
 
 
@@ -116,7 +115,7 @@ def _only(options: Options, **happenings: float) -> Options:
 
 
 def short_terms(options: Options) -> Options:
-    """Hardly a leader gets through with its first entry, and entries travel one by one."""
+    """Send entries one at a time, and depose most leaders before their first commit."""
     config = replace(
         options.config, append_bytes_max=1, append_inflight_max=1, log_inflight_bytes_max=1 << 20
     )
@@ -127,7 +126,7 @@ def short_terms(options: Options) -> Options:
 
 
 def growing_groups(options: Options) -> Options:
-    """Three voters shall be five, and whoever was left behind meanwhile campaigns afterwards."""
+    """Grow from three voters to five, and let lagging replicas campaign afterwards."""
     config = replace(
         options.config,
         append_bytes_max=1,
@@ -149,7 +148,7 @@ def growing_groups(options: Options) -> Options:
 
 
 def changing_members(options: Options) -> Options:
-    """Members change while the group is split, and the other half may have the next leader."""
+    """Change members during partitions, so that the other side may elect the next leader."""
     config = replace(
         options.config, append_bytes_max=1, log_bytes_max=1 << 20, learner_lag_entries_max=10
     )
@@ -169,13 +168,13 @@ def changing_members(options: Options) -> Options:
 
 
 def lost_states(options: Options) -> Options:
-    """States are lost, and nobody gets another one before everything else is calm."""
+    """Lose states, and deliver no replacement until the faults have stopped."""
     often = _only(options, lose_state=1, isolate=3, campaign=1, crash=0.2, restart=0.5)
     return replace(often, machines=3, voters=3, write_quorum=0, payload_bytes_max=1)
 
 
 def late_flushes(options: Options) -> Options:
-    """Leaders change while snapshots are flushed, and hardly anybody hears what is committed."""
+    """Change leaders during snapshot flushes, while few replicas learn the commit index."""
     often = _only(
         options,
         tick=3,
@@ -194,13 +193,13 @@ def late_flushes(options: Options) -> Options:
 
 
 def long_logs(options: Options) -> Options:
-    """Entries are larger than a whole log may be."""
+    """Use entries that are larger than the log size limit."""
     config = replace(options.config, log_bytes_max=500, log_inflight_bytes_max=1 << 20)
     often = _only(options, work=1, isolate=4, campaign=4, compact=3, crash=1, restart=1)
     return replace(often, payload_bytes_max=3000, config=config)
 
 
 def full_disks(options: Options) -> Options:
-    """Disks fill up while others need a snapshot."""
+    """Fill disks while other replicas need a snapshot."""
     often = _only(options, work=2, isolate=5, campaign=2, compact=5, fill_disk=2, heal=1)
     return replace(often, machines=3, voters=3, write_quorum=0)

@@ -1,9 +1,9 @@
-"""One core history: a random course of events, then two kinds of calm in which the group must work.
+"""One core history: random events, followed by two phases in which the group must make progress.
 
-First a *core* of machines is enough: they hold a quorum of every configuration that may be in
-force, and the others are down or wait for a snapshot that never comes. Some disks are still full.
-Then all machines are up and every snapshot arrives: one replica leads, everybody who is a member
-has applied everything, and nobody else is left over.
+In the first phase, only a *core* of machines works. It holds a quorum of every configuration that
+may be in effect. The other machines are down or wait for a snapshot that never arrives, and some
+disks are still full. In the second phase, all machines are up and all snapshots arrive. There must
+then be one leader, all members must have applied everything, and no other replica may remain.
 """
 
 import itertools
@@ -24,16 +24,16 @@ from tests.simulator.cores.options import Options, Profile, as_drawn, draw_optio
 FIRST_IDENTITY = 11
 TRACE_LINES_MAX = 2000
 TIMEOUTS_MAX = 40
-"""Longest election timeouts until a group must work again."""
+"""The time within which a group must recover, in maximum election timeouts."""
 REACH = 8
-"""A message may overtake so many others."""
+"""The number of messages that one message may overtake."""
 MESSAGES_MAX = 5000
-"""As many are delivered until the network has to be quiet."""
+"""The number of deliveries within which the network must become idle."""
 
 
 @dataclass(slots=True)
 class Report:
-    """What came of a seed. ``failure`` is empty when all promises were kept."""
+    """The result of a seed. `failure` is empty if no invariant was violated."""
 
     seed: int
     options: Options
@@ -67,13 +67,13 @@ class Run:
         self.reads = 0
         self.late: list[Packet] = []
         self.hoarders = {one for one in self.identities if self.dice.random() < 0.3}
-        """Machines that keep their whole log until it is too long."""
+        """Machines that compact their log only when it is too long."""
         wanted = self.identities[: options.wanted]
         seats = [Seat(identity=identity, voter=True) for identity in wanted]
         self.placements = [Placement(seats=seats)]
 
     def run(self) -> None:
-        """Everything; raises AssertionError when a promise is broken."""
+        """Run all phases. Raise AssertionError if an invariant is violated."""
         happenings: dict[Callable[[], None], float] = {
             getattr(self, name): often for name, often in self.options.happenings.items()
         }
@@ -91,11 +91,11 @@ class Run:
         self.check()
 
     def some(self) -> Machine | None:
-        """A machine on which a replica runs."""
+        """Return a random machine that runs a replica."""
         running = self.group.running()
         return self.dice.choice(running) if running else None
 
-    # --- What may happen ---
+    # --- Events ---
 
     def deliver(self) -> None:
         for _ in range(self.options.pace):
@@ -112,7 +112,7 @@ class Run:
             self.group.network.pop(self.dice.randrange(len(self.group.network)))
 
     def delay(self) -> None:
-        """All that is on its way from one machine to another one will come much later."""
+        """Delay all in-flight messages on one link for a long time."""
         if self.group.network:
             chosen = self.dice.choice(self.group.network)
             link = chosen.machine, chosen.target_machine
@@ -127,7 +127,7 @@ class Run:
         self.late = []
 
     def work(self) -> None:
-        """For a while nothing new goes wrong: who reaches each other gets on."""
+        """Let connected machines make progress for a while without new faults."""
         for _ in range(self.dice.randint(1, self.options.config.election_ticks_max)):
             for machine in self.group.running():
                 self._tick(machine)
@@ -149,7 +149,7 @@ class Run:
         self.group.drain(machine)
 
     def campaign(self) -> None:
-        """Nobody hears anything for a while, and one machine loses patience first."""
+        """Deliver no messages for a while, so that one machine starts an election first."""
         config = self.options.config
         for machine in self.group.running():
             for _ in range(config.election_ticks_min):
@@ -184,13 +184,13 @@ class Run:
             self.group.drain(machine)
 
     def reconcile(self) -> None:
-        """Leaders may have an old copy of the catalog."""
+        """Reconcile the members, possibly with an outdated placement."""
         for machine in self.group.running():
             self.group.reconcile(machine, self.dice.choice(self.placements[-2:]))
             self.group.drain(machine)
 
     def place(self) -> None:
-        """The catalog wants other members."""
+        """Choose a new placement."""
         voters = self.dice.sample(self.identities, self.dice.randint(1, len(self.identities)))
         seats = [
             Seat(identity=identity, voter=identity in voters)
@@ -200,7 +200,7 @@ class Run:
         self.placements.append(Placement(version=len(self.placements), seats=seats))
 
     def send_snapshot(self) -> None:
-        """A snapshot arrives, or its transfer breaks off."""
+        """Complete or abort each snapshot transfer."""
         for leader in self.group.leading():
             for target in list(leader.sending):
                 self._send_snapshot(leader, target, arrives=self.dice.random() < 0.7)
@@ -218,7 +218,7 @@ class Run:
             self.group.drain(leader)
 
     def install(self) -> None:
-        """A flush ends, most likely that of a machine that has become a leader meanwhile."""
+        """Finish a snapshot flush, preferably on a machine that has since become leader."""
         flushing = [one for one in self.group.running() if one.snapshot is not None]
         leading = [one for one in flushing if one.core and one.core.role is Role.LEADER]
         if leading or (flushing and self.dice.random() < 0.3):
@@ -248,7 +248,7 @@ class Run:
             self.group.start(self.dice.choice(down))
 
     def isolate(self) -> None:
-        """One machine, often that of a leader, hears nobody, or nobody hears it, or both."""
+        """Isolate one machine, often a leader, in one or both directions."""
         leading = [machine.identity for machine in self.group.leading()]
         self._split({self.dice.choice(leading * 2 + self.identities)})
 
@@ -257,9 +257,7 @@ class Run:
         self._split(set(self.dice.sample(self.identities, size)))
 
     def leave_behind(self) -> None:
-        """One machine is cut off and the rest gets on, then another one, too; both come back at
-        once, and neither knows what the other one does.
-        """
+        """Isolate two machines in turn while the rest progress, then reconnect both together."""
         self.heal()
         for left in self.dice.sample(self.identities, min(2, len(self.identities))):
             self.group.tell(f"{left} is left behind")
@@ -279,7 +277,7 @@ class Run:
         self.group.blocked = set()
 
     def hint(self) -> None:
-        """A connection breaks, or stands again."""
+        """Report lost or restored connections to a core."""
         if machine := self.some():
             assert machine.core is not None
             for other in machine.core.configuration.replicas():
@@ -302,7 +300,7 @@ class Run:
             self.group.drain(machine)
 
     def lose_state(self) -> None:
-        """Only one that the others can replace: they are a quorum with their states."""
+        """Discard a replica's state, if the other replicas with states are a quorum."""
         machine = self.some()
         if machine is None or machine.core is None or machine.core.rebuilding:
             return
@@ -315,15 +313,15 @@ class Run:
             assert machine.core is not None
             machine.core.disk_full = not machine.core.disk_full
 
-    # --- What must be possible ---
+    # --- Liveness ---
 
     def suffices(self, machines: Sequence[Machine]) -> bool:
-        """Whether these hold a quorum of every configuration that may be in force."""
+        """Return whether `machines` are a quorum of every configuration that may be in effect."""
         replicas = {machine.replica for machine in machines}
         return all(can_serve(one, replicas) for one in self._configurations())
 
     def _configurations(self) -> list[Configuration]:
-        """The newest that is committed, and whatever may follow it."""
+        """Return the newest committed configuration and all that may follow it."""
         committed, newest = 0, self.group.initial
         for entry in self.group.committed:
             if entry.kind is EntryKind.CONFIGURATION:
@@ -339,9 +337,10 @@ class Run:
         ]
 
     def _can_recover(self, machines: Sequence[Machine]) -> bool:
-        """Whether the states and logs of these are enough for one of them to serve.
+        """Return whether the states and logs of `machines` allow one of them to serve.
 
-        Whoever has the newest log has a state, or can complete the log of a voter that has one.
+        The machine with the newest log must have a state, or be able to complete the log of a voter
+        that has one.
         """
         configurations = self._configurations()
         voters = frozenset[int]().union(*(one.all_voters() for one in configurations))
@@ -358,7 +357,7 @@ class Run:
         )
 
     def live_with_a_core(self) -> None:
-        """Somebody leads and commits, though all that can be missing is missing."""
+        """Check that a minimal set of machines elects a leader and commits."""
         self.group.blocked = set()
         for machine in self.group.machines.values():
             if not machine.is_up:
@@ -391,7 +390,7 @@ class Run:
         return "nobody leads"
 
     def live_together(self) -> None:
-        """Everybody is up, and comes to the same state as the members that are wanted."""
+        """Start all machines and check that they converge on the requested membership."""
         for machine in self.group.machines.values():
             if not machine.is_up:
                 self.group.start(machine)
@@ -430,7 +429,7 @@ class Run:
         return ""
 
     def _round(self, fed: Sequence[Machine]) -> None:
-        """Time passes for everybody, and everything arrives; snapshots on some machines only."""
+        """Tick all machines and deliver all messages, but snapshots only to `fed`."""
         for machine in self.group.running():
             for other in list(machine.heard_from) + list(machine.members()):
                 assert machine.core is not None
@@ -442,7 +441,7 @@ class Run:
         replicas = {machine.replica for machine in fed}
         for leader in self.group.leading():
             for target in [one for one in leader.sending if one in replicas]:
-                self._free_disk_of(target)  # a full one has no room for a snapshot
+                self._free_disk_of(target)  # a full disk cannot store a snapshot
                 self._send_snapshot(leader, target, arrives=True)
         for machine in self.group.running():
             if machine.snapshot is not None:
@@ -455,13 +454,13 @@ class Run:
                 machine.core.disk_full = False
 
     def _checkpoint(self, machine: Machine) -> None:
-        """A log that has become too long is cut."""
+        """Compact the log if it is too long."""
         core = machine.core
         if core is not None and core.log_bytes > self.options.config.log_bytes_max:
             self._compact(machine)
 
     def _settle(self) -> None:
-        """Everything is written and arrives."""
+        """Complete all writes and deliver all messages."""
         for machine in self.group.running():
             self._write_all(machine)
         for _ in range(MESSAGES_MAX):
@@ -478,7 +477,7 @@ class Run:
             self.group.drain(machine)
 
     def check(self) -> None:
-        """Logs that agree in one place agree in all before it, and no core contradicts itself."""
+        """Check log matching and the internal invariants of each core."""
         held: dict[tuple[int, int], Entry | None] = {}
         for machine in self.group.machines.values():
             if machine.core is not None:
@@ -491,14 +490,14 @@ class Run:
                 before = entry
 
     def describe(self) -> str:
-        """All machines, a line each."""
+        """Return one line of status per machine."""
         return "\n".join(machine.describe() for machine in self.group.machines.values())
 
 
 def run_cores(
     seed: int, protocol: str, profile: Profile = as_drawn, *, print_lines: bool = False
 ) -> Report:
-    """Runs a seed; never raises for what the cores do wrong."""
+    """Run a seed. Failures of the cores are reported, not raised."""
     options = profile(draw_options(seed, protocol))
     report = Report(seed, options)
 
@@ -520,6 +519,6 @@ def run_cores(
 
 
 def failures(protocol: str, seeds: Iterable[int]) -> list[tuple[int, str]]:
-    """The seeds that break a promise, and which."""
+    """Return each failing seed with its failure message."""
     reports = (run_cores(seed, protocol) for seed in seeds)
     return [(report.seed, report.failure) for report in reports if report.failure]

@@ -1,15 +1,13 @@
-"""What goes wrong with the disks of machines: full, failing, stuck, damaged, emptied, out of date.
+"""Disk faults: full, failing, stuck, corrupt, wiped and outdated disks.
 
-Two families. A disk that is full, slow to answer or returns an error takes a process down at worst:
-what was durable stays so, and the node comes back. *Damage* takes back what was durable: bits that
-turn in the log, rows of the state that cannot be read, lost files of the state, an empty disk, an
-old disk in place of the new one. A node that is damaged does not come back as its old self, so that
-damage strikes only whom the others can be without (``Cluster.bears_the_loss_of``).
+A full, slow or failing disk at worst stops the process. Durable data survives, and the node
+restarts. *Corruption* destroys durable data: bit flips in the log, unreadable rows, lost state
+files, a wiped disk or an outdated disk. Such a node cannot simply recover, so corruption is
+injected only if the cluster tolerates losing the node (``Cluster.bears_the_loss_of``).
 
-*Old disks.* A copy of a disk is recognised by its peers, which remember the latest boot of each
-node that they have met, and how far it has told them that its log was durable. They remember as
-long as their processes live. So a copy is brought back only while every other member runs and knows
-better, and its operator ends it before any process is started that cannot know.
+Peers detect an outdated disk because they remember each node's latest boot and durable log
+position, but only in memory. A copy is therefore restored only while all other members are running
+and know a newer state, and it is stopped before any other process starts.
 """
 
 import errno
@@ -28,12 +26,12 @@ from tests.simulator.world.node import Node
 from tests.simulator.world.world import Ambush
 
 STEPS_MAX = 30
-"""An ambush strikes within so many steps of a machine."""
+"""The maximum number of machine steps before an ambush triggers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """The disk of a node as it was in one of its boots."""
+    """A copy of a node's disk, taken during one boot."""
 
     boot: int
     log_end: Position
@@ -42,7 +40,7 @@ class Backup:
 
 
 class DiskFaults:
-    """Hurts the disks of one cluster; ``victim`` chooses a machine, ``restart`` starts it later."""
+    """Injects disk faults. `victim` chooses a machine, and `restart` schedules its restart."""
 
     def __init__(
         self,
@@ -61,7 +59,7 @@ class DiskFaults:
         self._seed = rhythm.generator.getrandbits(63)
 
     def start(self) -> None:
-        """Begins every rhythm that the options have."""
+        """Schedule the faults that the options enable."""
         options = self._options
         for mean, fault in (
             (options.fill_every, self._fill),
@@ -80,10 +78,10 @@ class DiskFaults:
         self._cluster.count(fault)
         self._cluster.trace.note(node.name, what or fault)
 
-    # --- What passes ---
+    # --- Transient faults ---
 
     def _fill(self) -> None:
-        """The disk of one machine, or of several, has no room for a while."""
+        """Temporarily fill the disk of one machine or of all machines."""
         victims = [self._victim(self._cluster.machines)]
         if self._rhythm.chance(0.3):
             victims = self._cluster.machines
@@ -98,7 +96,7 @@ class DiskFaults:
             node.free_disk()
 
     def _fail(self) -> None:
-        """One of the next operations of a disk ends in an error, be it during a start."""
+        """Make one of a disk's next operations fail, possibly during startup."""
         node = self._victim(self._cluster.machines)
         error = OSError(errno.EIO, "input/output error")
         if self._rhythm.chance(self._options.full_errors):
@@ -110,10 +108,10 @@ class DiskFaults:
         self._cluster.count("disk stuck")
         node.stick_disk(self._rhythm.wait(self._options.stick_mean))
 
-    # --- Damage ---
+    # --- Corruption ---
 
     def _damageable(self) -> list[Node]:
-        """Members whose loss the others can bear now; none when they cannot bear any."""
+        """Return the members whose loss the cluster can currently tolerate."""
         return [
             node
             for node in self._cluster.members
@@ -139,7 +137,7 @@ class DiskFaults:
             self._note(node, "rows of the state rotten")
 
     def _lose_state(self) -> None:
-        """Files of the engine are gone when the machine comes back, or older ones are there."""
+        """Crash a machine and delete its engine files or replace them with older ones."""
         candidates = self._damageable()
         if not candidates:
             return
@@ -152,7 +150,7 @@ class DiskFaults:
         self._restart(node)
 
     def _wipe(self) -> None:
-        """A machine comes back with an empty disk: with another identity, and nobody's member."""
+        """Replace a machine's disk with an empty one, which gives it a new, non-member identity."""
         candidates = self._damageable()
         if not candidates:
             return
@@ -161,15 +159,15 @@ class DiskFaults:
         node.crash(power_loss=True)
         node.lost = "its disk was lost"
         newcomer = self._cluster.add_node(node.name, self._cluster.new_identity(), port=node.port)
-        # Told to begin a cluster alone, it would begin another one.
+        # As the only initial member, it would otherwise bootstrap a second cluster.
         newcomer.is_joining = len(self._cluster.bootstrap.members) == 1
         self._cluster.links_changed()
         self._restart(newcomer)
 
-    # --- Old disks ---
+    # --- Outdated disks ---
 
     def _back_up(self) -> None:
-        """Somebody copies the disk of a machine, and sometimes files of the engine only."""
+        """Copy a machine's disk, or sometimes only its engine files."""
         running = [node for node in self._cluster.members if node.manager is not None]
         if not running:
             return
@@ -186,7 +184,7 @@ class DiskFaults:
             )
 
     def _restore(self) -> None:
-        """An old disk comes back in place of the present one, or beside it on another machine."""
+        """Restore an old disk in place of the current one, or on an additional machine."""
         beside = self._rhythm.chance(0.4)
         candidates = [node for node in self._cluster.members if self._is_known_better(node)]
         if not beside:
@@ -208,13 +206,13 @@ class DiskFaults:
             if copy.alive and peer is not node:
                 self._cluster.peer_links.introduce(copy, peer)
         if copy.alive:
-            # All have refused it, but it remembers more members than there are. Who starts anew
-            # would not know what it has forgotten: that is outside of what is promised.
+            # All members rejected the copy, but it still waits for former members. Stop it, because
+            # a restarted peer could not detect it, and no guarantee covers that case.
             copy.crash(power_loss=False)
             copy.lost = "sent away by every member"
 
     def _is_known_better(self, node: Node) -> bool:
-        """Whether all peers know of more than the copy of the node has."""
+        """Return whether all peers know a newer state of `node` than its backup has."""
         backup = self._backups.get(node.number)
         if backup is None or node.manager is None or not node.manager.has_bootstrapped:
             return False

@@ -1,11 +1,10 @@
-"""What goes wrong between machines: partitions of many shapes, clogs, and leaders cut off.
+"""Network faults: partitions of several shapes, clogged links and isolated leaders.
 
-*Splits* part everybody in two. A *cut* is one-way: a machine that is heard and hears nothing, or
-the reverse. A *bridge* leaves one machine that reaches both sides, a *ring* lets each machine reach
-its neighbours only, so that no two see the same cluster. To *isolate* is to leave a leader alone
-with the clients that will believe it. A *clogged* link stands and delivers nothing, then everything
-at once; the *swizzle* of FoundationDB clogs some machines' links one after the other and unclogs
-them in another order.
+A *split* divides all endpoints into two sides. A *cut* is a one-way partition. A *bridge* leaves
+one machine that reaches both sides. In a *ring*, each machine reaches only its neighbors.
+*Isolation* separates a leader and some of its clients from the rest. A *clogged* link stays
+connected but holds all frames until it is unclogged. A *swizzle*, as in FoundationDB, clogs the
+links of several machines in turn and unclogs them in a different order.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ Link = tuple[int, int]
 
 
 class LinkFaults:
-    """Hurts the links of one cluster. ``victim`` chooses one of some machines."""
+    """Injects network faults. `victim` chooses one of the given machines."""
 
     def __init__(
         self, cluster: Cluster, rhythm: Rhythm, victim: Callable[[Sequence[Node]], Node]
@@ -33,7 +32,7 @@ class LinkFaults:
         self._victim = victim
 
     def start(self) -> None:
-        """Begins every rhythm that the options have."""
+        """Schedule the faults that the options enable."""
         options = self._options
         self._rhythm.every(options.partition_every, self._partition)
         self._rhythm.every(options.isolate_every, self._isolate)
@@ -45,7 +44,7 @@ class LinkFaults:
     def _clients(self) -> list[int]:
         return [client.endpoint for client in self._cluster.clients]
 
-    # --- Cuts ---
+    # --- Partitions ---
 
     def _partition(self) -> None:
         nodes, clients = self._nodes(), self._clients()
@@ -80,7 +79,7 @@ class LinkFaults:
         return f"split {left} {right}"
 
     def _bridge(self, nodes: list[int]) -> str:
-        """Two halves that reach each other only by one node in the middle."""
+        """Split the nodes into two halves that are connected only through one node."""
         self._generator.shuffle(nodes)
         middle, *others = nodes
         half = len(others) // 2
@@ -88,7 +87,7 @@ class LinkFaults:
         return f"bridge {others[:half]} {middle} {others[half:]}"
 
     def _ring(self, nodes: list[int]) -> str:
-        """Each machine reaches its two neighbours."""
+        """Connect each machine only to its two neighbors."""
         self._generator.shuffle(nodes)
         for place, node in enumerate(nodes):
             neighbours = (nodes[place - 1], node, nodes[(place + 1) % len(nodes)])
@@ -96,11 +95,11 @@ class LinkFaults:
         return f"ring {nodes}"
 
     def _isolate(self) -> None:
-        """A leader on its own, and some clients that reach nobody else: who leads is in doubt."""
+        """Isolate a machine, usually a leader, together with some clients."""
         victim = self._victim(self._cluster.machines).number
         clients = self._clients()
         readers = [client.endpoint for client in self._cluster.clients if client.reads == 1.0]
-        # Who only reads stays with the old leader, who writes finds the new: stale reads show.
+        # Readers stay with the old leader while writers find the new one, exposing stale reads.
         stay = readers if self._rhythm.chance(0.7) else clients
         faithful = sorted(self._generator.sample(stay, self._generator.randrange(1, len(stay) + 1)))
         others = [n for n in (*self._nodes(), *clients) if n not in (victim, *faithful)]
@@ -130,7 +129,7 @@ class LinkFaults:
         self._rhythm.later(self._options.clog_mean, lambda: self._open(links))
 
     def _swizzle(self) -> None:
-        """The links of some machines close one after the other and open in another order."""
+        """Clog the links of some machines in turn, and unclog them in a different order."""
         nodes = self._nodes()
         chosen = self._generator.sample(nodes, self._generator.randrange(1, len(nodes) + 1))
         self._cluster.count("swizzle")
