@@ -1,10 +1,9 @@
-"""What one seed decides before its run begins: how large, how unlucky, how tight.
+"""The cluster size, fault rates and limits that a seed determines before its run.
 
-Swarm testing (Groce et al., 2012): runs that switch some faults off and others far up find more
-than runs that do a little of everything. So each seed first draws which faults it has at all,
-then how often; and it draws small limits through ``Config``, so that batches of one command,
-checkpoints every few entries and snapshots of several chunks are ordinary events (FoundationDB's
-knobs).
+In swarm testing (Groce et al., 2012), runs that disable some faults and exaggerate others find more
+bugs than runs with a little of everything. Each seed therefore first chooses its fault types and
+then their rates. Like FoundationDB's knobs, it also sets small ``Config`` limits, which make
+single-command batches, frequent checkpoints and multi-chunk snapshots common.
 """
 
 import random
@@ -20,33 +19,33 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND
 Choice = TypeVar("Choice")
 
 MOVES = 0.4
-"""How many of the runs with several partitions have members that come and go."""
+"""The fraction of multi-partition runs in which members join and leave."""
 
 MOVING_NODES_MIN = 3
-"""With fewer nothing could move."""
+"""With fewer nodes, no partition could move."""
 
 LARGE_VALUE_BYTES = 400
-"""An entry of a transaction that writes all keys is as large as a run may have them."""
+"""With this size, a transaction that writes all keys reaches the entry size limit of a run."""
 
 SMALL_MESSAGES = LargestMessages(of_nodes=4 * KIB, of_clients=KIB)
-"""As small beside the requests of a run as the frames of production are beside the largest."""
+"""Message limits that relate to simulated requests as production limits do to the largest ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """Times are microseconds of virtual time, rates are probabilities; 0 switches a fault off."""
+    """The options of a run. Times are virtual microseconds, and 0 disables a fault."""
 
     nodes: int
     partitions: int
     replicas: int
-    """Of each partition, if there are several and so many nodes; a single one is everywhere."""
+    """The replicas per partition, given enough nodes. A single partition uses all nodes."""
     zones: int
-    """Over which the machines are spread; 0: nobody has told them of any."""
+    """The number of zones, or 0 if zones are not configured."""
     weight_max: int
-    """Machines weigh from 1 to so much."""
+    """The highest machine weight. The lowest is 1."""
     config: Config
     write_quorum: int
-    """For profiles that agree by Multi-Paxos; 0 is a majority."""
+    """The write quorum for Multi-Paxos profiles, or 0 for a majority."""
 
     # Network
     delay_min: int
@@ -55,38 +54,40 @@ class Options:
     duplication: float
     reordering: float
     corruption: float
-    """How many frames arrive with damaged bytes."""
+    """The fraction of frames that arrive corrupt."""
     outbox_frames_max: int
-    """Frames on the way to one peer; what there is to send beyond waits, or is dropped."""
+    """The number of frames in flight to one peer, beyond which frames wait or are dropped."""
     largest_messages: LargestMessages
-    """What a frame takes in: a larger message between nodes breaks its stream."""
+    """The message size limits. A larger message between nodes breaks its stream."""
     encode_frames: float
-    """How many frames go through the real codec; the others travel as values, which is quicker."""
+    """The fraction of frames that use the real codec. The others are passed as objects."""
 
     # Mean time between two faults of a kind; 0 = never
     crash_every: int
     ambush: float
-    """How many crashes of one machine fall in the middle of a step."""
+    """The fraction of single-machine crashes that happen within a step."""
     crash_all: float
-    """How many crashes take all nodes at once."""
+    """The fraction of crashes that affect all nodes simultaneously."""
     graceful: float
-    """How many of the others are a SIGTERM. 1: somebody restarts all machines one after the other,
-    and nothing else goes wrong; then no client may be left in doubt."""
+    """The fraction of the other crashes that are a SIGTERM.
+
+    1 means a rolling restart without other faults, in which no outcome may be unknown.
+    """
     power_loss: float
-    """How many crashes lose what was not synced; the others are kill -9."""
+    """The fraction of crashes that lose unsynced data. The others are like kill -9."""
     restart_mean: int
     partition_every: int
     partition_mean: int
     one_way: float
     isolate_every: int
-    """Isolates a leader, with some of its clients, for about as long as an election takes."""
+    """The interval between isolations of a leader and some clients, each about an election long."""
     overthrow: float
-    """How many leaders are cut off soon after their election."""
+    """The fraction of leaders that are partitioned soon after their election."""
     overthrow_mean: int
     clog_every: int
     clog_mean: int
     swizzle: float
-    """How many clogs go over the links of several machines, one after the other."""
+    """The fraction of clogs that affect the links of several machines in turn."""
     pause_every: int
     pause_mean: int
     slow_every: int
@@ -98,7 +99,7 @@ class Options:
     fill_mean: int
     error_every: int
     full_errors: float
-    """How many errors of a disk say that it is full; the others are EIO."""
+    """The fraction of disk errors that are ENOSPC. The others are EIO."""
     stick_every: int
     stick_mean: int
     flip_every: int
@@ -107,15 +108,17 @@ class Options:
     wipe_every: int
     restore_every: int
     change_every: int
-    """How often an operator begins to change the members; 0: there is none."""
+    """The mean interval between membership changes, or 0 for none."""
     drains: float
-    """How many of his tasks empty a member, or let it be filled again. For several partitions,
-    which then have to end where they belong."""
+    """The fraction of operator tasks that drain a member or undo a drain.
+
+    It applies to runs with several partitions, which must then end balanced.
+    """
     transfer_every: int
     rights_every: int
-    """How often rights begin to count, or cease to; 0: nobody is ever asked who he is."""
+    """The mean interval between enabling and disabling auth, or 0 to leave it disabled."""
     silence: float
-    """How many broken connections are noticed late."""
+    """The fraction of broken connections that are detected late."""
 
     # Machines
     sync_mean: int
@@ -128,20 +131,20 @@ class Options:
     in_flight: int
     keys: int
     value_bytes: int
-    """Length of most values; 0: that of a number."""
+    """The length of most values, or 0 for plain numbers."""
     operations_max: int
-    """In the safety phase, by all clients together, spread over its whole length."""
+    """The total number of operations of all clients, spread over the safety phase."""
     reads: float
-    """How many operations of a client are reads; every third client only reads."""
+    """The fraction of operations that are reads. Every third client only reads."""
     stale: float
-    """How many reads may be stale."""
+    """The fraction of reads that may be stale."""
     timeout: int
     give_up: float
     without_session: float
     request_ids: float
-    """How many of the other writes of a client have a request id in place of a session."""
+    """The fraction of the other writes that use a request ID instead of a session."""
     leases: float
-    """How many writes have to do with leases."""
+    """The fraction of writes that involve leases."""
     ranges: bool
     watchers: int
     """Clients that only watch."""
@@ -154,18 +157,18 @@ class Options:
 
     @property
     def think_mean(self) -> int:
-        """Time between two bursts of a client, so that its operations last for the safety phase."""
+        """The time between a client's bursts that spreads its operations over the safety phase."""
         burst = (1 + self.in_flight) / 2
         return int(self.safety * burst * self.clients / self.operations_max)
 
     def config_of(self, name: str) -> Config:
-        """The options of a machine: where it stands, and what it weighs, is in its name."""
+        """Return the configuration of a machine, with a zone and weight derived from `name`."""
         generator = random.Random(name)
         zone = f"zone {generator.randrange(self.zones)}" if self.zones else ""
         return replace(self.config, zone=zone, weight=generator.randint(1, self.weight_max))
 
     def describe(self) -> str:
-        """All that was drawn, one line each; limits only where they differ from the default."""
+        """Return one line per option, omitting limits that have their default value."""
         lines = []
         for option in fields(self):
             value = getattr(self, option.name)
@@ -187,24 +190,24 @@ def _differences(config: Config) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Draw:
-    """Draws for one part of the options; a part of its own leaves those of the others alone."""
+    """A random source for one group of options, independent of the other groups."""
 
     generator: random.Random
 
     def sometimes(self, probability: float, present: Choice, absent: Choice) -> Choice:
-        """``present`` with this probability."""
+        """Return `present` with the given probability, otherwise `absent`."""
         return present if self.generator.random() < probability else absent
 
     def between(self, low: float, high: float) -> float:
-        """A number of the range."""
+        """Return a random float in the range."""
         return round(self.generator.uniform(low, high), 4)
 
     def span(self, low: int, high: int) -> int:
-        """An integer of the range."""
+        """Return a random integer in the range."""
         return self.generator.randrange(low, high)
 
     def rare(self, probability: float, mean_low: int, mean_high: int) -> int:
-        """How often a fault strikes: never in most runs, and far more often in one out of ten."""
+        """Return a fault interval, or 0 if disabled. One run in ten gets a much shorter one."""
         mean = self.span(mean_low, mean_high) * MILLISECOND
         if self.generator.random() < 0.1:
             mean = mean // 10 + 1
@@ -212,7 +215,7 @@ class Draw:
 
 
 def without_faults(options: Options) -> Options:
-    """A quiet world of the same size: nothing goes wrong that nobody asks for."""
+    """Return `options` with all random faults disabled."""
     rhythms = {one.name: 0 for one in fields(options) if one.name.endswith("_every")}
     rates = dict.fromkeys(("loss", "duplication", "reordering", "corruption", "overthrow"), 0.0)
     calm = {"silence": 0.0, "clock_drift": 0.0, "core_first": False, "outbox_frames_max": 1000}
@@ -221,7 +224,7 @@ def without_faults(options: Options) -> Options:
 
 
 def draw_options(seed: int) -> Options:
-    """The options of a seed."""
+    """Return the options for `seed`."""
     options = _with_leases(_draw_most(seed), random.Random(f"leases {seed}"))
     options = _with_request_ids(options, Draw(random.Random(f"request ids {seed}")))
     options = _with_rights(options, Draw(random.Random(f"rights {seed}")))
@@ -238,7 +241,7 @@ def _with_initial_level(options: Options, draw: Draw) -> Options:
 
 
 def with_large_values(options: Options) -> Options:
-    """A log that soon fills its segments, and a state of many chunks."""
+    """Use large values, which quickly fill log segments and need many snapshot chunks."""
     entry_bytes_max = min(options.config.entry_bytes_max, 2 * KIB)
     config = replace(options.config, entry_bytes_max=entry_bytes_max)
     return replace(
@@ -247,9 +250,9 @@ def with_large_values(options: Options) -> Options:
 
 
 def with_partitions(options: Options, seed: int) -> Options:
-    """Keys spread over several groups, each on some of the nodes; drawn from a source of its own.
+    """Spread the keys over several partitions, each on a subset of the nodes.
 
-    For clients that know where a key is.
+    This requires clients that route requests by key.
     """
     generator = random.Random(f"partitions {seed}")
     return replace(
@@ -260,9 +263,7 @@ def with_partitions(options: Options, seed: int) -> Options:
 
 
 def with_moves(options: Options, seed: int) -> Options:
-    """In some of the runs with several partitions these move all the time, because members join,
-    leave and are emptied; over zones and by weights, as the seed has it.
-    """
+    """Enable membership changes, drains, zones and weights in some multi-partition runs."""
     draw = Draw(random.Random(f"moves {seed}"))
     if options.partitions == 1 or draw.generator.random() > MOVES:
         return options
@@ -284,7 +285,7 @@ def with_moves(options: Options, seed: int) -> Options:
 
 
 def _with_leases(options: Options, generator: random.Random) -> Options:
-    """Draws from a source of its own, too."""
+    """Add the lease options, using a separate random generator."""
     config = replace(
         options.config,
         lease_ttl_ms_min=1,
@@ -296,7 +297,7 @@ def _with_leases(options: Options, generator: random.Random) -> Options:
 
 
 def _with_request_ids(options: Options, draw: Draw) -> Options:
-    """In some of the runs, and in some of these there is room for a few dozen only."""
+    """Enable request IDs in some runs, sometimes with capacity for only a few dozen."""
     request_ids = draw.sometimes(0.3, draw.between(0.1, 1.0), 0.0)
     bytes_max = draw.sometimes(0.3, 2 * KIB, options.config.request_ids_bytes_max)
     config = replace(options.config, request_ids_bytes_max=bytes_max)
@@ -304,13 +305,13 @@ def _with_request_ids(options: Options, draw: Draw) -> Options:
 
 
 def _with_rights(options: Options, draw: Draw) -> Options:
-    """In some of the runs."""
+    """Toggle auth in some runs."""
     every = draw.sometimes(0.3, draw.span(100, 2000) * MILLISECOND, 0)
     return let_rights_change(options, every=every) if every else options
 
 
 def let_rights_change(options: Options, *, every: int) -> Options:
-    """Only nodes that speak TLS let rights count; here nobody tries to speak it."""
+    """Toggle auth periodically. Auth requires TLS options, which the simulator never uses."""
     config = replace(options.config, tls_certificate="node.pem", tls_key="key", tls_ca="ca")
     return replace(options, config=config, rights_every=every)
 
@@ -381,7 +382,7 @@ def _draw_most(seed: int) -> Options:
 
 
 def _draw_faults(faults: Draw) -> dict[str, Any]:
-    """The part that draws from a source of its own: machines, disks, members, damage."""
+    """Return the machine, disk, membership and corruption faults, from a separate generator."""
     return {
         "corruption": faults.sometimes(0.3, faults.between(0.0, 0.05), 0.0),
         "outbox_frames_max": faults.sometimes(0.2, faults.span(1, 4), 1000),
@@ -410,7 +411,7 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
 
 
 def _draw_config(generator: random.Random) -> Config:
-    """Each limit is usual in half of the runs and tight in the others."""
+    """Return a configuration in which each limit is tight in half of the runs."""
 
     def tight(usual: int, choices: Sequence[int]) -> int:
         return generator.choice(choices) if generator.random() < 0.5 else usual

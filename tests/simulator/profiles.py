@@ -1,13 +1,12 @@
-"""Weather to order: what a run has to be like for a certain kind of mistake to show.
+"""Fault profiles, which tune a run to expose a particular kind of bug.
 
-The options of a seed come from a swarm that gives every fault its chance. A *profile* takes what a
-seed has drawn and turns some of it: which faults are there for certain, how often, and how tight
-the limits are that make rare paths common. What it does not name stays as drawn, so that its
-seeds differ from each other as all seeds do.
+The general swarm gives every fault a chance. A *profile* overrides some of a seed's options: it
+enables specific faults, sets their rates and tightens limits so that rare paths become common. All
+other options keep their random values.
 
-Profiles are functions and are put together by calling one after the other; so are their names, with
-a plus between them (``late_messages+paxos``). None of them may make a sound cluster fail:
-``test_mutants.py`` runs each of them on the product as it is.
+Profiles are functions and can be composed. A composed profile's name joins the names with a plus
+sign (``late_messages+paxos``). No profile may make a correct cluster fail; ``test_mutants.py`` runs
+each one without a mutant.
 """
 
 from collections.abc import Callable
@@ -23,14 +22,12 @@ Profile = Callable[[Options], Options]
 
 
 def general_swarm(options: Options) -> Options:
-    """What the seed has drawn, untouched."""
+    """Return the options unchanged."""
     return options
 
 
 def calm(options: Options) -> Options:
-    """Nothing strikes by itself, nobody watches or has leases; how bad the network is, and how
-    crashes are, stays as drawn.
-    """
+    """Disable scheduled faults, watches and leases, but keep the network quality and crash mix."""
     faults = {option.name: 0 for option in fields(options) if option.name.endswith("_every")}
     changes: dict[str, Any] = {**faults, "corruption": 0.0, "overthrow": 0.0, "clock_drift": 0.0}
     usual: dict[str, Any] = {
@@ -42,7 +39,7 @@ def calm(options: Options) -> Options:
 
 
 def short_elections(options: Options) -> Options:
-    """Three nodes that notice soon that their leader is gone."""
+    """Use three nodes with short election timeouts."""
     config = replace(
         options.config,
         tick_ms=10,
@@ -55,22 +52,21 @@ def short_elections(options: Options) -> Options:
 
 
 def working_cluster(options: Options) -> Options:
-    """A cluster without faults, for scenarios whose processes have enough of them; who waits in the
-    end is served soon.
-    """
+    """Use a fault-free cluster with a short liveness bound, for scenarios with client faults."""
     return replace(
         short_elections(options), loss=0.0, delay_mean=500, sync_mean=500, liveness=10 * SECOND
     )
 
 
 def slow_answers(options: Options) -> Options:
-    """The same, and every commit takes so long that its client is struck in the middle."""
+    """Like ``working_cluster``, with a slow network so that client faults hit during commits."""
     return replace(working_cluster(options), delay_mean=10 * MILLISECOND)
 
 
 def slow_commit_points(options: Options) -> Options:
-    """The same in one partition on slow disks: the step in which a client is struck is mostly the
-    one that commits.
+    """Like ``working_cluster``, with one partition and slow disks.
+
+    Client faults then mostly hit the step that commits.
     """
     return replace(
         working_cluster(options),
@@ -81,16 +77,14 @@ def slow_commit_points(options: Options) -> Options:
 
 
 def slow_decisions(options: Options) -> Options:
-    """The same on slow disks: what is decided is not written everywhere for a while, and others ask
-    again in between.
-    """
+    """Like ``working_cluster``, with slow disks so that reads retry while a decision spreads."""
     return replace(
         working_cluster(options), partitions=4, sync_mean=30 * MILLISECOND, liveness=60 * SECOND
     )
 
 
 def isolated_leaders(options: Options) -> Options:
-    """A leader that nobody but readers can reach is replaced, again and again."""
+    """Repeatedly isolate the leader so that only readers can reach it."""
     return replace(
         short_elections(options),
         isolate_every=200 * MILLISECOND,
@@ -107,9 +101,9 @@ def isolated_leaders(options: Options) -> Options:
 
 
 def lingering_leaders(options: Options) -> Options:
-    """Followers notice at once that they are cut off from their leader, and it steps down only
-    after a long election timeout: so long two nodes take themselves for the leader. Writers give
-    up soon what they have sent to the old one.
+    """Let an isolated leader step down late, so that two nodes consider themselves leader.
+
+    Followers detect the partition immediately, and writers soon abandon requests to the old leader.
     """
     isolated = isolated_leaders(options)
     return replace(
@@ -133,7 +127,7 @@ def lingering_leaders(options: Options) -> Options:
 
 
 def quick_successions(options: Options) -> Options:
-    """Leaders die soon after they were elected; each has lost track of what the last one did."""
+    """Crash leaders soon after their election, before they catch up with their predecessor."""
     return replace(
         isolated_leaders(options),
         crash_every=250 * MILLISECOND,
@@ -144,8 +138,9 @@ def quick_successions(options: Options) -> Options:
 
 
 def half_replicated_entries(options: Options) -> Options:
-    """Five nodes, one entry at a time over a slow network, and hardly a leader gets through with
-    its first entry: figure 8 of the Raft paper as an everyday event.
+    """Make figure 8 of the Raft paper common.
+
+    Five nodes replicate one entry at a time over a slow network, and few leaders commit an entry.
     """
     brief = short_elections(options)
     config = replace(
@@ -179,7 +174,7 @@ def half_replicated_entries(options: Options) -> Options:
 
 
 def power_losses(options: Options) -> Options:
-    """Every crash loses what was not synced, and syncs take their time."""
+    """Make every crash lose unsynced data, and make syncs slow."""
     return replace(
         short_elections(options),
         crash_every=200 * MILLISECOND,
@@ -194,14 +189,14 @@ def power_losses(options: Options) -> Options:
 
 
 def quick_restarts(options: Options) -> Options:
-    """Processes die and are back before anybody has noticed."""
+    """Restart crashed processes before their peers notice."""
     return replace(
         power_losses(options), power_loss=0.3, restart_mean=5 * MILLISECOND, sync_mean=500
     )
 
 
 def rolling_restarts(options: Options) -> Options:
-    """Somebody restarts the machines one after the other, under load."""
+    """Restart the machines one at a time under load."""
     return replace(
         short_elections(options),
         nodes=options.nodes if options.nodes > 1 else 3,
@@ -222,14 +217,14 @@ def rolling_restarts(options: Options) -> Options:
 
 
 def frequent_checkpoints(options: Options) -> Options:
-    """The state is flushed and the log is cut every few entries, and restarts find out."""
+    """Flush the state and compact the log every few entries, with frequent restarts."""
     restarts = quick_restarts(options)
     config = replace(restarts.config, checkpoint_entries=5, log_tail_entries=0, segment_bytes=4096)
     return replace(restarts, config=config, flush_mean=20 * MILLISECOND)
 
 
 def frequent_snapshots(options: Options) -> Options:
-    """A node that was away for a moment needs a snapshot, in many small chunks."""
+    """Make a briefly absent node need a snapshot of many small chunks."""
     away = quick_successions(options)
     config = replace(
         away.config,
@@ -242,7 +237,7 @@ def frequent_snapshots(options: Options) -> Options:
 
 
 def long_absences(options: Options) -> Options:
-    """Who was away has missed more than a frame holds, and the others still have all of it."""
+    """Make an absent node miss more than a frame of entries, all still in the others' logs."""
     away = short_elections(options)
     config = replace(
         away.config,
@@ -272,12 +267,12 @@ def long_absences(options: Options) -> Options:
 
 
 def slow_beginnings(options: Options) -> Options:
-    """Leaders are replaced often, and an entry takes much longer than a heartbeat."""
+    """Replace leaders often, and make an entry take much longer than a heartbeat."""
     return replace(isolated_leaders(options), sync_mean=15 * MILLISECOND, timeout=200 * MILLISECOND)
 
 
 def late_messages(options: Options) -> Options:
-    """Messages come late, twice and in any order, while leaders change."""
+    """Delay, duplicate and reorder messages while leaders change."""
     return replace(
         quick_successions(options),
         delay_mean=10 * MILLISECOND,
@@ -288,20 +283,20 @@ def late_messages(options: Options) -> Options:
 
 
 def late_votes(options: Options) -> Options:
-    """Five nodes that campaign at nearly the same time, on a network as slow as their patience."""
+    """Let five nodes campaign almost simultaneously, with delays near the election timeout."""
     late = late_messages(options)
     config = replace(late.config, election_ticks_max=8)
     return replace(late, nodes=5, config=config, delay_mean=20 * MILLISECOND)
 
 
 def changing_rights(options: Options) -> Options:
-    """Somebody lets rights count and cease to count, again and again, under load."""
+    """Repeatedly enable and disable auth under load."""
     work = repeated_requests(options)
     return replace(let_rights_change(work, every=100 * MILLISECOND), request_ids=0.3)
 
 
 def repeated_requests(options: Options) -> Options:
-    """Half of what clients say arrives twice, the second time long after the answer."""
+    """Duplicate half of the client requests, with the duplicate arriving after the response."""
     return replace(
         lost_answers(options),
         loss=0.0,
@@ -318,7 +313,7 @@ def repeated_requests(options: Options) -> Options:
 
 
 def many_leases(options: Options) -> Options:
-    """At any moment some lease is granted, renewed or over, while leaders change."""
+    """Constantly grant, renew and expire leases while leaders change."""
     return replace(
         quick_successions(options),
         leases=1.0,
@@ -330,8 +325,9 @@ def many_leases(options: Options) -> Options:
 
 
 def quiet_successions(options: Options) -> Options:
-    """Hardly anybody writes, so only heartbeats tell the time; who leads next has often just been
-    restarted, and has forgotten it.
+    """Write rarely, so that only heartbeats carry log time.
+
+    The next leader has often just restarted and lost the log time that it last received.
     """
     return replace(
         working_cluster(options),
@@ -347,7 +343,7 @@ def quiet_successions(options: Options) -> Options:
 
 
 def changing_members(options: Options) -> Options:
-    """Machines come and go all the time, and leaders with them."""
+    """Constantly add and remove members, including leaders."""
     return replace(
         quick_successions(options),
         change_every=150 * MILLISECOND,
@@ -361,8 +357,9 @@ def changing_members(options: Options) -> Options:
 
 
 def busy_changes(options: Options) -> Options:
-    """Members change while many small entries are under way, and some follower is always behind:
-    old and new members hold different parts of the log.
+    """Change members while many small entries are in flight and a follower lags.
+
+    Old and new members then hold different parts of the log.
     """
     quiet = working_cluster(options)
     return replace(
@@ -385,7 +382,7 @@ def busy_changes(options: Options) -> Options:
 
 
 def moving_partitions(options: Options) -> Options:
-    """Members join, leave, are emptied and die, and partitions move after them. For scenarios."""
+    """Move partitions as members join, leave, drain and fail. For scenarios only."""
     config = replace(
         options.config,
         preferred_leader_wait_ms=100,
@@ -408,12 +405,12 @@ def moving_partitions(options: Options) -> Options:
 
 
 def many_watches(options: Options) -> Options:
-    """Restless watchers on nodes that come and go, while hardly anybody reads."""
+    """Run many watchers and few reads while nodes crash and restart."""
     return replace(quick_successions(options), watchers=5, reads=0.1, clients=5)
 
 
 def slow_watchers(options: Options) -> Options:
-    """The same over a slow network: what there is to tell often waits for who is told."""
+    """Like ``many_watches``, with a slow network so that events often queue up."""
     many = many_watches(options)
     config = replace(many.config, replies_bytes_max=500)
     return replace(
@@ -422,7 +419,7 @@ def slow_watchers(options: Options) -> Options:
 
 
 def old_disks(options: Options) -> Options:
-    """Old copies of disks come back, in place of the present ones or beside them."""
+    """Restore old disk copies, in place of the current disks or on additional machines."""
     return replace(
         short_elections(options),
         restore_every=100 * MILLISECOND,
@@ -432,7 +429,7 @@ def old_disks(options: Options) -> Options:
 
 
 def lost_answers(options: Options) -> Options:
-    """Clients are often not told, ask again, and some of their requests arrive twice."""
+    """Lose many responses, so that clients retry, and duplicate some requests."""
     return replace(
         short_elections(options),
         loss=0.15,
@@ -448,9 +445,7 @@ def lost_answers(options: Options) -> Options:
 
 
 def two_keep_a_write(options: Options) -> Options:
-    """Of five nodes two are enough to write, and the others are often cut off from them. For
-    Multi-Paxos.
-    """
+    """Use a write quorum of two of five nodes, with frequent partitions. For Multi-Paxos."""
     return replace(
         quick_successions(options),
         nodes=5,
@@ -463,8 +458,9 @@ def two_keep_a_write(options: Options) -> Options:
 
 
 def lonely_catalogs(options: Options) -> Options:
-    """Two of five nodes are often alone for long: they go on writing, and their catalog cannot. For
-    Multi-Paxos.
+    """Isolate two of five nodes for long periods. For Multi-Paxos.
+
+    The two nodes can still write keys, but their catalog has no quorum.
     """
     pairs = two_keep_a_write(options)
     config = replace(
@@ -527,7 +523,7 @@ def _slow_network(options: Options, delay: int) -> Options:
 
 
 def paxos(options: Options) -> Options:
-    """ConsensusCore by Multi-Paxos, with the write quorum that the seed has drawn for it."""
+    """Use Multi-Paxos with the seed's write quorum."""
     voters = options.nodes
     if options.partitions > 1:
         voters = min(options.replicas, voters)
@@ -575,11 +571,11 @@ PROFILES = (
     global_network,
     paxos,
 )
-"""All of them, for the command line and for the test that no sound cluster fails under any."""
+"""All profiles, for the command line and the control tests."""
 
 
 def together(*profiles: Profile) -> Profile:
-    """One after the other.
+    """Return a profile that applies `profiles` in order.
 
     >>> together(late_messages, paxos).__name__
     'late_messages+paxos'
@@ -595,7 +591,7 @@ def together(*profiles: Profile) -> Profile:
 
 
 def profile(name: str) -> Profile:
-    """The profile of that name, or several with a plus between them; raises KeyError."""
+    """Return the profile called `name`, which may join names with "+", or raise KeyError."""
     known = {each.__name__: each for each in PROFILES}
     named = [known[part] for part in name.split("+")]
     return named[0] if len(named) == 1 else together(*named)

@@ -1,4 +1,4 @@
-"""What a session of pytest has selected, so that only that is run, and all of it at once."""
+"""Finds the test parameters that pytest selected, so that their runs can start concurrently."""
 
 from typing import Any
 
@@ -6,8 +6,9 @@ import pytest
 
 
 def selected(request: pytest.FixtureRequest, parameter: str) -> list[Any]:
-    """The values of a parameter in the tests of this module that the session will run, in their
-    order. Other modules may have parameters of the same name.
+    """Return the values of `parameter` in this module's selected tests, in order.
+
+    Other modules are ignored because they may have a parameter with the same name.
     """
     functions = [
         item

@@ -1,14 +1,15 @@
-"""One seed from beginning to end.
+"""Runs one seed from start to finish.
 
-1.  *Safety phase*: clients work, the nemesis hurts, the checkers watch every turn.
-2.  *Liveness phase*: the nemesis stops. In half of the seeds it first repairs a *core*, a quorum
-    drawn by the seed, and leaves the others as bad as they may be; then, in all seeds, everything
-    that can be repaired. Each time, within a bound of virtual time, every client must get an answer
-    to all it asked and to some more, and all replicas that work must come to the same state.
-3.  The history of all clients is judged, by the log that was committed.
+1. *Safety phase*: clients work, the nemesis injects faults and the checkers verify every turn.
 
-Whatever goes wrong raises; ``run_seed`` turns it into a :class:`Report` that says how to see it
-again.
+2. *Liveness phase*: the nemesis stops. In half of the seeds, it first repairs only a *core* (a
+   random quorum). It then repairs everything. After each repair, all clients must complete their
+   pending operations and a few more, and all working replicas must converge, within a virtual time
+   limit.
+
+3. The client history is checked against the committed log.
+
+Every failure raises an exception, which ``run_seed`` turns into a :class:`Report`.
 """
 
 import random
@@ -37,17 +38,17 @@ from tests.simulator.world.trace import Trace
 
 LIVENESS_STEP = 50 * MILLISECOND
 GOODBYE = 2 * SECOND
-"""A client closes within a second."""
+"""The time allowed for processes to exit. A client closes within a second."""
 LAST_OPERATIONS = 5
-"""What each client has to get done after a repair."""
+"""The number of operations that each client must complete after a repair."""
 
 OPEN: "set[Simulation]" = set()
-"""Those whose processes may still have code to run."""
+"""The simulations whose processes may still have unfinished coroutines."""
 
 
 @dataclass(slots=True)
 class Report:
-    """What one seed came to. ``failure`` is empty when all promises were kept."""
+    """The result of a seed. `failure` is empty if no invariant was violated."""
 
     seed: int
     options: Options
@@ -61,7 +62,7 @@ class Report:
     virtual_ms: int = 0
     undecided: bool = False
     facts: dict[str, int] = field(default_factory=dict)
-    """How often each fault has struck."""
+    """The number of injected faults, by type."""
 
 
 class Simulation:
@@ -70,7 +71,7 @@ class Simulation:
     def __init__(self, seed: int, options: Options, *, print_lines: bool = False) -> None:
         self.scheduler = Scheduler()
         self.trace = Trace(self.scheduler, print_lines=print_lines)
-        # As every node does when it starts.
+        # Adjust the limits as a node does at startup.
         config, _ = limits.kept(options.config, limits.AT_MOST, min, options.largest_messages)
         self.options = options = replace(options, config=config)
         self.cluster = Cluster(seed, options, self.scheduler, self.trace)
@@ -78,7 +79,7 @@ class Simulation:
         self.nemesis = Nemesis(self.cluster, random.Random(f"{seed} nemesis"))
 
     def run(self) -> None:
-        """Both phases and the judgement; raises what goes wrong."""
+        """Run both phases and the final checks. Raise an exception on any failure."""
         self.cluster.start()
         if self.options.rights_every:
             self._raise_level(USERS_LEVEL)
@@ -91,9 +92,7 @@ class Simulation:
         self.end()
 
     def _raise_level(self, level: int) -> None:
-        """Before anything goes wrong, in the network either, all nodes know the feature level that
-        the clients need.
-        """
+        """Raise the feature level on all nodes before any fault is injected."""
         command, scheduler = Submission(raise_level=RaiseLevel(level=level)), self.scheduler
         nodes = self.cluster.members
         with self.cluster.network.good_for_now():
@@ -103,7 +102,7 @@ class Simulation:
                 scheduler.run(until=scheduler.now + LIVENESS_STEP)
 
     def end(self) -> None:
-        """The liveness phase, the judgement, and the goodbye of all processes."""
+        """Run the liveness phase and the final checks, then let all processes exit."""
         self.settle()
         judge_run(self.cluster)
         for process in self.cluster.processes:
@@ -114,7 +113,7 @@ class Simulation:
             process.check_end()
 
     def close(self) -> None:
-        """Ends the code of every process that never came to its end; idempotent."""
+        """Cancel the code of all unfinished processes. This is idempotent."""
         if self not in OPEN:
             return
         OPEN.remove(self)
@@ -122,7 +121,7 @@ class Simulation:
         require(not stuck, f"the code of {stuck} goes on however often it is cancelled")
 
     def settle(self) -> None:
-        """The liveness phase."""
+        """Run the liveness phase."""
         self.nemesis.stop()
         if self.options.core_first:
             self._live(self.nemesis.repair_core())
@@ -130,7 +129,7 @@ class Simulation:
         self.nemesis.repair()
         self._live(None)
         check_quiet_time(self.cluster)
-        self._settle_down(None)  # members may have come meanwhile
+        self._settle_down(None)  # members may have joined in the meantime
         if self.options.drains:
             check_replicas(self.cluster)
         for node in self.cluster.members:
@@ -138,8 +137,9 @@ class Simulation:
                 self.cluster.compare_rows(node, group)
 
     def _live(self, core: Sequence[Node] | None) -> None:
-        """Runs until everybody is content, at most as long as the options allow; only these nodes
-        have to be, if any are given.
+        """Run until the clients finish and the nodes converge, within the liveness bound.
+
+        If `core` is given, only those nodes must converge.
         """
         for client in self.cluster.clients:
             client.patient = True
@@ -175,17 +175,15 @@ def _has_level(node: Node, level: int) -> bool:
 
 
 def run_seed(seed: int, *, profile: Profile = general_swarm, print_lines: bool = False) -> Report:
-    """Runs a seed, its options turned as ``profile`` has it; never raises for what the cluster
-    does wrong.
-    """
-    # The clients of these runs know of one partition; those of scenarios of all.
+    """Run a seed with `profile`. Failures of the cluster are reported, not raised."""
+    # These clients support only one partition; scenario clients support several.
     options = replace(profile(draw_options(seed)), partitions=1, drains=0.0)
     simulation = Simulation(seed, options, print_lines=print_lines)
     return report_on(seed, simulation, simulation.run)
 
 
 def replay_command(seed: int, **choices: str | None) -> str:
-    """How to see a run again, whatever was chosen for it.
+    """Return the command line that reproduces a run.
 
     >>> replay_command(7, scenario="double barrier", profile=None)
     "python -m tests.simulator --scenario 'double barrier' --seed 7 --trace"
@@ -195,7 +193,7 @@ def replay_command(seed: int, **choices: str | None) -> str:
 
 
 def report_on(seed: int, simulation: Simulation, run: Callable[[], None]) -> Report:
-    """Runs a simulation and says what came of it."""
+    """Call `run` and return the simulation's report."""
     cluster = simulation.cluster
     report = Report(seed, simulation.options, simulation.trace)
     try:

@@ -1,11 +1,11 @@
-"""Seeds on all cores: each run in a worker process of its own interpreter, results as plain values.
+"""Runs seeds in parallel worker processes and returns the results as plain values.
 
-A simulation is one thread of pure Python, so more cores mean more processes. Workers are spawned,
-not forked: a run must not depend on what its parent has imported or patched, and a mutant planted
-in a worker is gone when its run ends. Ctrl-C belongs to the parent alone; it ends the workers.
+A simulation is single-threaded Python, so each CPU core needs a process. Workers are spawned, not
+forked, so that a run does not depend on what the parent imported or patched. Only the parent
+handles Ctrl-C, and it terminates the workers.
 
-A run that never ends is a finding, too: after :data:`RUN_SECONDS_MAX` it is broken off where it
-stands, so that its traceback shows the loop.
+A run that exceeds :data:`RUN_SECONDS_MAX` is interrupted and fails, with a traceback that shows
+where it was stuck.
 """
 
 import multiprocessing
@@ -25,12 +25,12 @@ from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.simulation import Report, run_seed
 
 RUN_SECONDS_MAX = 300
-"""Of real time; a run takes about one."""
+"""The real-time limit for a run, which normally takes about a second."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What is left of one run when its cluster is gone. ``failure`` is empty for a clean one."""
+    """The summary of one run. `failure` is empty if the run passed."""
 
     seed: int
     failure: str
@@ -43,13 +43,13 @@ class Outcome:
     undecided: bool
     facts: dict[str, int]
     fingerprint: str
-    """The hash of the trace: equal for two runs in which the same things happened."""
+    """The trace hash, which is equal for identical runs."""
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
 class Hunt:
-    """A mutant and the first seed that caught it; ``seed`` None: none did."""
+    """The result of a mutant search. `seed` is the first that detected the mutant, or None."""
 
     name: str
     seed: int | None
@@ -59,15 +59,15 @@ class Hunt:
 
 
 def usable_cores() -> int:
-    """How many runs may go on at once without being in each other's way."""
+    """Return the number of runs that can execute in parallel."""
     return os.cpu_count() or 1
 
 
 @contextmanager
 def workers(jobs: int) -> Iterator[ProcessPoolExecutor]:
-    """Worker processes for as long as the block lasts; whatever ends it, they are gone afterwards.
+    """Provide a worker pool that is shut down when the block exits.
 
-    What has not been started by then is not run.
+    Runs that have not started by then are cancelled.
     """
     context = multiprocessing.get_context("spawn")
     pool = ProcessPoolExecutor(jobs, mp_context=context, initializer=_prepare)
@@ -88,7 +88,7 @@ def _prepare() -> None:
 
 
 def _end_with_the_parent() -> None:
-    """A parent that was killed has ended nobody: its workers see to that themselves."""
+    """Exit when the parent exits, because a killed parent cannot terminate its workers."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "workers are spawned"
     parent.join()
@@ -102,8 +102,10 @@ def _give_up(signal_number: int, frame: FrameType | None) -> None:
 def run_one(
     seed: int, weather: str = "general_swarm", mistake: str = "", scenario: str = ""
 ) -> Outcome:
-    """One seed in this process: under the profile called ``weather``, with a mutant, which says
-    what is played, or without one a scenario or the usual clients.
+    """Run one seed in this process with the profile called `weather`.
+
+    If `mistake` names a mutant, that mutant selects the scenario. Otherwise run `scenario`, or the
+    default workload if it is empty.
     """
     began = time.monotonic()
     signal.alarm(RUN_SECONDS_MAX)
@@ -120,7 +122,7 @@ def run_one(
 
 
 def hunt(mistake: str, seeds: Iterable[int], weather: str) -> Hunt:
-    """Tries seeds until one catches the mutant: fails with it, and does not fail without it."""
+    """Try `seeds` until one fails with the mutant and passes without it."""
     began = time.monotonic()
     tried = 0
     for seed in seeds:

@@ -1,13 +1,13 @@
-"""What goes wrong, and when: crashes, power losses, pauses, slow machines, clocks, hand-overs; and,
-through its two halves, broken links (``link_faults.py``) and bad disks (``disk_faults.py``).
+"""Fault injection: crashes, power losses, pauses, slow machines, clock jumps, leader transfers.
 
-Each kind of fault has its own rhythm, drawn with the options of the seed, and none waits for
-another, so that they overlap. ``stop`` ends them all. ``repair_core`` brings a quorum back and
-leaves the others in a bad state each, for the core has to do without them; ``repair`` brings back
-every machine that can come back, and every link.
+Network faults are in ``link_faults.py`` and disk faults in ``disk_faults.py``.
 
-A crash falls between two steps of a machine, or, as an *ambush*, right before any of them: in the
-middle of an append, of a sync, of a recovery, between two frames of one turn.
+Each fault type has an independent schedule from the seed's options, so faults overlap. ``stop``
+ends all schedules. ``repair_core`` repairs only a quorum, which must then work without the other
+nodes. ``repair`` repairs every link and every recoverable machine.
+
+A crash happens between two steps of a machine or, as an *ambush*, within one: during an append, a
+sync or a recovery, or between two frames of a turn.
 """
 
 import random
@@ -33,7 +33,7 @@ FOREVER = 10**6 * SECOND
 
 
 class Nemesis:
-    """Hurts one cluster until it is told to stop."""
+    """Injects faults into one cluster until it is stopped."""
 
     def __init__(self, cluster: Cluster, generator: random.Random) -> None:
         self._cluster = cluster
@@ -47,12 +47,12 @@ class Nemesis:
         self._repairing = False
         self._core: list[Node] = []
         self._answering: list[Node] = []
-        """Nodes outside of the core that can still tell a client where it is."""
+        """Nodes outside the core that can still redirect a client to it."""
         cluster.on_end = self._ended
         cluster.on_members = self._members_changed
 
     def start(self) -> None:
-        """Begins every rhythm that the options have."""
+        """Schedule the faults that the options enable."""
         options = self._options
         for mean, fault in (
             (options.crash_every, self._crash),
@@ -70,7 +70,7 @@ class Nemesis:
         self._disks.start()
 
     def stop(self) -> None:
-        """No new faults; what is broken stays broken."""
+        """Stop injecting faults, without repairing existing ones."""
         self._rhythm.stop()
         self.operator.rest()
         self._overthrow.over = True
@@ -78,9 +78,9 @@ class Nemesis:
     # --- Repair ---
 
     def repair_core(self) -> list[Node]:
-        """A quorum, drawn from the members that can come back, and its links work again; these.
+        """Repair a random quorum of the recoverable members and its links, and return it.
 
-        Everybody else is down, cut off, deaf, paused or waits for its disk, and stays so.
+        Every other node stays down, partitioned, paused or stuck on its disk.
         """
         assert self._rhythm.over
         cluster = self._cluster
@@ -106,9 +106,9 @@ class Nemesis:
         return core
 
     def _choose_core(self) -> list[Node]:
-        """As few members as are a quorum of every group; sound ones, as far as there are any.
+        """Return a minimal quorum of every group, preferring members without corruption.
 
-        One that rebuilds its state may have to be among them: it votes and acknowledges.
+        A member that is rebuilding its state may be needed, because it votes and acknowledges.
         """
         alive = [node for node in self._cluster.members if node.alive]
         core = self._generator.sample(alive, len(alive))
@@ -119,11 +119,11 @@ class Nemesis:
         return core
 
     def _leave_out(self, node: Node, inside: Sequence[int]) -> str:
-        """A node outside is heard by all of the core or by nobody there, and hears all or nobody.
-        What has become of it.
+        """Apply a lasting fault to a node outside the core, and return the fault's name.
 
-        Raft promises no more: a leader that works, and that a quorum hears, stays one although
-        others of that quorum cannot reach it.
+        In each direction, the node is connected to all of the core or to none of it. Raft
+        guarantees no progress otherwise: a leader that reaches a quorum stays leader even if other
+        core nodes cannot reach it.
         """
         network = self._cluster.network
         fate = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
@@ -135,7 +135,7 @@ class Nemesis:
                 node.crash(power_loss=False)
             case "paused" if node.alive and not node.paused:
                 node.pause()
-                # Nobody answers the pings of its streams: clients notice in the end.
+                # The node does not respond to stream pings, so clients eventually notice.
                 network.split([node.number], [one for one in inside if one >= CLIENT_ENDPOINTS])
             case "stuck" if not node.paused:
                 node.stick_disk(FOREVER)
@@ -150,20 +150,20 @@ class Nemesis:
         return fate
 
     def _knows_the_core(self, node: Node) -> bool:
-        """Whether a client that knows this node alone hears of others from it. One that has not
-        joined yet knows nobody, and a stuck disk keeps it from joining; one that is paused says
-        nothing.
+        """Return whether `node` can redirect a client to the core.
+
+        A paused node cannot, nor can one that has not joined yet, for example due to a stuck disk.
         """
         known = {} if node.manager is None or node.paused else node.manager.directory.addresses()
         return any(one.identity in known for one in self._core)
 
     def _members_changed(self) -> None:
-        """Members come and go in the quiet phases, too."""
+        """Update the addresses, because membership also changes in the quiet phases."""
         if self._rhythm.over:
             self._point_addresses()
 
     def _point_addresses(self) -> None:
-        """Clients may know any single address: each leads to a member that can answer."""
+        """Route every address to a responsive member, because a client may know only one."""
         members = self._cluster.members
         able = members if self._repairing else [*self._core, *self._answering]
         others = members if self._repairing else self._core
@@ -172,7 +172,7 @@ class Nemesis:
         )
 
     def repair(self) -> None:
-        """Everything works again: all machines run, all links are mended, the network is calm."""
+        """Start all machines, repair all links and disable network faults."""
         assert self._rhythm.over
         self._repairing = True
         self.operator.finish()
@@ -197,19 +197,19 @@ class Nemesis:
             self._cluster.links_changed()
 
     def _ended(self, node: Node) -> None:
-        """A process ended by itself: whoever watches over the machine starts another one."""
+        """Restart a process that exited, as a supervisor would."""
         if self._repairing or (self._rhythm.over and node in self._core):
             self._cluster.scheduler.after(STOP_GRACE, lambda: self._mend(node))
         else:
             self._restart_later(node)
 
-    # --- Choosing ---
+    # --- Victim selection ---
 
     def _alive(self) -> list[Node]:
         return [node for node in self._cluster.machines if node.alive]
 
     def _victim(self, nodes: Sequence[Node]) -> Node:
-        """One of the nodes, every other time one that leads."""
+        """Return one of `nodes`, preferring leaders."""
         leaders = [node for node in nodes if node.manager is not None and node.manager.leads]
         return self._generator.choice(leaders if leaders and self._rhythm.chance(0.6) else nodes)
 
@@ -226,7 +226,7 @@ class Nemesis:
         elif self._rhythm.chance(self._options.graceful):
             self._stop_gracefully(self._victim(alive))
         elif self._rhythm.chance(self._options.ambush):
-            # Whoever is down is met in the middle of its recovery.
+            # If the victim is down, the ambush triggers during its recovery.
             victim = self._victim(self._cluster.machines)
             steps = self._generator.randrange(STEPS_MAX)
             victim.ambush = Ambush(steps, Killed(power_loss=power_loss))
@@ -281,7 +281,7 @@ class Nemesis:
         self._rhythm.later(self._options.pause_mean, resume)
 
     def _slow_down(self) -> None:
-        """Every turn of one machine takes many times longer, for a while."""
+        """Temporarily make every turn of one machine many times slower."""
         node = self._victim(self._cluster.machines)
         self._cluster.count("slow machine")
         node.slowness = self._generator.uniform(2, self._options.slowness_max)

@@ -1,15 +1,14 @@
-"""An operator at work on the members of a cluster, while everything else goes wrong as well.
+"""A simulated operator that changes the cluster's membership while faults are injected.
 
-He adds machines, makes learners voters, removes members (one that leads, every other time), empties
-some where there are several partitions,
-replaces them under a new name until none of the first ones may be left, and replaces under the same
-name a machine whose disk was lost. Each of these is a *task*: a command for the catalog and the
-state of the roster at which it is done. He asks whoever leads the catalog, and asks again until it
-is done, because an answer may be lost and commands are idempotent; what the cluster refuses for
-good reasons he gives up in the end.
+The operator adds machines, promotes learners, removes members (often a leader) and, with several
+partitions, drains members. It also replaces members under a new name, and replaces a machine that
+lost its disk under the same name. Each change is a *task*: a catalog command and a completion
+condition on the roster. Commands are idempotent and responses may be lost, so the operator retries
+at the catalog leader until the task is done. It eventually abandons tasks that the cluster keeps
+rejecting.
 
-During the core phase he rests. When everything is repaired he finishes what he began, and replaces
-whoever is lost, so that the cluster ends whole.
+The operator pauses during the core phase. After the final repair, it finishes its tasks and
+replaces all lost members.
 """
 
 import random
@@ -37,17 +36,17 @@ from tests.simulator.world.scheduler import MILLISECOND
 
 ASK_AGAIN = 150 * MILLISECOND
 PATIENCE = 20
-"""So often a command is given before its task is given up, unless somebody is lost without it."""
+"""The number of attempts before a task is abandoned, unless it replaces a lost member."""
 
 CONNECTION = 1 << 30
-"""The operator's: no client ever gets so far, so nobody takes his answers."""
+"""The operator's connection ID, which is higher than that of any client."""
 
 VOTERS_MIN, VOTERS_MAX = 3, 6
 
 
 @dataclass(slots=True)
 class Task:
-    """A command, and when what it asks for is there. ``must``: it is never given up."""
+    """A command and its completion condition. A task with `must` set is never abandoned."""
 
     name: str
     submission: Submission
@@ -69,22 +68,22 @@ class Operator:
         self._resting = False
 
     def start(self) -> None:
-        """Begins to work, if the seed has an operator."""
+        """Schedule membership changes if the options enable them."""
         every = self._cluster.options.change_every
         if every:
             self._rhythm.every(every, self._begin_task)
             self._cluster.scheduler.after(ASK_AGAIN, self._work)
 
     def rest(self) -> None:
-        """Gives no commands until ``finish``."""
+        """Send no commands until ``finish`` is called."""
         self._resting = True
 
     def finish(self) -> None:
-        """Goes on, with what is under way and with the replacement of those who are lost."""
+        """Resume the pending tasks and replace lost members."""
         self._resting = False
 
     def missing(self) -> str:
-        """What is not done yet; empty when the operator is content."""
+        """Describe the unfinished work, or return an empty string if there is none."""
         if not self._cluster.options.change_every:
             return ""
         if self._tasks:
@@ -93,7 +92,7 @@ class Operator:
         lost = [] if roster is None else self._lost(roster)
         return f"lost and not replaced: {[info.name for info in lost]}" if lost else ""
 
-    # --- Looking ---
+    # --- Roster queries ---
 
     def _staying(self, roster: Roster) -> list[MemberInfo]:
         return [info for _, info in sorted(roster.members.items()) if not info.leaving_since]
@@ -102,7 +101,7 @@ class Operator:
         nodes = self._cluster.node_of
         return [info for info in self._staying(roster) if nodes(info.identity).lost]
 
-    # --- Working ---
+    # --- Commands ---
 
     def _work(self) -> None:
         roster = self._cluster.roster()
@@ -117,7 +116,7 @@ class Operator:
         self._cluster.scheduler.after(ASK_AGAIN, self._work)
 
     def tell(self, submission: Submission) -> bool:
-        """Gives a command to whoever leads the catalog; to anybody, if nobody seems to."""
+        """Send a command to the catalog leader, or to any running node if there is no leader."""
         running = [node for node in self._cluster.members if node.manager is not None]
         leading = [node for node in running if _leads_catalog(node)]
         if not running:
@@ -183,9 +182,9 @@ class Operator:
         return f"n{self._machines}"
 
     def _newcomer(self, name: str) -> Node:
-        """A machine with an empty disk that is told to join."""
-        self._cluster.end_copies()  # It could not know them.
-        port = PORT + len(self._cluster.nodes) + 1  # others of its name may still run
+        """Start a machine with an empty disk that is configured to join."""
+        self._cluster.end_copies()  # A new node could not detect them.
+        port = PORT + len(self._cluster.nodes) + 1  # other nodes with this name may still run
         node = self._cluster.add_node(name, self._cluster.new_identity(), port=port)
         node.is_joining = True
         node.start()
@@ -231,7 +230,7 @@ class Operator:
         )
 
     def _drain(self, info: MemberInfo) -> None:
-        """Empties a member, or lets one that is empty be filled again."""
+        """Drain a member, or undo its drain."""
         identity, undo = info.identity, info.draining
 
         def is_done(roster: Roster) -> bool:
@@ -249,10 +248,10 @@ class Operator:
 
         def is_done(roster: Roster) -> bool:
             if node.lost or node.identity in roster.removed:
-                return True  # It failed; whoever is still lost gets another one.
+                return True  # It failed; a new task replaces any member that is still lost.
             if identity in roster.members:
                 return False
-            # Nobody expects the new one, if the old one had left before it could be replaced.
+            # The new node is not expected if the old one left before it could be replaced.
             return node.identity in roster.members or new_name not in roster.expected
 
         name = f"replace {info.name}"

@@ -1,11 +1,9 @@
-"""A nemesis with an eye for beginnings: leaders that are cut off when they have hardly begun.
+"""A fault that partitions leaders shortly after their election.
 
-Some mistakes need a leader to fall within the few round trips between its election and the first
-entry of its own that a quorum holds, several times in a row (Raft paper, figure 8: an entry of an
-old term is on a quorum, and still a former leader may come back and replace it). Faults that strike
-at any time meet that moment once in many thousands of elections. This one waits for it: it looks
-for leaders of a new term, cuts some of them off soon after, and lets the one before back in at
-the same moment.
+Some bugs require several leaders in a row to fail before they commit their first entry (Raft paper,
+figure 8). Randomly timed faults hit that window once in many thousands of elections. This fault
+polls for new leaders, isolates some of them soon afterwards, and reconnects the previous victim at
+the same time.
 """
 
 import random
@@ -19,7 +17,7 @@ LOOK_EVERY = MILLISECOND
 
 
 class Overthrow:
-    """Strikes at a share of all new leaders of groups with keys, until ``over``."""
+    """Isolates a fraction of the new leaders of key groups, until ``over`` is set."""
 
     def __init__(self, cluster: Cluster, generator: random.Random) -> None:
         self._cluster = cluster
@@ -28,7 +26,7 @@ class Overthrow:
         self.over = False
 
     def start(self) -> None:
-        """Looks for a new leader, now and every millisecond."""
+        """Check for a new leader now and every millisecond."""
         if self.over:
             return
         options = self._cluster.options
@@ -39,7 +37,7 @@ class Overthrow:
         self._cluster.scheduler.after(LOOK_EVERY, self.start)
 
     def _new_leader(self) -> int:
-        """The number of a node that leads in a later term than all before, 0 if there is none."""
+        """Return the number of a node that leads in a new highest term, or 0 if there is none."""
         for node in self._cluster.nodes:
             replicas = {} if node.manager is None else node.manager.replicas
             for group in self._cluster.key_groups:
@@ -52,7 +50,7 @@ class Overthrow:
         return 0
 
     def _strike(self, leader: int) -> None:
-        """The last victim is back, this one is alone."""
+        """Reconnect the previous victim and isolate `leader`."""
         if self.over:
             return
         network = self._cluster.network

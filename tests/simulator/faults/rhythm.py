@@ -1,8 +1,8 @@
-"""When things go wrong: each kind of fault has a rhythm of its own, and none waits for another.
+"""Independent random schedules for the fault types.
 
-The waits are exponential, so that faults come in bursts and in pairs as well as alone. ``stop``
-ends all rhythms at once; what they have broken stays broken until somebody repairs it. All
-randomness of a nemesis is drawn here, from one source, which makes a run a function of its seed.
+Intervals are exponentially distributed, so faults occur both alone and in bursts. ``stop`` ends all
+schedules without repairing anything. A nemesis takes all its randomness from this one generator,
+which keeps runs deterministic.
 """
 
 import random
@@ -12,7 +12,7 @@ from tests.simulator.world.scheduler import Action, Scheduler
 
 
 class Rhythm:
-    """The pulse of a nemesis.
+    """Schedules the faults of a nemesis.
 
     >>> scheduler = Scheduler()
     >>> rhythm = Rhythm(scheduler, random.Random(1))
@@ -35,7 +35,7 @@ class Rhythm:
         self.over = False
 
     def every(self, mean: int, fault: Callable[[], None]) -> None:
-        """Strikes again and again, ``mean`` microseconds apart on average; 0: never."""
+        """Run `fault` repeatedly, every `mean` microseconds on average, or never if it is 0."""
         if not mean:
             return
 
@@ -47,7 +47,7 @@ class Rhythm:
         self._scheduler.after(self.wait(mean), strike)
 
     def later(self, mean: int, action: Action) -> None:
-        """The end of a fault: happens after about so long, unless the nemesis is over by then."""
+        """Run `action` after a random delay around `mean`, unless stopped before then."""
 
         def end() -> None:
             if not self.over:
@@ -56,13 +56,13 @@ class Rhythm:
         self._scheduler.after(self.wait(mean), end)
 
     def stop(self) -> None:
-        """No new faults, and no end of the old ones."""
+        """Cancel all future faults and their scheduled repairs."""
         self.over = True
 
     def wait(self, mean: int) -> int:
-        """A time to wait, drawn."""
+        """Return an exponentially distributed delay."""
         return 1 + int(self.generator.expovariate(1 / mean))
 
     def chance(self, probability: float) -> bool:
-        """Whether something happens that does so with this probability."""
+        """Return True with the given probability."""
         return self.generator.random() < probability

@@ -1,5 +1,6 @@
-"""The one user of a simulated cluster, who may do everything: clients get the same, whether or not
-somebody asks who they are.
+"""Auth setup for a simulated cluster.
+
+Its only user has all permissions, so clients get the same results with and without auth.
 """
 
 from kvorum_proto.command_pb2 import (
@@ -16,7 +17,7 @@ CAPABILITIES = ("members", "backup", "users", "status")
 
 
 def admission_of(user: str) -> tuple[Submission, ...]:
-    """The commands after which a user may do everything."""
+    """Return the commands that create `user` with all permissions."""
     everything = Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
     role = ChangeRole(name=ROLE, granted=[everything], capabilities_granted=CAPABILITIES)
     return (
@@ -27,5 +28,5 @@ def admission_of(user: str) -> tuple[Submission, ...]:
 
 
 def let_rights_count(enabled: bool) -> Submission:
-    """The command that turns them on or off."""
+    """Return the command that enables or disables auth."""
     return Submission(set_auth=SetAuth(enabled=enabled))

@@ -1,8 +1,7 @@
-"""Mistakes to plant in the protocol: votes, logs, counting, reads.
+"""Mutants of the consensus protocol: votes, logs, commit counting and reads.
 
-Each function breaks the product in one place for as long as its patch lasts; its docstring says
-the mistake in one sentence. ``mutants.py`` has the table of all of them, with the systems that
-have shipped them and the weather in which they show.
+Each function patches one bug into the product, and its one-sentence docstring describes that bug.
+``mutants.py`` lists all mutants with their origins and fault profiles.
 """
 
 from collections.abc import Collection
@@ -45,7 +44,7 @@ from kvorum_server.types import (
 
 
 def forget_the_vote(patch: pytest.MonkeyPatch) -> None:
-    """A restarted node does not know whom it has voted for."""
+    """A restarted node does not know which candidate it voted for."""
     original = ConsensusCore.__init__
 
     def init(self: ConsensusCore, **arguments: Any) -> None:
@@ -56,12 +55,12 @@ def forget_the_vote(patch: pytest.MonkeyPatch) -> None:
 
 
 def grant_votes_to_anybody(patch: pytest.MonkeyPatch) -> None:
-    """A vote does not ask whether the candidate's log is as new as one's own."""
+    """A voter does not check that the candidate's log is up to date."""
     patch.setattr(Log, "is_up_to_date", lambda self, last_index, last_term: True)
 
 
 def compare_logs_by_length(patch: pytest.MonkeyPatch) -> None:
-    """The longer log wins, whatever the term of its last entry."""
+    """Logs are compared by length instead of by the term of their last entry."""
 
     def is_up_to_date(self: Log, last_index: int, last_term: int) -> bool:
         return (last_index, last_term) >= (self.last_index, self.last_term)
@@ -70,7 +69,7 @@ def compare_logs_by_length(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_votes_of_the_last_candidacy(patch: pytest.MonkeyPatch) -> None:
-    """Votes that were not enough in one term are counted again in the next."""
+    """Votes from a failed election are counted again in the next term."""
     stand, count = ConsensusCore.stand_for_election, Candidate.count
     votes: WeakKeyDictionary[ConsensusCore, set[ReplicaId]] = WeakKeyDictionary()
 
@@ -90,7 +89,7 @@ def keep_the_votes_of_the_last_candidacy(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
-    """Who would vote for a candidate is taken for somebody who did."""
+    """A granted pre-vote is counted as a real vote."""
     original = Candidate.step
 
     def step(self: Candidate, source: ReplicaId, message: ConsensusMessage) -> None:
@@ -103,13 +102,13 @@ def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
 
 
 def stand_back_without_a_state(patch: pytest.MonkeyPatch) -> None:
-    """A voter without a state refuses who is behind its log, and does nothing about it."""
+    """A voter without a state rejects candidates with older logs and never helps them catch up."""
     patch.setattr(Voter, "_can_help", lambda self, source, request: False)
     patch.setattr(follower, "STAND_BACK_TIMEOUTS", 10**6)
 
 
 def break_off_the_handover(patch: pytest.MonkeyPatch) -> None:
-    """A leader that stops gives up at the next tick, though its successor is catching up."""
+    """A stopping leader abandons the transfer after one tick while its successor catches up."""
 
     def hand_over_once(
         replica: Replica, connected: Collection[NodeId], target: NodeId | None
@@ -123,7 +122,7 @@ def break_off_the_handover(patch: pytest.MonkeyPatch) -> None:
 
 
 def accept_after_another_term(patch: pytest.MonkeyPatch) -> None:
-    """A follower appends behind an entry of the right index, whatever its term."""
+    """A follower appends entries without checking the term of the previous entry."""
     original = Follower._append
 
     def append(self: Follower, source: ReplicaId, request: AppendRequest) -> None:
@@ -151,7 +150,7 @@ def acknowledge_across_a_gap(patch: pytest.MonkeyPatch) -> None:
 
 
 def truncate_without_conflict(patch: pytest.MonkeyPatch) -> None:
-    """An old append that arrives late cuts off what came after it."""
+    """A delayed append truncates the entries that follow it."""
     original = Log.merge
 
     def merge(self: Log, entries: tuple[Entry, ...], commit: int) -> None:
@@ -164,7 +163,7 @@ def truncate_without_conflict(patch: pytest.MonkeyPatch) -> None:
 
 
 def truncate_below_commit(patch: pytest.MonkeyPatch) -> None:
-    """An append replaces everything after its start, what is committed included."""
+    """An append replaces all entries after its start, including committed ones."""
     original = Follower._append
 
     def append(self: Follower, source: ReplicaId, request: AppendRequest) -> None:
@@ -183,7 +182,7 @@ def truncate_below_commit(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_a_conflicting_log_behind_a_snapshot(patch: pytest.MonkeyPatch) -> None:
-    """A follower that installs a snapshot keeps what its own log has after that index."""
+    """A follower keeps conflicting log entries after the index of an installed snapshot."""
     original = Log.install
 
     def install(self: Log, meta: SnapshotMeta) -> None:
@@ -195,7 +194,7 @@ def keep_a_conflicting_log_behind_a_snapshot(patch: pytest.MonkeyPatch) -> None:
 
 
 def install_what_a_follower_has_received(patch: pytest.MonkeyPatch) -> None:
-    """Nobody looks who leads when a snapshot has been written at last."""
+    """A flushed snapshot is installed without checking whether the replica has become leader."""
     original = ConsensusCore.install
 
     def install(self: ConsensusCore, meta: SnapshotMeta) -> bool:
@@ -206,7 +205,7 @@ def install_what_a_follower_has_received(patch: pytest.MonkeyPatch) -> None:
 
 
 def refuse_what_would_commit_the_log(patch: pytest.MonkeyPatch) -> None:
-    """An overlong log takes no entry, though only the next one commits what has made it so."""
+    """An oversized log rejects the entry that is needed to commit its existing entries."""
 
     def log_is_overlong(self: ConsensusCore) -> bool:
         return self.log.bytes > consensus_core.LOG_OVERRUN * self.config.log_bytes_max
@@ -214,7 +213,7 @@ def refuse_what_would_commit_the_log(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "log_is_overlong", property(log_is_overlong))
 
 
-# --- Counting ---
+# --- Commit counting ---
 
 
 def leader_counts_itself_before_sync(patch: pytest.MonkeyPatch) -> None:
@@ -228,7 +227,7 @@ def leader_counts_itself_before_sync(patch: pytest.MonkeyPatch) -> None:
 
 
 def commit_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
-    """A leader commits what a quorum holds, whoever appended it (Raft paper, figure 8)."""
+    """A leader commits entries of earlier terms by counting replicas (Raft paper, figure 8)."""
     original = Leader.advance_commit
 
     def advance_commit(self: Leader) -> None:
@@ -244,7 +243,7 @@ def commit_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
-    """What has been sent to a follower counts as accepted by it."""
+    """Entries that were sent to a follower count as acknowledged."""
     original = Leader.matched
 
     def matched(self: Leader) -> dict[ReplicaId, int]:
@@ -259,7 +258,7 @@ def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
 
 
 def commit_beyond_what_matches(patch: pytest.MonkeyPatch) -> None:
-    """A heartbeat commits whatever a follower has at the leader's commit index."""
+    """A heartbeat commits a follower's entries beyond its match index."""
     send, answer = Leader._send_heartbeat, Follower.answer_heartbeat
 
     def send_heartbeat(self: Leader, replica: ReplicaId, progress: Progress) -> None:
@@ -277,7 +276,7 @@ def commit_beyond_what_matches(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_on_everybody_who_is_heard(patch: pytest.MonkeyPatch) -> None:
-    """Who has a full disk gets nothing while others are up, be it that they wait for a snapshot."""
+    """A follower with a full disk is skipped even if the others are waiting for a snapshot."""
     patch.setattr(ReplicaHealth, "_keeps_up", lambda self, progress: True)
 
 
@@ -285,7 +284,7 @@ def count_on_everybody_who_is_heard(patch: pytest.MonkeyPatch) -> None:
 
 
 def read_without_a_round(patch: pytest.MonkeyPatch) -> None:
-    """A leader answers reads from its own state and does not ask whether it still leads."""
+    """A leader serves reads without confirming its leadership."""
 
     def flush(self: Leader) -> None:
         original(self)
@@ -305,7 +304,7 @@ def read_before_an_own_commit(patch: pytest.MonkeyPatch) -> None:
 
 
 class RecycledRounds(ReadRounds):
-    """Numbers that begin again with every leadership, and a memory of the largest answered one."""
+    """Read rounds that restart in each term but keep the acknowledgements of old rounds."""
 
     answered: dict[ReplicaId, int]
 
@@ -314,7 +313,7 @@ class RecycledRounds(ReadRounds):
         self.answered = {}
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Counts who has answered this number before."""
+        """Start a round and count old acknowledgements of its number."""
         begun = super().start(commit, leader)
         for replica, counter in self.answered.items():
             if counter >= begun.counter:
@@ -322,16 +321,16 @@ class RecycledRounds(ReadRounds):
         return begun
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """Remembers the number for good."""
+        """Remember the acknowledged number permanently."""
         self.answered[replica] = max(self.answered.get(replica, 0), round.counter)
         super().acknowledge(replica, round)
 
     def refuse_all(self) -> list[ReadReady]:
-        """The leadership is over: the next one begins with 1."""
+        """Reject all pending reads and restart the numbering."""
         self.counter = 0
         return super().refuse_all()
 
 
 def reuse_read_rounds(patch: pytest.MonkeyPatch) -> None:
-    """Read rounds are numbered anew in each leadership, and an answer to an old one counts."""
+    """Read round numbers restart in each term, and responses to old rounds are counted."""
     patch.setattr(consensus_core, "ReadRounds", RecycledRounds)

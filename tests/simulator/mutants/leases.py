@@ -1,8 +1,4 @@
-"""Mistakes to plant around leases: whose clock counts, and who looks again before a lease ends.
-
-As in ``consensus.py``: each function breaks the product in one place for as long as
-its patch lasts, and its docstring says the mistake in one sentence.
-"""
+"""Mutants of log time and lease expiry. See ``consensus.py`` for the conventions."""
 
 from weakref import WeakKeyDictionary
 
@@ -19,7 +15,7 @@ END_OF_TIME = 1 << 62
 
 
 def begin_with_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
-    """A new leader counts log time on from its own clock, not from the last stamp."""
+    """A new leader continues log time from its own clock instead of the last stamp."""
     original = ConsensusCore.become_leader
 
     def become_leader(self: ConsensusCore) -> None:
@@ -31,7 +27,7 @@ def begin_with_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
 
 
 def go_on_from_whatever_was_heard(patch: pytest.MonkeyPatch) -> None:
-    """A new leader goes on from the latest time that any leader before it has said."""
+    """A new leader continues from the highest log time that any earlier leader announced."""
     original = ConsensusCore.hear_log_time
 
     def hear_log_time(self: ConsensusCore, log_time: int) -> None:
@@ -47,12 +43,12 @@ def go_on_from_whatever_was_heard(patch: pytest.MonkeyPatch) -> None:
 
 
 def go_back_to_the_last_entry(patch: pytest.MonkeyPatch) -> None:
-    """Each new leader counts log time on from the last entry, however long ago that was."""
+    """A new leader continues log time from the last entry, however old that entry is."""
     patch.setattr(ConsensusCore, "hear_log_time", lambda self, log_time: None)
 
 
 def end_what_was_renewed(patch: pytest.MonkeyPatch) -> None:
-    """What a leader found due ends, though it was renewed before the entry that says so."""
+    """A lease expires even though it was renewed before the expiry entry."""
     original = Operations.lease_expire
 
     def lease_expire(self: Operations, expire: LeaseExpire, result: Result, budget: Budget) -> None:
@@ -64,7 +60,7 @@ def end_what_was_renewed(patch: pytest.MonkeyPatch) -> None:
 
 
 def propose_each_end_once(patch: pytest.MonkeyPatch) -> None:
-    """A leader says once that a lease is over; when that is lost, the lease lives for ever."""
+    """A leader proposes each expiry only once, so a lost proposal leaves the lease forever."""
     original = Requests.submit_own
     said: WeakKeyDictionary[Requests, set[int]] = WeakKeyDictionary()
 

@@ -1,10 +1,9 @@
-"""Mistakes in who belongs to a group, to be planted for the length of a run (see ``mutants.py``).
+"""Mutants of membership changes (see ``mutants.py``).
 
-A change of members is the one moment at which two majorities may exist that share nobody. What
-keeps them from deciding differently is small and easily left out: a joint configuration on the
-way, learners that do not count, ids that are not used twice. Each function here takes one of these
-away. (A change that does not wait for an entry of the leader's own term needs two leaders that both
-change; ``tests/scripts/consensus/reconfigure_of_two_leaders.txt`` shows that one.)
+During a membership change, two disjoint majorities may exist. Three safeguards keep them from
+conflicting: joint configurations, non-voting learners and unique replica IDs. Each mutant removes a
+safeguard. A change that does not wait for an entry of the leader's own term needs two competing
+leaders; ``tests/scripts/consensus/reconfigure_of_two_leaders.txt`` covers that case.
 """
 
 from dataclasses import replace
@@ -20,7 +19,7 @@ from kvorum_server.types import Configuration, ReplicaId
 
 
 def skip_joint_consensus(patch: pytest.MonkeyPatch) -> None:
-    """Voters are exchanged in one step: majorities of the old and of the new share nobody."""
+    """Voters are replaced in one step, so the old and new majorities can be disjoint."""
 
     def next_step_at_once(*arguments: Any, **options: Any) -> Step:
         step = next_step(*arguments, **options)
@@ -35,7 +34,7 @@ def skip_joint_consensus(patch: pytest.MonkeyPatch) -> None:
 
 
 def let_go_too_early(patch: pytest.MonkeyPatch) -> None:
-    """A partition that moves lets a voter go when nobody replaces it by name: one is missing."""
+    """A moving partition removes a voter that has no replacement, leaving too few voters."""
 
     def next_step_of_any_size(*arguments: Any, voters_min: int, **options: Any) -> Step:
         return next_step(*arguments, **options)
@@ -44,7 +43,7 @@ def let_go_too_early(patch: pytest.MonkeyPatch) -> None:
 
 
 def learners_count(patch: pytest.MonkeyPatch) -> None:
-    """Who has not caught up yet counts for the quorum, and in place of those who have."""
+    """Learners count toward the quorum."""
 
     def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
         return tuple((*half, *configuration.learners) for half in original(configuration))
@@ -54,7 +53,7 @@ def learners_count(patch: pytest.MonkeyPatch) -> None:
 
 
 def give_ids_again(patch: pytest.MonkeyPatch) -> None:
-    """A newcomer gets an id that nobody has at present: that of a removed replica perhaps."""
+    """A new replica gets an ID that is currently free but may have been used before."""
 
     def next_step_with_old_ids(
         configuration: Configuration, *arguments: Any, **options: Any
@@ -66,7 +65,7 @@ def give_ids_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def name_who_is_gone(patch: pytest.MonkeyPatch) -> None:
-    """A leader waits for a replica of which its node has said that it will never hold it."""
+    """A leader waits for a replica that its node has permanently declined to host."""
 
     def next_step_with_the_gone(*arguments: Any, gone: Any, **options: Any) -> Step:
         return next_step(*arguments, **options)
@@ -75,5 +74,5 @@ def name_who_is_gone(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_on_voters_without_a_state(patch: pytest.MonkeyPatch) -> None:
-    """Voters leave although those that stay have lost their states, and wait for theirs."""
+    """Voters are removed while the remaining voters are still rebuilding their states."""
     patch.setattr(ReplicaHealth, "with_state", lambda self: {self._core.replica, *self._followers})

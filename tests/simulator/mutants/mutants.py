@@ -1,13 +1,11 @@
-"""Broken on purpose: mistakes that real systems have shipped, each with the weather it shows in.
+"""The list of mutants: bugs that real systems have shipped, each with a profile that exposes it.
 
-A simulator that reports nothing proves nothing until it has been seen to report something. A
-*mutant* is one mistake, planted in the product for the length of a run: the simulator has to
-notice it, or it is blind in that eye, whatever else it says. Antithesis and etcd do the same with
-old releases whose bugs are known ("brown M&M").
+A passing simulation is meaningful only if the simulator can detect bugs. A *mutant* is one bug that
+is patched into the product for one run, and the simulator must detect it. Antithesis and etcd do
+the same with old releases that have known bugs ("brown M&M").
 
-A mutant comes with a profile that makes its mistake likely, so that a few seeds suffice
-(``test_mutants.py``, at most :data:`SEEDS_MAX`); the campaign looks for all of them in the
-general swarm as well, which nobody has told what to look for.
+Each mutant's profile makes the bug likely, so that at most :data:`SEEDS_MAX` seeds are needed
+(``test_mutants.py``). The campaign also searches for every mutant with the untuned general swarm.
 """
 
 from collections.abc import Iterator
@@ -34,32 +32,32 @@ from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.simulation import Report, run_seed
 
 SEEDS_MAX = 20
-"""A mutant is caught within so many seeds of its own profile."""
+"""The number of seeds of its profile within which a mutant must be detected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant(Planted):
-    """A mistake, who has made it, and where it shows."""
+    """A mutant with the profile and scenario that expose it."""
 
     profile: Profile
     hint: int = 1
-    """The seed of the profile that caught it lately; tried first, worth nothing else."""
+    """The seed that last detected the mutant. It only determines which seed is tried first."""
     scenario: str = ""
-    """The scenario that it shows in, for mistakes of the library; empty: the usual clients."""
+    """The scenario that exposes a client library bug, or empty for the default workload."""
 
     @property
     def swarm(self) -> str:
-        """The profile in which it shows without weather of its own, if only after many seeds."""
+        """The name of the untuned profile that can detect the mutant, given enough seeds."""
         return "paxos" if "paxos" in self.profile.__name__.split("+") else "general_swarm"
 
     def seeds(self) -> Iterator[int]:
-        """1 to SEEDS_MAX, the one that caught it lately first."""
+        """Return the seeds 1 to SEEDS_MAX, starting with the hint."""
         return seeds_from(self.hint, SEEDS_MAX)
 
     def run(
         self, seed: int, profile: Profile | None = None, *, print_lines: bool = False
     ) -> Report:
-        """A seed with the mistake planted, under its own profile unless told otherwise."""
+        """Run a seed with the mutant applied, by default with the mutant's own profile."""
         with pytest.MonkeyPatch.context() as patch:
             self.plant(patch)
             weather = profile or self.profile
@@ -101,7 +99,7 @@ MUTANTS = (
         profiles.frequent_snapshots,
         hint=4,
     ),
-    # Counting
+    # Commit counting
     Mutant(agreement.leader_counts_itself_before_sync, "etcd#14370", profiles.power_losses),
     Mutant(
         agreement.commit_old_terms_by_counting,
@@ -373,9 +371,9 @@ MUTANTS = (
         scenario="readers under load",
     ),
 )
-"""Systems are named as in their issue trackers."""
+"""Other systems are named as in their issue trackers."""
 
 
 def mutant(name: str) -> Mutant:
-    """The mutant of that name; raises KeyError."""
+    """Return the mutant called `name`, or raise KeyError."""
     return {each.name: each for each in MUTANTS}[name]

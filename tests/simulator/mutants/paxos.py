@@ -1,8 +1,7 @@
-"""Mistakes to plant in Multi-Paxos: promises, the log that a new leader takes over, quorums.
+"""Mutants of Multi-Paxos: promises, log recovery by a new leader, and quorums.
 
-Each function breaks the product in one place for as long as its patch lasts; its docstring says the
-mistake in one sentence. Those of ``consensus.py`` show under both protocols, as far as
-they are not about what Raft asks of a candidate.
+See ``consensus.py`` for the conventions. Its mutants apply to both protocols, except those that
+concern Raft's election restriction.
 """
 
 from collections.abc import Mapping
@@ -19,7 +18,7 @@ from tests.simulator.mutants.consensus import reuse_read_rounds
 
 
 def forget_the_promise(patch: pytest.MonkeyPatch) -> None:
-    """A restarted node knows the terms of what it has accepted, and not what it has promised."""
+    """A restarted node recovers the terms of its accepted entries but not its promise."""
     original = ConsensusCore.__init__
 
     def init(self: ConsensusCore, **arguments: Any) -> None:
@@ -32,7 +31,7 @@ def forget_the_promise(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_what_was_accepted(patch: pytest.MonkeyPatch) -> None:
-    """A new leader proposes what its own log holds, whatever those who voted have accepted."""
+    """A new leader proposes its own log and ignores the entries that its voters accepted."""
 
     def elected(self: Paxos, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
         core.become_leader()
@@ -41,7 +40,7 @@ def ignore_what_was_accepted(patch: pytest.MonkeyPatch) -> None:
 
 
 def compare_accepted_logs_by_length(patch: pytest.MonkeyPatch) -> None:
-    """A new leader takes over the longest log of its voters, not that of the latest term."""
+    """A new leader adopts its voters' longest log instead of the one with the latest term."""
     original = Paxos.elected
 
     def elected(self: Paxos, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
@@ -52,7 +51,7 @@ def compare_accepted_logs_by_length(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_late_votes(patch: pytest.MonkeyPatch) -> None:
-    """A vote that comes while a log is taken over counts, though its voter has accepted more."""
+    """A vote that arrives during log recovery counts even if its voter has accepted more."""
     original = LogRecovery.step
 
     def step(self: LogRecovery, source: ReplicaId, message: ConsensusMessage) -> None:
@@ -64,7 +63,7 @@ def count_late_votes(patch: pytest.MonkeyPatch) -> None:
 
 
 def leave_places_open(patch: pytest.MonkeyPatch) -> None:
-    """A new leader takes over the first piece of what it lacks and proposes its own after it."""
+    """A new leader recovers only the first batch of missing entries before proposing its own."""
     original = LogRecovery._take_over
 
     def take_over(self: LogRecovery, response: Any) -> None:
@@ -77,10 +76,10 @@ def leave_places_open(patch: pytest.MonkeyPatch) -> None:
 
 
 def elect_by_majority(patch: pytest.MonkeyPatch) -> None:
-    """Half of the voters and one elect a leader, however few have to hold a write."""
+    """A simple majority elects a leader even if the write quorum is smaller than a majority."""
     patch.setattr(quorum, "election_quorum", lambda configuration, voters: majority(voters))
 
 
 def reuse_barriers(patch: pytest.MonkeyPatch) -> None:
-    """The numbers of read barriers begin again, and an answer to an old one counts."""
+    """Read barrier numbers restart, and responses to old barriers are counted."""
     reuse_read_rounds(patch)

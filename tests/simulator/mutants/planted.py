@@ -1,4 +1,4 @@
-"""What all mutants have in common, those of whole clusters and those of bare consensus cores."""
+"""The base class shared by cluster mutants and consensus core mutants."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -10,24 +10,24 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 @dataclass(frozen=True, slots=True)
 class Planted:
-    """A mistake, and who has made it."""
+    """A bug that can be patched into the product, and its origin."""
 
     plant: Plant
     seen_in: str
-    """The real bug, or the rule whose breach it is."""
+    """The real bug, or the rule that the mutant violates."""
 
     @property
     def name(self) -> str:
-        """As the command line knows it."""
+        """The name used on the command line."""
         return self.plant.__name__
 
     @property
     def mistake(self) -> str:
-        """One sentence."""
+        """The one-sentence description of the bug."""
         return (self.plant.__doc__ or "").strip()
 
 
 def seeds_from(hint: int, seeds_max: int) -> Iterator[int]:
-    """1 to ``seeds_max``, the one that caught a mutant lately first."""
+    """Yield the seeds 1 to `seeds_max`, starting with `hint`."""
     yield hint
     yield from (seed for seed in range(1, seeds_max + 1) if seed != hint)

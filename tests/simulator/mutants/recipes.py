@@ -1,8 +1,4 @@
-"""Mistakes to plant in the recipes of the client library: who holds a lock, and who knows of it.
-
-As in ``consensus.py``: each function breaks the product in one place for as long as its
-patch lasts, and its docstring says the mistake in one sentence.
-"""
+"""Mutants of the client library's lock recipes. See ``consensus.py`` for the conventions."""
 
 import asyncio
 from dataclasses import replace
@@ -22,7 +18,7 @@ A_DAY = 86_400.0
 
 
 def release_before_the_work_is_done(patch: pytest.MonkeyPatch) -> None:
-    """Who has entered a lock twice gives it back when it leaves for the first time."""
+    """A reentrant lock that was acquired twice is released by the first exit."""
     original = Lock.release
 
     async def release(self: Lock) -> None:
@@ -34,7 +30,7 @@ def release_before_the_work_is_done(patch: pytest.MonkeyPatch) -> None:
 
 
 def wake_without_looking_again(patch: pytest.MonkeyPatch) -> None:
-    """Who stood ahead is gone, so the lock is ours: but it only gave up waiting."""
+    """A waiter takes the lock when its predecessor leaves, even if that one was only waiting."""
 
     async def advance(self: WaitQueue, place: Contender, ahead: list[bytes]) -> None:
         if len(ahead) >= self._room:
@@ -44,12 +40,12 @@ def wake_without_looking_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def enter_when_the_time_is_over(patch: pytest.MonkeyPatch) -> None:
-    """Who is first in line enters, though its lease has ended while it waited."""
+    """The first waiter acquires the lock even though its lease expired while it waited."""
     patch.setattr(Contender, "is_held", True)
 
 
 def hold_what_has_expired(patch: pytest.MonkeyPatch) -> None:
-    """A lock is held until the cluster says that it is lost, however long nobody hears from it."""
+    """A client considers a lock held until the cluster reports it lost, ignoring the TTL."""
 
     def renewed(self: KeptAliveLease, since: float) -> None:
         self.expires_at = since + A_DAY
@@ -59,7 +55,7 @@ def hold_what_has_expired(patch: pytest.MonkeyPatch) -> None:
 
 
 def sleep_with_the_machine(patch: pytest.MonkeyPatch) -> None:
-    """The client counts time by a clock that stands still while its machine is suspended."""
+    """The client measures time with a clock that stops while its machine is suspended."""
     original = Caller.__init__
 
     def init(self: Caller, *arguments: Any, environment: Environment, **options: Any) -> None:
@@ -70,11 +66,11 @@ def sleep_with_the_machine(patch: pytest.MonkeyPatch) -> None:
 
 
 def lose_in_silence(patch: pytest.MonkeyPatch) -> None:
-    """The library knows that a lock is lost, and does not tell who works under it."""
+    """The library detects a lost lock but does not notify the holder."""
     patch.setattr(LossGuard, "lose", lambda self, reason: None)
     patch.setattr(Loss, "is_set", lambda self: False)
 
 
 def stay_in_line_after_giving_up(patch: pytest.MonkeyPatch) -> None:
-    """Who gives up waiting leaves its place in line, which is kept for as long as its client."""
+    """A waiter that gives up stays in the queue until its client closes."""
     patch.setattr(Contender, "abandon", lambda self: None)

@@ -1,8 +1,4 @@
-"""Mistakes to plant between a Host and the outside: the log writer, and the streams of a node.
-
-As in ``consensus.py``: each function breaks the product in one place for as long as its
-patch lasts, and its docstring says the mistake in one sentence.
-"""
+"""Mutants of a node's log writer and streams. See ``consensus.py`` for the conventions."""
 
 import pytest
 
@@ -15,7 +11,7 @@ from kvorum_server.peers.handshake import Self, judge
 
 
 def confirm_what_is_only_appended(patch: pytest.MonkeyPatch) -> None:
-    """A write is confirmed when it is in the log, not when it is durable there."""
+    """A write is confirmed when it is appended, before it is durable."""
 
     def sync(self: LogWriter, newest: int | None) -> None:
         original(self, newest)
@@ -27,7 +23,7 @@ def confirm_what_is_only_appended(patch: pytest.MonkeyPatch) -> None:
 
 
 def forget_whom_one_has_met(patch: pytest.MonkeyPatch) -> None:
-    """A node judges every hello as if it were the first: an old copy of a disk is let in."""
+    """A node ignores a peer's earlier hellos, so it accepts an outdated copy of a disk."""
 
     def judge_as_new(own: Self, other: PeerHello, before: object, reached: object) -> None:
         judge(own, other)
@@ -36,10 +32,10 @@ def forget_whom_one_has_met(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_shares_of_the_answered(patch: pytest.MonkeyPatch) -> None:
-    """A request that is answered goes on counting: in the end nobody gets in any more."""
+    """Completed requests still count against the limit, so all requests are eventually rejected."""
     patch.setattr(FairShareLimiter, "give_back", lambda self, connection, requests: None)
 
 
 def never_relieve_a_slow_client(patch: pytest.MonkeyPatch) -> None:
-    """Who was slow once is told nothing any more, however quick it has become."""
+    """A client that was slow once receives nothing more, even after it catches up."""
     patch.setattr(ClientStream, "written", lambda self: None)

@@ -1,4 +1,4 @@
-"""Mutants that keep every result correct but starve a request or a kind of upkeep under load."""
+"""Mutants that keep every result correct but starve a request or maintenance task under load."""
 
 from kvorum._transactions import global_read_lock, retries
 from kvorum_server.kv.intents import Intents

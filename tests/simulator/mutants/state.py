@@ -1,7 +1,6 @@
-"""Mistakes to plant around the protocol: durability, checkpoints, snapshots, sessions, apply.
+"""Mutants of durability, checkpoints, snapshots, sessions and apply.
 
-As in ``consensus.py``: each function breaks the product in one place for as long as
-its patch lasts, and its docstring says the mistake in one sentence.
+See ``consensus.py`` for the conventions.
 """
 
 from collections.abc import Callable
@@ -34,7 +33,7 @@ TABLE_BYTE = PREFIX_BYTES - 1
 
 
 def begin_sessions_anew_with_rights(patch: pytest.MonkeyPatch) -> None:
-    """A session that was opened before rights counted is not the one of its client any more."""
+    """A session that was opened before auth was enabled no longer belongs to its client."""
     patch.setattr(SessionTable, "_is_ours", lambda self, session: self.user in (0, session.owner))
 
 
@@ -42,7 +41,7 @@ def begin_sessions_anew_with_rights(patch: pytest.MonkeyPatch) -> None:
 
 
 def acknowledge_before_sync(patch: pytest.MonkeyPatch) -> None:
-    """Votes and append acknowledgements leave before the write that they promise is durable."""
+    """Votes and append acknowledgements are sent before their write is durable."""
     original = Replica._write
 
     def write(self: Replica, ready: Ready, outbox: Outbox) -> None:
@@ -54,12 +53,12 @@ def acknowledge_before_sync(patch: pytest.MonkeyPatch) -> None:
 
 
 def sync_nothing(patch: pytest.MonkeyPatch) -> None:
-    """A sync returns and has made nothing durable."""
+    """A sync returns without making anything durable."""
     patch.setattr(SimulatedFile, "sync", lambda self: None)
 
 
 def forget_the_term_with_its_segment(patch: pytest.MonkeyPatch) -> None:
-    """A new segment does not repeat term and vote: they go with the last segment that has them."""
+    """A new segment omits the term and vote, so they are lost when the old segment is removed."""
     original = ReplicaState.encode
 
     def encode(self: ReplicaState) -> bytes:
@@ -69,7 +68,7 @@ def forget_the_term_with_its_segment(patch: pytest.MonkeyPatch) -> None:
 
 
 def cut_before_the_flush(patch: pytest.MonkeyPatch) -> None:
-    """The log is cut when a checkpoint is asked for, not when the state is durable."""
+    """The log is compacted when a checkpoint is requested, before the state is durable."""
 
     def after_flush(self: Checkpoints, action: Callable[[Outbox], None]) -> None:
         asked.append(action)
@@ -86,7 +85,7 @@ def cut_before_the_flush(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:
-    """The few entries of a group that does not cut its log keep all that others have written."""
+    """A few uncompacted entries of one group keep old log segments from being removed."""
     patch.setattr(WriteAheadLog, "_rewrite_old_entries", lambda self: False)
 
 
@@ -94,7 +93,7 @@ def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_limits_as_told(patch: pytest.MonkeyPatch) -> None:
-    """Limits are taken as they were told, whether or not they can work together."""
+    """Configured limits are used unchanged even if they are incompatible with each other."""
     patch.setattr(limits, "kept", lambda config, bounds, nearest, largest: (config, []))
 
 
@@ -102,7 +101,7 @@ def take_limits_as_told(patch: pytest.MonkeyPatch) -> None:
 
 
 def write_the_applied_index_apart(patch: pytest.MonkeyPatch) -> None:
-    """The applied index goes into the engine with a write of its own, the data with the next."""
+    """The applied index and the data are written to the engine in separate batches."""
 
     def flush(self: Overlay) -> None:
         rows, self._rows, self._keys = self._rows, {}, None
@@ -116,7 +115,7 @@ def write_the_applied_index_apart(patch: pytest.MonkeyPatch) -> None:
 
 
 def apply_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
-    """Apply looks at something that is not in the log: replicas drift apart."""
+    """Applying an entry depends on the node's clock, so the replicas diverge."""
     original = Replica._apply_entry
 
     def apply(self: Replica, entry: Entry, outbox: Outbox) -> int:
@@ -130,7 +129,7 @@ def apply_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
 
 
 def retry_without_a_session(patch: pytest.MonkeyPatch) -> None:
-    """A client repeats what nothing protects from being applied twice."""
+    """A client retries a command that has no protection against being applied twice."""
 
     def is_at_most_once(self: Client, request: Request) -> bool:
         return False
@@ -139,7 +138,7 @@ def retry_without_a_session(patch: pytest.MonkeyPatch) -> None:
 
 
 def drop_the_sessions_at_restart(patch: pytest.MonkeyPatch) -> None:
-    """A node that starts, or has installed a snapshot, knows no session."""
+    """A node loses all sessions when it starts or installs a snapshot."""
     original = SessionTable.__init__
 
     def init(self: SessionTable, space: int, overlay: Overlay, config: Any) -> None:
@@ -151,7 +150,7 @@ def drop_the_sessions_at_restart(patch: pytest.MonkeyPatch) -> None:
 
 
 def apply_late_copies(patch: pytest.MonkeyPatch) -> None:
-    """A copy that arrives after the client has acknowledged the result is applied again."""
+    """A duplicate that arrives after the client acknowledged the result is applied again."""
     judge, keep = SessionTable.judge, Session.keep
 
     def judge_kindly(
@@ -169,7 +168,7 @@ def apply_late_copies(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_what_comes_again_for_new(patch: pytest.MonkeyPatch) -> None:
-    """A request that comes again under its id is applied again."""
+    """A request that is retried with the same request ID is applied again."""
     patch.setattr(RequestIds, "find", lambda self, request, user: None)
     patch.setattr(RequestIds, "keep", lambda self, request, result, user: None)
 
@@ -178,7 +177,7 @@ def take_what_comes_again_for_new(patch: pytest.MonkeyPatch) -> None:
 
 
 def leave_sessions_out_of_snapshots(patch: pytest.MonkeyPatch) -> None:
-    """A snapshot has the keys and not the sessions."""
+    """A snapshot contains the keys but not the sessions."""
     original = SnapshotSender.__init__
 
     def init(self: SnapshotSender, **arguments: Any) -> None:

@@ -1,8 +1,7 @@
-"""Mistakes to plant in transactions across groups: what others may read and write meanwhile.
+"""Mutants of the isolation of cross-partition transactions.
 
-As in ``consensus.py``: each function breaks the product in one place for as long as its
-patch lasts, and its docstring says the mistake in one sentence. Those of the commit protocols are
-in ``tests/unit/server/kv/commit_mistakes.py``, where thousands of orders can be tried.
+See ``consensus.py`` for the conventions. The mutants of the commit protocols are in
+``tests/unit/server/kv/commit_mistakes.py``, where thousands of interleavings can be tried.
 """
 
 from collections.abc import Sequence
@@ -32,7 +31,7 @@ from kvorum_server.kv.txn import TxnExecution as Txn
 
 
 def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:
-    """A transaction locks the keys that it has read, and not the gaps between them."""
+    """A transaction locks the keys that it scanned but not the gaps between them."""
 
     def may_write(self: LockTable, key: bytes) -> bool:
         return key not in self._writers and key not in self._readers
@@ -41,17 +40,17 @@ def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:
 
 
 def read_what_is_about_to_change(patch: pytest.MonkeyPatch) -> None:
-    """Plain reads pass the locks of a transaction that may be committed already."""
+    """Plain reads ignore the locks of a transaction that may already be committed."""
     patch.setattr(Queries, "_check_locks", lambda self, arm, query, log_time: None)
 
 
 def scan_what_is_about_to_change(patch: pytest.MonkeyPatch) -> None:
-    """Plain scans pass the locks that plain gets respect."""
+    """Plain scans ignore the locks that plain gets respect."""
     patch.setattr(Queries, "_check_range", lambda self, query, log_time: None)
 
 
 def let_questions_pass_older_locks(patch: pytest.MonkeyPatch) -> None:
-    """Who asks again passes locks that were there when it came first."""
+    """A retried read ignores locks that already existed at its first attempt."""
     original = Queries._check_locks
 
     def check_locks(self: Queries, arm: str | None, query: Query, log_time: int) -> None:
@@ -65,7 +64,7 @@ def let_questions_pass_older_locks(patch: pytest.MonkeyPatch) -> None:
 
 
 def write_over_locks(patch: pytest.MonkeyPatch) -> None:
-    """A compare-and-set looks at values only, and not at who has locked them."""
+    """A compare-and-set checks values but ignores locks."""
     original = Txn.run
 
     def run(self: Txn, command: command_pb2.Txn, result: Result) -> None:
@@ -80,7 +79,7 @@ def write_over_locks(patch: pytest.MonkeyPatch) -> None:
 
 
 def judge_only_the_participants(patch: pytest.MonkeyPatch) -> None:
-    """The primary writes its part without looking whether what was read there has changed."""
+    """The primary partition commits its writes without validating its reads."""
     original = Transactions.decide
 
     def decide(self: Transactions, command: Decide, result: Result, budget: Budget) -> None:
@@ -94,7 +93,7 @@ def judge_only_the_participants(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_what_is_forgotten_for_aborted(patch: pytest.MonkeyPatch) -> None:
-    """Who has no record of a commit any more says that there was none."""
+    """A transaction whose commit record has been deleted is reported as aborted."""
     original = Transactions._outcome_without_record
 
     def outcome(self: Transactions, identity: TransactionId) -> TransactionOutcome:
@@ -105,18 +104,18 @@ def take_what_is_forgotten_for_aborted(patch: pytest.MonkeyPatch) -> None:
 
 
 def trust_what_was_read_one_by_one(patch: pytest.MonkeyPatch) -> None:
-    """Who has only read does not ask whether all of it was true at one moment."""
+    """A read-only transaction does not validate that its reads form a consistent snapshot."""
 
     async def validate(
         self: Transaction, parts: dict[int, TransactionPart], deadline: float
     ) -> None:
-        """Asks nobody."""
+        """Skip the validation."""
 
     patch.setattr(Transaction, "_validate", validate)
 
 
 def begin_to_watch_beside_the_locks(patch: pytest.MonkeyPatch) -> None:
-    """Where a watch begins is asked with a key that no transaction locks."""
+    """A watch's start revision is read with a key that no transaction locks."""
     original = Caller.revisions
 
     async def revisions(

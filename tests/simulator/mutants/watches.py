@@ -1,8 +1,4 @@
-"""Mistakes to plant where watches are told what happens.
-
-As in ``consensus.py``: each function breaks the product in one place for as long as its
-patch lasts, and its docstring says the mistake in one sentence.
-"""
+"""Mutants of watch event delivery. See ``consensus.py`` for the conventions."""
 
 from collections.abc import Iterator
 
@@ -17,7 +13,7 @@ from kvorum_server.types import GroupId
 
 
 def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
-    """Who catches up reads as far as the group was before the turn, and goes on after the turn."""
+    """A watch that is catching up misses the events of the turn in which it becomes current."""
     original = Changes.since
 
     def since(self: Changes, position: Position) -> Iterator[Change]:
@@ -30,7 +26,7 @@ def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
 
 
 def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
-    """Who has caught up in a turn is told the events of that turn once more in the next one."""
+    """A watch that caught up in a turn receives the events of that turn again in the next one."""
     original = GroupWatches._run
 
     def run(
@@ -49,7 +45,7 @@ def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def tell_what_is_only_in_the_log(patch: pytest.MonkeyPatch) -> None:
-    """Watches are told of an entry when it is in the log, be it committed or not."""
+    """Watches receive the events of entries that are appended but not yet committed."""
     original = WatchManager._changes
 
     def changes_ahead(self: WatchManager, group: GroupId) -> Changes | None:
