@@ -1,9 +1,8 @@
-"""A scenario about money: it goes from one account to another, and none is made or lost.
+"""A scenario of transfers between accounts, in which no money may be created or lost.
 
-The accounts lie in several partitions. A transfer adds and takes away, or reads and writes both
-balances. Auditors look at all accounts at once; together these are always empty. In the end every
-account has what the transfers that were committed have left it, those included whose outcome nobody
-was told.
+The accounts are in several partitions. A transfer either increments both balances or reads and
+writes them. Audits read all accounts in one transaction, and the sum must be zero. At the end, the
+balances must match the committed transfers, including those whose outcome was not reported.
 """
 
 from kvorum._client import AsyncClient
@@ -17,7 +16,7 @@ ACCOUNTS = tuple(f"{PREFIX}{name}" for name in ("ann", "bob", "eve", "joe", "sue
 
 
 class Banking:
-    """See the module's text."""
+    """The bank transfer scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -25,7 +24,7 @@ class Banking:
         self._transfers: list[tuple[Deal, Transfer]] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Moves money most of the time, and looks at all of it now and then."""
+        """Transfer money, or occasionally audit all accounts."""
         if self._generator.random() < 0.3:
             await self._audit(kv, process)
             return
@@ -46,7 +45,7 @@ class Banking:
         await self._deals.make(kv, process, move, insist=self._generator.random() < 0.5)
 
     async def _audit(self, kv: AsyncClient, process: Process) -> None:
-        """Reads every account, one by one or all in a row."""
+        """Read all accounts with gets or with a scan, and check their sum."""
         balances: dict[str, int] = {}
         scans = self._generator.random() < 0.5
 
@@ -64,7 +63,7 @@ class Banking:
         check_total(balances)
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check the balances against the committed transfers."""
         await self._deals.settle(kv)
         done = [transfer for deal, transfer in self._transfers if deal.outcome == "committed"]
         balances = {item.key.decode(): int(item.value) async for item in kv.scan(prefix=PREFIX)}

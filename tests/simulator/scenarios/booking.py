@@ -1,8 +1,7 @@
-"""A scenario about places: there are three, and whoever takes one has looked whether one is free.
+"""A scenario in which transactions book one of three places after checking that one is free.
 
-A place that is taken is a key that was not there before, in any partition. So two transactions that
-both see room for one more write different keys and read none that the other writes: only the range
-that both have scanned can tell them of each other (a *phantom*).
+A booking is a new key in any partition. Two transactions that both see one free place write
+different keys, so only the range that both scanned reveals their conflict (a *phantom*).
 """
 
 from kvorum._client import AsyncClient
@@ -17,14 +16,14 @@ GUESTS = "abcdefghijkl"
 
 
 class Booking:
-    """See the module's text."""
+    """The booking scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._deals = Deals(run)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Takes a place if there is one, else frees one; or only looks."""
+        """Book a place if one is free and otherwise release one, or only read."""
         guest = self._generator.choice(GUESTS)
         only_looks = self._generator.random() < 0.2
         taken: list[str] = []
@@ -43,6 +42,6 @@ class Booking:
         check_room(taken, PLACES)
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check that the places are not overbooked."""
         await self._deals.settle(kv)
         check_room([item.key.decode() async for item in kv.scan(prefix=PREFIX)], PLACES)

@@ -1,13 +1,12 @@
-"""A coroutine that is cancelled everywhere: at its first await, at its second, and so on.
+"""A fuzzer that cancels a coroutine at each of its awaits in turn.
 
-Code under asyncio can be told to stop wherever it waits: a timeout, a closed connection, Ctrl-C.
-What breaks then is rarely where one looks, so :func:`cancel_everywhere` does not look: it runs an
-attempt again and again, cancels it one await later each time until it gets through, and has the
-world checked after every one. Each await is met in three ways (:class:`Moment`), of which the
-second loses answers and the third disturbs those who clean up.
+A timeout, a closed connection or Ctrl-C can cancel asyncio code at any await.
+:func:`cancel_everywhere` runs an attempt repeatedly, cancels it one await later each time until it
+completes, and runs a check after each attempt. Each await is cancelled in three ways
+(:class:`Moment`); the second loses a result and the third interrupts cleanup.
 
-It needs nothing but a running event loop; in virtual time (``process_cluster.py``,
-``run_processes``) a thousand attempts take seconds.
+It needs only a running event loop. In virtual time (``run_processes`` in ``process_cluster.py``), a
+thousand attempts take seconds.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ from tests.simulator.checks.checkers import require
 
 
 class Moment(enum.Enum):
-    """When an await is met."""
+    """The point during an await at which the task is cancelled."""
 
     WAITING = "as soon as it waits"
     ANSWERED = "when what it waits for is there, and it has not seen it yet"
@@ -29,7 +28,7 @@ class Moment(enum.Enum):
 
 
 class Cut:
-    """Cancels the running task at its await number ``at``; counts them."""
+    """Counts the awaits of the running task and cancels it at await number `at`."""
 
     def __init__(self, at: int, moment: Moment) -> None:
         self.at = at
@@ -38,11 +37,11 @@ class Cut:
 
     @property
     def reached(self) -> bool:
-        """Whether the coroutine has got that far."""
+        """Whether the coroutine has reached await number `at`."""
         return self.awaits >= self.at
 
     def meet(self, awaited: asyncio.Future[Any] | None) -> None:
-        """The task is about to wait; None: for the next pass of the loop."""
+        """Handle an await. `awaited` is None if the task only yields to the loop."""
         self.awaits += 1
         last = self.at + (self.moment is Moment.TWICE)
         if not self.at <= self.awaits <= last:
@@ -50,7 +49,7 @@ class Cut:
         task = asyncio.current_task()
         assert task is not None
         if self.moment is Moment.ANSWERED and awaited is not None:
-            # Called before the task is woken: its own callback comes after this one.
+            # This callback runs before the task's own wakeup callback.
             awaited.add_done_callback(lambda _: task.cancel())
         else:
             task.cancel()
@@ -61,7 +60,7 @@ class Cut:
 
 @types.coroutine
 def interrupted(coroutine: Coroutine[Any, Any, Any], cut: Cut) -> Generator[Any, Any, Any]:
-    """Runs a coroutine as ``await`` does, and shows every await to ``cut``."""
+    """Run `coroutine` like ``await``, and report each of its awaits to `cut`."""
     go_on = partial(coroutine.send, None)
     while True:
         try:
@@ -80,10 +79,10 @@ def interrupted(coroutine: Coroutine[Any, Any, Any], cut: Cut) -> Generator[Any,
 async def cancel_everywhere(
     attempt: Callable[[], Coroutine[Any, Any, Any]], check: Callable[[], Awaitable[object]]
 ) -> int:
-    """Cancels an attempt at each of its awaits and checks the world each time; how many there were.
+    """Cancel an attempt at each of its awaits, and return the number of attempts.
 
-    ``attempt`` makes the coroutine anew. ``check`` raises when something is not as it should be.
-    Raises Violation when an attempt that is cancelled does anything but end with CancelledError.
+    `attempt` creates a new coroutine. `check` runs after each attempt and raises if the state is
+    wrong. Raise Violation if a cancelled attempt does not end with CancelledError.
     """
     attempts = 0
     for moment in Moment:

@@ -1,8 +1,7 @@
-"""A scenario with counters of every mode, and with updates that decide instead of writing.
+"""A scenario with counters of every mode and with updates that may leave the key unchanged.
 
-What was added for certain is in the sum, and nothing twice. Who looks through an update that leaves
-the key as it is sees every addition that had ended before, although tasks of one client take over
-from each other what they have read. Who claims a key that nobody has claimed is the only one.
+Every acknowledged addition must be in the sum, and none may count twice. An update that leaves the
+key unchanged must see every addition that finished before it, even when tasks share a client.
 """
 
 from typing import get_args
@@ -19,7 +18,7 @@ CLAIMS = 10
 
 
 class Counters:
-    """See the module's text."""
+    """The counter scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -27,7 +26,7 @@ class Counters:
         self._claimed: dict[str, bytes] = {}
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Adds most of the time, looks and claims now and then."""
+        """Add to a counter, or occasionally read or claim a key."""
         match self._generator.randrange(6):
             case 0:
                 await self._look(kv)
@@ -53,6 +52,6 @@ class Counters:
         require(item.value == owner, f"{key} belongs to {owner!r} and to {item.value!r}")
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check each counter against its tally."""
         for mode, tally in self._added.items():
             tally.check(await kv.counter(mode, mode=mode).get(), f"the {mode} counter")

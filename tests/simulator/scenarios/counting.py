@@ -1,8 +1,7 @@
-"""A scenario without recipes: counts that must be exact, and accounts whose sum stays the same.
+"""A scenario without recipes, with exact counts and accounts whose sum is constant.
 
-Every act changes something in a way of its own: the server adds, the client reads and compares, a
-txn moves money between two accounts, many keys are written at once. What the library calls done is
-done once; what it calls refused did not happen.
+An act is a server-side increment, a client-side compare-and-set, a txn that moves money, or a
+multi-key put. A call that succeeds must be applied once, and a rejected call must not be applied.
 """
 
 from kvorum._client import AsyncClient
@@ -14,12 +13,12 @@ from tests.simulator.scenarios.run import ScenarioRun
 from tests.simulator.scenarios.tally import Tally
 
 ACCOUNTS = "{bank}/account/"
-"""They lie in one partition, so that one txn can move money."""
+"""The accounts share a partition, so that one txn can move money between them."""
 ACCOUNTS_COUNT = 3
 
 
 class Counting:
-    """See the module's text."""
+    """The counting scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -28,7 +27,7 @@ class Counting:
         self._written: dict[str, str] = {}
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """One of four."""
+        """Run one of the four operations at random."""
         match self._generator.randrange(4):
             case 0:
                 by = self._generator.randrange(1, 4)
@@ -63,7 +62,7 @@ class Counting:
             return
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check the counts, the sum of the accounts and the written keys."""
         for tally, key in ((self._added, "added"), (self._compared, "compared")):
             item = await kv.get(key)
             tally.check(0 if item is None else int(item.value), key)

@@ -1,13 +1,13 @@
-"""The transactions of a scenario, and what has become of each.
+"""Runs the transactions of a scenario and tracks their outcomes.
 
-Who commits learns that it was done, that nothing was done, or neither: the answer was lost, the
-caller was cancelled, its process is gone. What nobody was told the cluster knows all the same, and
-in the end of a scenario it has to say so (``settle``).
+A commit succeeds, fails or has an unknown outcome, for example after a lost response, a
+cancellation or a crash. At the end of the scenario, ``settle`` asks the cluster for the unknown
+outcomes.
 
-In some seeds the cluster forgets within moments. There each transaction leaves a *receipt*, a key
-of its own, which also shows whether everybody was told the truth.
+In some seeds, the cluster retains outcomes only briefly. Each transaction then writes a unique
+*receipt* key, which also verifies the reported outcomes.
 
-A transaction has most to lose while it commits, so that is when a run may strike.
+Transactions are most vulnerable while they commit, so faults are requested at that point.
 """
 
 import asyncio
@@ -28,12 +28,12 @@ Outcome = Literal["committed", "aborted", "unknown"]
 ASK_AGAIN_SECONDS = 0.1
 PATIENCE_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.5
-"""In the end everybody has to get through, and comes at a time of its own."""
+"""The longest random pause, which spreads out attempts so that all eventually succeed."""
 
 
 @dataclass(slots=True)
 class Deal:
-    """One transaction, from its first moment to its last as its process has seen it."""
+    """One transaction, with its time interval and outcome as its process observed them."""
 
     process: str
     transaction: Transaction
@@ -44,7 +44,7 @@ class Deal:
 
 
 class Deals:
-    """See the module's text."""
+    """The transactions of one scenario run."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -61,9 +61,9 @@ class Deals:
         *,
         insist: bool = False,
     ) -> Deal:
-        """Does something in a transaction and commits it; ``insist``: as often as it takes.
+        """Run a function in a transaction and commit it, with retries if `insist` is set.
 
-        Raises what the library does.
+        Library errors are propagated.
         """
         tried: list[Deal] = []
 
@@ -101,7 +101,7 @@ class Deals:
         return tried[-1]
 
     async def settle(self, kv: AsyncClient) -> None:
-        """Has the cluster say how all those ended that nobody was told of."""
+        """Resolve all unknown outcomes by querying the cluster."""
         for deal in self._all:
             if deal.receipt:
                 is_there = await kv.get(deal.receipt) is not None
@@ -113,7 +113,7 @@ class Deals:
                 continue
             try:
                 name = deal.transaction.id
-            except InvalidRequest:  # It was never sent, or there was nothing to send.
+            except InvalidRequest:  # It was never sent, or it was empty.
                 deal.outcome = "aborted"
                 continue
             while (outcome := await kv.transaction_outcome(name)) == "pending":

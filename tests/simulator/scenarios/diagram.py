@@ -1,14 +1,10 @@
-"""Message diagrams of both protocols, drawn from simulated clusters.
+"""Generates the message diagrams in ``docs/reference/consensus.md`` from simulated clusters.
 
-``docs/reference/consensus.md`` shows them.
+Three nodes on a fault-free network run three cases with both Raft and Multi-Paxos: a put, a leader
+crash and a partitioned leader. Each message of the key group is drawn as an arrow at its arrival
+time. Heartbeats without new information are omitted. To update the page, run:
 
-Three nodes on a quiet network live through the same three stories by Raft and by Multi-Paxos: a
-put, the death of the leader, and a leader that is cut off. Every message of the group that holds
-the keys is noted when it arrives, with its time, and drawn as an arrow. Heartbeats that bring
-nothing new are left out.
-
-    UPDATE_GOLDEN=1 pytest tests/simulator/scenarios/test_diagram.py      draws them into the page
-    again
+    UPDATE_GOLDEN=1 pytest tests/simulator/scenarios/test_diagram.py
 """
 
 from collections import Counter
@@ -44,13 +40,13 @@ from tests.simulator.world.scheduler import MILLISECOND
 COLUMN = 30
 """Characters between the lines of two nodes."""
 BEHIND_MS = range(5, 60, 2)
-"""How long before its death the leader may have last reached the follower that is behind."""
+"""The candidate times between the lagging follower's last message and the leader's crash."""
 PROTOCOLS = ("raft", "paxos")
 
 
 @dataclass(frozen=True, slots=True)
 class Arrow:
-    """A message on its arrival: microseconds of virtual time, numbers of the nodes from 1 on."""
+    """A received message. `at` is in virtual microseconds, and nodes are numbered from 1."""
 
     at: int
     source: int
@@ -61,7 +57,7 @@ class Arrow:
 
 
 def label(message: Message) -> str:
-    """A message in a few words; empty for what tells nothing new."""
+    """Return a short label for `message`, or an empty string if it should be omitted."""
     match message:
         case AppendRequest():
             return f"append {span(message.entries)}" if message.entries else ""
@@ -91,7 +87,7 @@ def label(message: Message) -> str:
 
 
 def span(entries: Sequence[Entry]) -> str:
-    """Entries by index and term.
+    """Format entries as ranges of index@term.
 
     >>> from kvorum_server.types import EntryKind
     >>> places = (7, 2), (8, 2), (9, 4)
@@ -106,7 +102,7 @@ def span(entries: Sequence[Entry]) -> str:
 
 
 def is_put(entry: Entry) -> bool:
-    """Whether an entry holds one command, and that a put."""
+    """Return whether `entry` contains exactly one command, a put."""
     if entry.kind is not EntryKind.COMMANDS:
         return False
     submissions = CommandBatch.FromString(entry.payload).submissions
@@ -114,7 +110,7 @@ def is_put(entry: Entry) -> bool:
 
 
 def draw(arrows: Sequence[Arrow], names: Sequence[str]) -> Iterator[str]:
-    """The diagram, line by line; time goes down, in milliseconds since the first message.
+    """Yield the lines of the diagram. Times are milliseconds since the first message.
 
     >>> arrows = [Arrow(5000, 1, 2, "hello"), Arrow(6500, 3, 1, "bye")]
     >>> print("\\n".join(draw(arrows, ["a", "b", "c"])))
@@ -134,12 +130,12 @@ def draw(arrows: Sequence[Arrow], names: Sequence[str]) -> Iterator[str]:
 
 
 class Recorder:
-    """Notes what the nodes of a story are told about the group of the keys."""
+    """Records the key group's messages that the nodes of a story receive."""
 
     def __init__(self, protocol: str, **changes: Any) -> None:
         self.arrows: list[Arrow] = []
         self.has_seen_a_put = False
-        """Whether the newest entry that was sent is nothing but a put."""
+        """Whether the newest entry that was sent contains only a put."""
         config = replace(CONFIG, consensus=protocol)
         quiet = {
             "clients": 1,
@@ -171,31 +167,31 @@ class Recorder:
         node.receive = note  # type: ignore[method-assign]
 
     def count(self, word: str) -> int:
-        """How many messages with this word have arrived."""
+        """Return the number of recorded messages that contain `word`."""
         return sum(word in arrow.text for arrow in self.arrows)
 
     def has_seen_one_entry(self) -> bool:
-        """Whether two appends have arrived, their acknowledgements, and nothing else."""
+        """Return whether exactly two appends and their acknowledgements were recorded."""
         said = Counter(arrow.text for arrow in self.arrows)
         return list(said.values()) == [2, 2] and self.count("append") == 2
 
     def has_caught_up(self, node: Node) -> bool:
-        """Whether a node has acknowledged everything to the leader."""
+        """Return whether the followers have acknowledged the leader's whole log."""
         assert self.story.leader.manager is not None
         status = self.story.leader.manager.replicas[KEYS].consensus.status()
         return min(status.matched.values()) == status.last_index
 
     def names(self, leader: Node) -> list[str]:
-        """The heads of the columns."""
+        """Return the column headings."""
         return [f"{node.name}{' (leads)' if node is leader else ''}" for node in self.story.nodes]
 
 
 def a_put(protocol: str) -> list[str]:
-    """One command of a client, from the leader's entry to the last acknowledgement."""
+    """Draw one put, from the leader's append to the last acknowledgement."""
     recorder = Recorder(protocol)
     story = recorder.story
     story.run_until(lambda: recorder.count("accepted") >= 10, "a few commands")
-    # An answer about the entry before may still be on its way.
+    # A response for the previous entry may still be in flight.
     while not (recorder.has_seen_a_put and recorder.has_seen_one_entry()):
         story.run_until(lambda: recorder.has_caught_up(story.leader), "nothing under way")
         recorder.arrows.clear()
@@ -205,10 +201,10 @@ def a_put(protocol: str) -> list[str]:
 
 
 def a_dead_leader(protocol: str) -> list[str]:
-    """The leader dies when it has not reached one follower for a moment; until somebody leads.
+    """Draw the election after a leader crashes while one follower lags.
 
-    The moment is the shortest after which the protocols differ as the page says: by Multi-Paxos
-    that follower leads, and by Raft the other one.
+    The lag is the shortest that shows the documented difference: Multi-Paxos elects the lagging
+    follower, and Raft elects the other one.
     """
     for behind_ms in BEHIND_MS:
         drawn = {each: _dead_leader(each, behind_ms) for each in PROTOCOLS}
@@ -233,7 +229,7 @@ def _dead_leader(protocol: str, behind_ms: int) -> list[str]:
 
 
 def a_leader_cut_off(protocol: str) -> list[str]:
-    """A leader was cut off, and the others have gone on without it: it comes back."""
+    """Draw the return of a partitioned leader after the others have replaced it."""
     recorder = Recorder(protocol, silence=1.0)
     story = recorder.story
     story.run(200)
@@ -251,7 +247,7 @@ def a_leader_cut_off(protocol: str) -> list[str]:
 
 
 def _follows(story: Story, old: Node) -> bool:
-    """Whether somebody else leads and has committed an entry of its own."""
+    """Return whether a node other than `old` leads and has committed its own entry."""
     leader = story.leader if story.has_leader else old
     if leader is old or leader.manager is None:
         return False

@@ -1,7 +1,7 @@
-"""A scenario about an election: one leader by token, and everybody else knows who it is.
+"""A leader election scenario, in which each token has one leader.
 
-Leaders proclaim and read what others read; observers see leaders come in the order of their tokens,
-whatever they miss.
+Leaders proclaim values and read them back. Observers may miss leaders, but must see them in token
+order.
 """
 
 import asyncio
@@ -17,14 +17,14 @@ NAME = "throne"
 
 
 class Electing:
-    """See the module's text."""
+    """The election scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._throne = run.resource(NAME)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Leads for a while, or looks on."""
+        """Lead for a while, or observe the election."""
         if self._generator.random() < 0.3:
             await self._observe(kv, process)
         else:
@@ -49,7 +49,7 @@ class Electing:
                     await asyncio.sleep(self._generator.expovariate(1 / 0.05))
 
     async def _observe(self, kv: AsyncClient, process: Process) -> None:
-        """Looks on for a while: there may be nobody else whose changes could be awaited."""
+        """Observe with a timeout, because no other process may be left to cause a change."""
         newest = 0
         async with aclosing(kv.election(NAME).observe()) as leaders:
             with suppress(TimeoutError):
@@ -63,6 +63,6 @@ class Electing:
                             newest = leader.token
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check that no leader remains."""
         leader = await kv.election(NAME).leader()
         require(leader is None, f"everybody has left, and {leader} leads")

@@ -1,4 +1,4 @@
-"""A scenario about a party: who is here is seen, and who has left or died is not."""
+"""A party scenario: present members are listed, and those that left or crashed are not."""
 
 import asyncio
 from contextlib import aclosing
@@ -13,13 +13,13 @@ NAME = "garden"
 
 
 class Gathering:
-    """See the module's text."""
+    """The party scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Comes, looks around, stays for a while and goes."""
+        """Join the party, check its members, wait and leave."""
         party = kv.party(NAME, ttl=TTL)
         async with party.join(process.name) as presence:
             token = presence.token
@@ -34,6 +34,6 @@ class Gathering:
             await asyncio.sleep(self._generator.expovariate(1 / 0.1))
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check that no member remains."""
         members = await kv.party(NAME).members()
         require(members == (), f"everybody has left, and {members} are here")

@@ -1,14 +1,12 @@
-"""Transactions that append to lists in several partitions: the sharpest of all judges sees most.
+"""A list-append scenario across partitions, checked by ``appends.py``.
 
-A transaction reads some lists, one by one or all in a row, and appends to some of them. Others read
-a single list, or append to one, without a transaction, or scan them all and see one moment of each
-partition; they must not come between its parts. What everybody has read is put together in the end
-(``appends.py``).
+A transaction reads some lists with gets or a scan, and appends to some of them. Other acts read or
+append to one list without a transaction, or scan all lists with one snapshot per partition. They
+must never see part of a transaction.
 
-Some lists are *lent*: they have a ttl and go by themselves, which may be in the middle of a
-transaction that has read one. To the judge that is one more append, by the lease: whoever finds
-nothing under a key that was there has read its last value. A transaction that writes a lent list
-takes its ttl away, and it stays.
+*Lent* lists have a TTL and may expire during a transaction that has read them. The checker treats
+the expiry as a final append, which is read by any operation that finds the key absent. A
+transaction that writes a lent list removes its TTL.
 """
 
 import asyncio
@@ -30,16 +28,16 @@ KEYS = tuple(f"{PREFIX}{letter}" for letter in "abcdef")
 LENT = "lent/"
 LENT_SECONDS = (0.1, 0.5)
 LENT_AT_ONCE = 3
-"""The newest of them are of interest: older ones are gone."""
+"""The number of recent lent lists that are used. Older ones have expired."""
 
 THINKS_SECONDS = 0.03
-"""Whoever appends alone writes so long after it has read, on average: others come between."""
+"""The mean delay between the read and the write of a lone append, which invites conflicts."""
 
 Values = tuple[int, ...]
 
 
 class Listing:
-    """See the module's text."""
+    """The list-append scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -50,10 +48,10 @@ class Listing:
         self._numbers = itertools.count(1)
         self._leases = run.setup.simulation.options.leases
         self._lent: list[str] = []
-        """Those that are known to have been there."""
+        """The lent lists that are known to have existed."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """One of four."""
+        """Run a random read, scan, append or transaction."""
         if self._leases and self._generator.random() < self._leases / 2:
             await self._lend(kv, process.name)
         match self._generator.randrange(10):
@@ -68,7 +66,7 @@ class Listing:
                 await self._deals.make(kv, process, self._change, insist=insists)
 
     async def _change(self, deal: Deal) -> None:
-        """Reads some lists and appends to some of these."""
+        """Read some lists and append to some of them."""
         steps: list[Read | Append] = []
         self._together.append((deal, steps))
         transaction = deal.transaction
@@ -92,7 +90,7 @@ class Listing:
                 transaction.put(key, text_of(lists[key]))
 
     def _busy_list(self) -> str:
-        """One that a transaction has changed just now and may not have committed yet."""
+        """Return a list that a recent, possibly uncommitted transaction has changed."""
         newest = [steps for _, steps in self._together[-3:]]
         busy = [step.key for steps in newest for step in steps if isinstance(step, Append)]
         return self._generator.choice([key for key in busy if key in KEYS] or KEYS)
@@ -169,7 +167,7 @@ class Listing:
         self._lent.append(key)
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Read all lists and check the history for strict serializability."""
         await self._deals.settle(kv)
         for key in (*KEYS, *self._lent):
             await self._read(kv, "judge", key)
@@ -187,7 +185,7 @@ class Listing:
 
 
 def found(key: str, item: Item | None) -> Values:
-    """What a list has that is there, or was.
+    """Return the values of a list, treating an absent lent list as expired.
 
     >>> found("list/a", None), found("lent/7", None)
     ((), (7, -7))
@@ -199,7 +197,7 @@ def found(key: str, item: Item | None) -> Values:
 
 
 def values_of(text: bytes) -> Values:
-    """What a list has.
+    """Parse a stored list.
 
     >>> values_of(b"1 22 3"), values_of(b"")
     ((1, 22, 3), ())
@@ -208,7 +206,7 @@ def values_of(text: bytes) -> Values:
 
 
 def text_of(values: Values) -> str:
-    """As it is kept.
+    """Format a list for storage.
 
     >>> text_of((1, 22, 3))
     '1 22 3'

@@ -1,9 +1,8 @@
-"""A scenario about one lock: everybody wants it, holds it for a while and writes under its token.
+"""A scenario in which all processes compete for one lock and write with its fencing token.
 
-Everybody enters it a second time inside, as a function does that is called with the lock or
-without it. Some give up waiting. All the while the cluster loses leaders, and processes are paused,
-cut off, killed and cancelled: above all those that have just been let in. Most ttls are so short
-that a lock is lost before its holder is back.
+Each holder also reenters the lock, and some waiters time out. Meanwhile leaders fail, and processes
+are paused, partitioned, killed and cancelled, especially just after acquiring the lock. Most TTLs
+are short enough for the lock to expire before its holder recovers.
 """
 
 import asyncio
@@ -19,7 +18,7 @@ NAME = "setup"
 
 
 class Locking:
-    """See the module's text."""
+    """The lock scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -27,14 +26,14 @@ class Locking:
         self._resource = run.resource(NAME)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Takes the lock, enters it again, and works on after that."""
+        """Acquire the lock, reenter it, and keep writing after the inner release."""
         timeout = None if process.patient else self._generator.choice((None, 0.1, 3.0))
         ttl = TTL if process.patient else self._generator.choice(TTLS)
         async with kv.lock(NAME, ttl=ttl, timeout=timeout, reentrant=True) as lock:
             with self._resource.hold(process, lock.token, lock.lost.is_set):
                 steps, step_mean = self._generator.randrange(4), 0.05
                 if self._endanger(process):
-                    steps, step_mean = 4, ttl / 2  # more work than its lock lives without it
+                    steps, step_mean = 4, ttl / 2  # work for longer than the TTL
                 async with lock:
                     await self._resource.write(lock.token)
                 for _ in range(steps):
@@ -42,7 +41,7 @@ class Locking:
                     await self._resource.write(lock.token)
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``: whoever comes last finds a lock that is free."""
+        """Check that the lock is free and issues the newest token."""
         lock = kv.lock(NAME, ttl=TTL)
         require(await lock.try_acquire(), "nobody is left, and the lock is not free")
         require(await self._resource.write(lock.token), "the last token is not the newest")

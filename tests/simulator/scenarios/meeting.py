@@ -1,6 +1,6 @@
-"""A scenario about a double barrier: who enters together leaves together, without the dead.
+"""A double barrier scenario: parties that enter together leave together, unless they crash.
 
-Every act brings two parties, so there is always somebody to meet; with whom, the cluster decides.
+Each act starts two parties, so a round can always fill. The cluster decides which parties meet.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ NAME = "crossing"
 
 
 class Meeting:
-    """See the module's text."""
+    """The double barrier scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -27,7 +27,7 @@ class Meeting:
         self._inside: set[Visitor] = set()
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Two parties come."""
+        """Run two parties concurrently."""
         parties = [self._take_part(kv, process) for _ in range(PARTIES)]
         outcomes = await asyncio.gather(*parties, return_exceptions=True)
         for outcome in outcomes:
@@ -51,6 +51,6 @@ class Meeting:
         process.require(not late or not self._clocks_agree, f"{visitor} has left before {late}")
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``: the barrier can be used."""
+        """Check that the barrier is still usable and starts a new round."""
         async with kv.double_barrier(NAME, parties=1, ttl=TTL) as barrier:
             require(barrier._round not in self._rounds, "a round has come back")

@@ -1,16 +1,15 @@
-"""Processes with the real library, and a simulated cluster for them.
+"""A simulated cluster with client processes that use the real library.
 
-The *setup* gives every process an endpoint, an event loop, streams and a clock, and sees to it that
-they leave nothing behind: when all programs have come to their end,
+Each process gets an endpoint, an event loop, streams and a clock. After all programs have finished,
+these conditions are checked:
 
-* no task of the library runs on, and no exception was overlooked;
-* when all leases have run out, the cluster has no key of a recipe that stands for somebody: what
-  stays are jobs of a queue, and barriers that are closed;
-* no transaction has a lock anywhere, and every decision has been carried out;
-* whoever was killed in the middle of anything could have been cancelled as well.
+* No library task is still running, and no exception is unretrieved.
+* After all leases expire, no recipe key with a lease remains. Queued jobs and closed barriers may.
+* No transaction holds a lock, and every decision has been carried out.
+* The code of every killed process can be cancelled.
 
-:func:`run_processes` is the short way for a test: some programs, a cluster on which nothing goes
-wrong, and no time at all. With faults and judges it becomes a scenario (``run.py``).
+Tests can use :func:`run_processes` to run programs on a fault-free cluster in virtual time.
+``run.py`` adds faults and checks to make a scenario.
 """
 
 import random
@@ -33,7 +32,7 @@ from tests.simulator.world.scheduler import SECOND
 from tests.simulator.world.wire import CLIENT_ENDPOINTS
 
 RECIPE_KEYS = b"\x00"
-"""Keys of recipes begin with it."""
+"""The prefix of all recipe keys."""
 
 
 class ProcessCluster:
@@ -50,7 +49,7 @@ class ProcessCluster:
         self._seed = seed
 
     def enter(self, program: Program, *, think_mean: int = 1000, drift: float = 0.0) -> Process:
-        """A new process; nothing runs yet. Its clock is wrong by up to ``drift``."""
+        """Create a process without starting it. Its clock drifts by up to `drift`."""
         endpoint = CLIENT_ENDPOINTS + len(self.cluster.clients)
         generator = random.Random(f"{self._seed} process {endpoint}")
         process = Process(
@@ -70,7 +69,7 @@ class ProcessCluster:
 
     @property
     def has_leader(self) -> bool:
-        """Whether every group with keys has somebody who leads it."""
+        """Whether every key group has a leader."""
         led = {
             group
             for node in self.cluster.members
@@ -82,14 +81,14 @@ class ProcessCluster:
         return led.issuperset(self.cluster.key_groups)
 
     def wait(self, missing: Callable[[], str]) -> None:
-        """Time passes until nothing is missing, which may take as long as a liveness phase."""
+        """Advance time until `missing` returns an empty string, within the liveness bound."""
         deadline = self.scheduler.now + self.simulation.options.liveness
         while missing():
             require(self.scheduler.now < deadline, f"still there: {missing()}")
             self.scheduler.run(until=self.scheduler.now + LIVENESS_STEP)
 
     def say_goodbye(self) -> None:
-        """All programs come to their end, and may have left nothing behind."""
+        """Wait for all programs to finish, and check that they leaked nothing."""
         self.wait(lambda: ", ".join(one.name for one in self.processes if not one.has_ended))
         for process in self.processes:
             process.check_end()
@@ -97,13 +96,13 @@ class ProcessCluster:
         self.wait(lambda: ", ".join(self.open_transactions()))
 
     def recipe_keys(self) -> list[bytes]:
-        """The keys of recipes that a lease keeps in the cluster."""
+        """Return the recipe keys that are attached to a lease."""
         rows = [row for group in self.cluster.key_groups for row in self.rows(group, Table.CURRENT)]
         keys = [unescape(key) for key, version in rows if lease_of(version)]
         return [key for key in keys if key.startswith(RECIPE_KEYS)]
 
     def open_transactions(self) -> list[str]:
-        """Transactions that hold locks in a group, and those that others have not finished."""
+        """Return the transactions that hold locks or are not finished on all participants."""
         groups = self.cluster.key_groups
         locks = [
             f"{key.hex()} in {group}"
@@ -119,7 +118,7 @@ class ProcessCluster:
         return locks + records
 
     def rows(self, group: GroupId, table: Table) -> list[tuple[bytes, bytes]]:
-        """What a replica of a group has in a table, by the keys of the table."""
+        """Return the rows of `table` on one replica of `group`, without the table prefix."""
         node = self.cluster.holders(group)[0]
         assert node.manager is not None
         space = node.manager.replicas[group].space
@@ -134,10 +133,10 @@ class ProcessCluster:
 def quiet_cluster(
     *, seed: int = 1, seconds: int = 3600, **changes: Any
 ) -> Iterator[ProcessCluster]:
-    """A cluster on which nothing goes wrong, with a leader; in the end everybody says goodbye.
+    """Provide a fault-free cluster with a leader, and check for leaks on exit.
 
-    It is a single node with an election timeout of 2 s, so that an hour of its life takes seconds;
-    ``changes`` are Options.
+    By default it is a single node with a 2 s election timeout, so a simulated hour takes seconds.
+    `changes` override fields of ``Options``.
     """
     quiet = options_of_a_story(
         nodes=1,
@@ -155,9 +154,7 @@ def quiet_cluster(
 
 
 def run_processes(*programs: Program, **options: Any) -> ProcessCluster:
-    """Runs programs to their end, each in a process of its own, on a quiet setup that ``options``
-    are for, and raises what goes wrong.
-    """
+    """Run each program to completion in its own process on ``quiet_cluster(**options)``."""
     with quiet_cluster(**options) as setup:
         for program in programs:
             setup.enter(program).start()

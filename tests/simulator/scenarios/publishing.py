@@ -1,8 +1,8 @@
-"""A scenario about news: every edition comes out everywhere at once.
+"""A scenario that checks the atomic visibility of cross-partition transactions.
 
-A transaction puts the next number under several keys, each in whatever partition it belongs to.
-Readers know nothing of transactions and read the keys one after the other, or begin to watch them
-and look at what is there. They see a new number as soon as anybody has, and never again an old one.
+A transaction writes the next number to several keys in different partitions. Non-transactional
+readers get the keys one by one, or start a watch and read the current values. After any reader has
+seen a number, no reader may see an older one.
 """
 
 from kvorum._client import AsyncClient
@@ -16,7 +16,7 @@ KIOSKS = ("kiosk/north", "kiosk/east", "kiosk/south", "kiosk/west")
 
 
 class Publishing:
-    """See the module's text."""
+    """The atomic visibility scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -25,7 +25,7 @@ class Publishing:
         self._seen: list[Sighting] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Publishes, or reads."""
+        """Publish the next number, or read the keys."""
         part = self._generator.random()
         if part < 0.5:
             await (self._read if part < 0.3 else self._watch)(kv, process)
@@ -61,7 +61,7 @@ class Publishing:
             self._seen.append(Sighting(present.get(kiosk, 0), begin, end, what))
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check that the number never decreased and that all keys are equal."""
         await self._deals.settle(kv)
         check_visibility(self._seen)
         values = {item and item.value for item in [await kv.get(kiosk) for kiosk in KIOSKS]}

@@ -50,7 +50,7 @@ SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD)
 def run_scenario(
     name: str, seed: int, *, profile: Profile = general_swarm, print_lines: bool = False
 ) -> Report:
-    """Runs the scenario of this name as a seed has it; never raises for what goes wrong."""
+    """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
     return report_of(seed, WITH_FAULTS[name], profile=profile, print_lines=print_lines)

@@ -1,8 +1,7 @@
-"""A scenario of single requests that come again, through other nodes and from other processes.
+"""A scenario of requests that are repeated through other nodes and from other processes.
 
-Every act brings an increment under a request id, a new one or one that somebody has brought before,
-whatever has become of it. However often it came it counts once, and all who hear an answer hear the
-same one.
+Each act sends an increment with a new or previously used request ID. Each request must be applied
+once, and all its responses must be equal.
 """
 
 from dataclasses import replace
@@ -23,16 +22,16 @@ KEYS = 4
 
 
 class Repeating:
-    """See the module's text."""
+    """The request ID scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         run.load = replace(run.load, level=FIRST_LEVEL)
         self._generator = run.generator
         self._answers: list[tuple[int, int] | None] = []
-        """Of each request, None until somebody has heard one."""
+        """The response to each request, or None if none has been received."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Brings one request."""
+        """Send a new request or repeat an earlier one."""
         if not self._answers or self._generator.random() < 0.5:
             self._answers.append(None)
             await self._ask(kv, len(self._answers) - 1)
@@ -53,7 +52,7 @@ class Repeating:
         self._answers[number] = answer
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Complete the unanswered requests and check that each counted once."""
         for number, answer in enumerate(self._answers):
             if answer is None:
                 await self._ask(kv, number)

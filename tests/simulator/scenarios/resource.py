@@ -1,17 +1,15 @@
-"""What a lock protects, and who judges the lock: something outside of the cluster.
+"""An external resource that a lock protects and that checks the lock's guarantees.
 
-A holder *enters* when its lock has let it in and *leaves* when it is about to give the lock back;
-in between it writes. A write takes its time, and goes on when the process that sent it is paused
-or dead. The resource does what the documentation tells every resource to do: it refuses a fencing
-token that is older than one it has seen.
+A holder *enters* after it acquires the lock, writes, and *leaves* before it releases the lock. A
+write takes time and completes even if its process is paused or killed. As the documentation
+recommends, the resource rejects a fencing token older than one it has seen.
 
-That alone proves nothing about the lock, so the resource keeps a register and raises Violation when
+The resource also tracks its holders and raises Violation in these cases:
 
-* a token is given twice, or a later holder has a smaller one: tokens rise in the order of holding,
-  which is the order in which the waiters came;
-* somebody enters while another one is inside who has not been told that its lock is lost. Whoever
-  stands still cannot be told, and is not asked. Where clocks are wrong nobody can promise it, and
-  only the tokens count.
+* A token is issued twice, or a later holder has a smaller token. Tokens must increase in the order
+  in which the waiters arrived.
+* A process enters while another holder has not been notified that it lost the lock. Paused holders
+  are exempt. If clocks drift, only the tokens are checked.
 """
 
 import asyncio
@@ -26,7 +24,7 @@ from tests.simulator.world.scheduler import MILLISECOND, Action, Scheduler
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Somebody inside; ``is_lost`` asks its lock."""
+    """A current holder. `is_lost` returns whether its lock is known to be lost."""
 
     process: Process
     token: int
@@ -34,7 +32,7 @@ class Holder:
 
 
 class Resource:
-    """See the module's text. ``clocks_agree``: whether to ask for more than tokens."""
+    """A fenced resource. Mutual exclusion is checked only if `clocks_agree` is set."""
 
     def __init__(
         self, name: str, scheduler: Scheduler, generator: random.Random, *, clocks_agree: bool
@@ -53,7 +51,7 @@ class Resource:
 
     @contextmanager
     def hold(self, process: Process, token: int, is_lost: Callable[[], bool]) -> Iterator[None]:
-        """What a body does under the lock happens inside."""
+        """Register `process` as a holder for the duration of the block."""
         enters = f"{process.name} enters {self.name} with token {token}"
         process.require(not is_lost(), f"{enters}, which is lost")
         process.require(token > self._entered, f"{enters} after {self._entered}")
@@ -74,7 +72,7 @@ class Resource:
             process.note(f"leaves {self.name}{', which it has lost' if is_lost() else ''}")
 
     async def write(self, token: int) -> bool:
-        """Writes something under a token; False when the resource has seen a newer one."""
+        """Write with `token`. Return False if the resource has seen a newer token."""
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def arrive() -> None:

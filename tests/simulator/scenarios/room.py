@@ -1,9 +1,8 @@
-"""What several may use at once, by a rule, and who judges them: a room outside of the cluster.
+"""An external resource that several holders may share according to a rule.
 
-Whoever was let in by a recipe *visits* the room. The room raises Violation when those inside break
-its rule together. As with a lock (``resource.py``), somebody does not count any more who knows that
-it has lost its right, or who stands still and cannot know; and where clocks are wrong, nobody is
-asked for more than tokens.
+A process that a recipe admits *visits* the room, which raises Violation if its visitors break the
+rule. As in ``resource.py``, a visitor does not count if it is paused or knows that it lost its
+lock. If clocks drift, the rule is not checked.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -15,7 +14,7 @@ from tests.simulator.clients.process import Process
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """Somebody inside; ``is_lost`` asks what let it in."""
+    """A process in the room. `is_lost` returns whether its lock is known to be lost."""
 
     process: Process
     purpose: str
@@ -24,7 +23,7 @@ class Visitor:
 
     @property
     def counts(self) -> bool:
-        """Whether it is there by right, or could know better."""
+        """Whether the visitor is running and believes that it holds its lock."""
         return self.process.is_awake and not self.is_lost()
 
     def __str__(self) -> str:
@@ -32,7 +31,7 @@ class Visitor:
 
 
 class Room:
-    """See the module's text. ``allows`` is the rule for those who are inside together."""
+    """A shared resource. `allows` decides whether a set of visitors may be inside together."""
 
     def __init__(
         self, name: str, allows: Callable[[Sequence[Visitor]], bool], *, clocks_agree: bool
@@ -46,7 +45,7 @@ class Room:
     def visit(
         self, process: Process, purpose: str, token: int, is_lost: Callable[[], bool]
     ) -> Iterator[None]:
-        """What a body does goes on inside."""
+        """Register `process` as a visitor for the duration of the block."""
         visitor = Visitor(process, purpose, token, is_lost)
         process.require(not is_lost(), f"{visitor} enters {self._name} and has lost its right")
         self._inside.append(visitor)

@@ -1,15 +1,15 @@
-"""Scenarios, and how they run.
+"""The scenario interface and the scenario runner.
 
-A *scenario* is a small program of several processes that share something: a counter, a lock, a
-queue. In each process a few tasks share a client and do one *act* after the other, while the
-nemesis hurts the cluster and the processes are paused, killed and replaced. The scenario brings its
-own judges; they look at what happens in the world, not at what the library believes. It also knows
-when a blow hurts most, and may ask for one (:meth:`ScenarioRun.endanger`).
+A *scenario* is a small program whose processes share something, such as a counter, lock or queue.
+In each process, a few tasks share a client and run one *act* after another. Meanwhile the nemesis
+injects cluster faults, and processes are paused, killed and replaced. A scenario has its own
+checks, based on observed effects instead of the library's state. It can request a fault at a
+critical moment (:meth:`ScenarioRun.endanger`).
 
-A run has the phases of every simulation. When the faults have stopped, every process has to get
-some more acts done, first with a core of the cluster and then with all of it. After the last act
-everybody says goodbye and leaves nothing behind (``process_cluster.py``). Then the scenario judges
-its result through one more client, in a cluster at rest.
+A run has the same phases as every simulation. After the faults stop, each process must complete a
+few more acts, first with a core of the cluster and then with all of it. The processes must then
+exit without leaks (``process_cluster.py``). Finally, the scenario checks its result with a new
+client on the idle cluster.
 """
 
 import asyncio
@@ -34,66 +34,65 @@ from tests.simulator.simulation import Report, report_on
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 STEPS_AT_ONCE = 100
-"""Requests of all processes that may meet on a node."""
+"""The number of concurrent requests that one node may receive from all processes."""
 
 SCANNED_AT_ONCE = 10
-"""Keys that a transaction may look at together."""
+"""The number of keys that a transaction may scan at a time."""
 
 RETENTION_MS = 200
-"""For how long outcomes are kept where they are forgotten soon."""
+"""The outcome retention in runs that forget transaction outcomes quickly."""
 
 SLEEP_MAX = 5 * SECOND
-"""How long a machine is suspended at most."""
+"""The longest suspension of a machine."""
 
 BLOW_MEAN = 20 * MILLISECOND
-"""Who is in danger is struck after about so long."""
+"""The mean delay of a fault requested with ``endanger``."""
 
 
 class Scenario(Protocol):
-    """What is performed. Made anew for each run."""
+    """The interface of a scenario. Each run creates a new instance."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """One act of one task. Errors of the library end it and are no fault of anybody."""
+        """Run one act. A library error ends the act but does not fail the run."""
         ...
 
     async def judge(self, kv: AsyncClient) -> None:
-        """Everything is over and at rest: raises Violation when something is not as it should."""
+        """Check the final state of the idle cluster, and raise Violation if it is wrong."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """How many scenario, and what happens to them. Times are microseconds, 0 = never."""
+    """The client load and client faults of a run. Times are microseconds; 0 means never."""
 
     processes: int
     tasks: int
-    """Of each process, with one client."""
+    """The number of tasks per process, which share one client."""
     acts: int
-    """In the safety phase, by all together."""
+    """The total number of acts in the safety phase."""
     timeout: float
-    """Seconds; of each call to the library."""
+    """The timeout of each library call, in seconds."""
     wait_timeout: float
     """Seconds after which an act is cancelled."""
     pause_every: int
     pause_mean: int
     kill_every: int
     danger: float
-    """The chance of a blow at a moment that the scenario has chosen."""
+    """The probability of a fault when the scenario requests one."""
     clock_drift: float
     level: int
     """The feature level of the cluster."""
     forgets: bool
-    """Whether the cluster forgets soon how transactions ended."""
+    """Whether the cluster retains transaction outcomes only briefly."""
 
 
 def weather_for_scenarios(options: Options) -> Options:
-    """Weather for scenarios: leaders change, links break, requests come twice, nodes crash and
-    pause.
+    """Adapt `options` for scenarios, keeping network faults, crashes and pauses.
 
-    Bad disks are for other runs, and so are new members, unless partitions shall move: a scenario
-    does not tell them from a crash, and they cost more time than the scenario itself. A node has
-    room for all that one step of a recipe asks at once: what comes in a frame is let in together or
-    not. And a frame has room for every request of the library.
+    Disk faults are disabled, and so are membership changes unless partitions should move. To a
+    scenario they look like crashes, and they are expensive to simulate. Limits are raised so that a
+    node can admit all requests of one recipe step, because a frame is admitted as a whole, and so
+    that every library request fits in a frame.
     """
     faults = ("fill", "error", "stick", "flip", "rot", "lose_state", "wipe", "restore", "change")
     off: dict[str, Any] = {f"{fault}_every": 0 for fault in faults}
@@ -132,7 +131,7 @@ def weather_for_scenarios(options: Options) -> Options:
 
 
 def draw_cast(seed: int) -> Load:
-    """The load of a seed."""
+    """Return the load for `seed`."""
     generator = random.Random(f"load {seed}")
     draw = Draw(generator)
     level, forgets = random.Random(f"level {seed}").choice(((1, False), (2, False), (3, True)))
@@ -153,7 +152,7 @@ def draw_cast(seed: int) -> Load:
 
 
 class ScenarioRun:
-    """One scenario, as a seed has it."""
+    """One run of a scenario with one seed."""
 
     def __init__(
         self,
@@ -174,7 +173,7 @@ class ScenarioRun:
             self._enter(load.acts // load.processes)
 
     def run(self) -> None:
-        """From beginning to end; raises what goes wrong."""
+        """Run the scenario. Raise an exception on any failure."""
         self._play()
         for process in self.setup.processes:
             process.over = True
@@ -199,20 +198,20 @@ class ScenarioRun:
         simulation.settle()
 
     def _raise_level(self) -> None:
-        """An operator does it before anything can go wrong."""
+        """Raise the feature level before any fault is injected."""
 
         async def operate(process: Process) -> None:
             async with process.client(timeout=30.0) as kv:
                 while True:
                     try:
                         return await kv.raise_level(self.load.level)
-                    except InvalidRequest:  # Not all members have said what they support.
+                    except InvalidRequest:  # Some members have not reported their level yet.
                         await asyncio.sleep(0.1)
 
         operator = self.setup.enter(operate)
         operator.start()
         self.setup.wait(lambda: "" if operator.has_ended else operator.name)
-        operator.kill()  # Nobody shall wait for more acts of it.
+        operator.kill()  # Otherwise the run would wait for more acts from it.
 
     def _judge(self) -> None:
         async def judge(process: Process) -> None:
@@ -224,22 +223,22 @@ class ScenarioRun:
 
     @property
     def clocks_agree(self) -> bool:
-        """Whether a ttl is as long for a client as for the cluster."""
+        """Whether clients and nodes measure a TTL at the same rate."""
         options = self.setup.simulation.options
         return not (self.load.clock_drift or options.clock_drift or options.clock_step_every)
 
     def resource(self, name: str) -> Resource:
-        """Something that the scenario's recipe protects."""
+        """Return a resource for the scenario's lock to protect."""
         return Resource(name, self.setup.scheduler, self.generator, clocks_agree=self.clocks_agree)
 
     def room(self, name: str, allows: Callable[[Sequence[Visitor]], bool]) -> Room:
-        """Something that several may use at once, by a rule."""
+        """Return a resource that several holders may share according to `allows`."""
         return Room(name, allows, clocks_agree=self.clocks_agree)
 
     # --- Programs ---
 
     async def _perform(self, process: Process) -> None:
-        """The program of everybody who scenarios."""
+        """Run the scenario's tasks in one process."""
         async with process.client(timeout=self.load.timeout) as kv:
             await asyncio.gather(*(self._act(kv, process) for _ in range(self.load.tasks)))
 
@@ -256,15 +255,17 @@ class ScenarioRun:
         process.budget = budget
         return process
 
-    # --- What happens to them ---
+    # --- Client faults ---
 
     def endanger(self, process: Process, *, counts_time: bool = True) -> bool:
-        """The process has something to lose; whether it will be struck within a moment. Where
-        nothing ``counts_time``, its machine may be frozen.
+        """Possibly schedule a fault for `process` soon, and return whether one was scheduled.
+
+        If `counts_time` is false, the process does not rely on clocks, so it may be frozen.
         """
         if self._rhythm.over or not self._rhythm.chance(self.load.danger):
             return False
-        # Only who is cut off can go on and do harm; or who sleeps until others have forgotten.
+        # The worst fault is a partition, because the process keeps running. With short outcome
+        # retention, it is a suspension that outlasts the retention.
         sleep = self._suspend if counts_time else self._freeze
         worst = sleep if self.load.forgets else self._cut_off
         blow = self.generator.choice((worst, worst, self._cut_off, self._pause, sleep, self._kill))
@@ -285,7 +286,7 @@ class ScenarioRun:
             process.resume()
 
     def _cut_off(self, process: Process) -> None:
-        """For as long as it might have been paused: it runs, and reaches nobody."""
+        """Partition the running process from all nodes for the length of a pause."""
         if not process.alive:
             return
         cluster = self.setup.cluster
@@ -303,7 +304,7 @@ class ScenarioRun:
         self._rhythm.later(self.load.pause_mean, mend)
 
     def _suspend(self, process: Process, *, is_frozen: bool = False) -> None:
-        """Its machine sleeps, perhaps until long after the storm."""
+        """Suspend the process's machine, possibly until long after the faults stop."""
         if process.alive and not process.paused:
             self.setup.cluster.count("client machine suspended")
             process.suspend(is_frozen=is_frozen)
@@ -314,7 +315,7 @@ class ScenarioRun:
         self._suspend(process, is_frozen=True)
 
     def _kill(self, process: Process) -> None:
-        """Somebody dies, and somebody else begins who does not know what was done."""
+        """Kill the process and start a replacement without its state."""
         if process.alive:
             self.setup.cluster.count("client process killed")
             process.kill()
@@ -328,9 +329,9 @@ def report_of(
     profile: Profile = general_swarm,
     print_lines: bool = False,
 ) -> Report:
-    """Performs a scenario as a seed has it; never raises for what the product does wrong."""
+    """Run a scenario with `seed`. Failures of the product are reported, not raised."""
     options = with_partitions(draw_options(seed), seed)
-    if profile in (general_swarm, paxos):  # Others say themselves whether anything moves.
+    if profile in (general_swarm, paxos):  # Other profiles decide whether partitions move.
         options = with_moves(options, seed)
     options = weather_for_scenarios(profile(options))
     load = draw_cast(seed)

@@ -1,4 +1,4 @@
-"""A scenario about locks with room for more than one: readers and writers, and a semaphore."""
+"""A scenario of shared locks: a read-write lock and a semaphore."""
 
 import asyncio
 from collections.abc import Sequence
@@ -15,12 +15,12 @@ PERMITS = 2
 
 
 def writers_are_alone(inside: Sequence[Visitor]) -> bool:
-    """The rule of a read-write lock."""
+    """Return whether the visitors are one writer or only readers."""
     return len(inside) == 1 or all(visitor.purpose == "read" for visitor in inside)
 
 
 class Sharing:
-    """See the module's text."""
+    """The shared lock scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -28,7 +28,7 @@ class Sharing:
         self._workshop = run.room("workshop", lambda inside: len(inside) <= PERMITS)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """One of three."""
+        """Hold the read lock, the write lock or a permit for a while."""
         timeout = None if process.patient else self._generator.choice((None, 0.1, 3.0))
         books = kv.read_write_lock("books", ttl=TTL, timeout=timeout)
         match self._generator.choice(("read", "read", "write", "work")):
@@ -46,7 +46,7 @@ class Sharing:
                 await asyncio.sleep(self._generator.expovariate(1 / 0.1))
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``: everything is free."""
+        """Check that the write lock and all permits are free."""
         writer = kv.read_write_lock("books", ttl=TTL).write()
         require(await writer.try_acquire(), "nobody is left, and the writer has to wait")
         await writer.release()

@@ -1,8 +1,7 @@
-"""A simulated cluster for stories with a fixed course: quiet, but for what the story does to it.
+"""A simulated cluster for scripted tests, with only the faults that the test injects.
 
-A story has the machines, clients, checkers and the end of every simulation: everything is repaired,
-everybody has to make progress, the history is judged. Between its beginning and its end nothing
-goes wrong by itself.
+A *story* has the machines, clients and checkers of every simulation. It also ends the same way:
+everything is repaired, all clients must make progress, and the history is checked.
 """
 
 from collections.abc import Callable
@@ -17,7 +16,7 @@ from tests.simulator.world.node import Node
 from tests.simulator.world.scheduler import MILLISECOND
 
 KEYS = 1
-"""The group of the clients."""
+"""The group that stores the clients' keys."""
 
 CONFIG = Config(
     tick_ms=15,
@@ -32,7 +31,7 @@ CONFIG = Config(
 
 
 def options_of_a_story(**changes: Any) -> Options:
-    """Three nodes, a few busy clients, and no faults."""
+    """Return options for three nodes, a few busy clients and no faults."""
     quiet = replace(
         without_faults(draw_options(1)),
         nodes=3,
@@ -50,7 +49,7 @@ def options_of_a_story(**changes: Any) -> Options:
 
 
 class Story:
-    """One cluster from its first start on."""
+    """A started cluster that a test controls step by step."""
 
     def __init__(self, **changes: Any) -> None:
         self.simulation = Simulation(1, options_of_a_story(**changes))
@@ -60,14 +59,14 @@ class Story:
         self.run_until(lambda: self.has_leader, "a leader")
 
     def run(self, milliseconds: int) -> None:
-        """Time passes."""
+        """Advance simulated time."""
         scheduler = self.simulation.scheduler
         scheduler.run(until=scheduler.now + milliseconds * MILLISECOND)
 
     def run_until(
         self, is_so: Callable[[], bool], what: str, milliseconds_max: int = 10_000
     ) -> int:
-        """Time passes until something is so; how many milliseconds."""
+        """Advance time until `is_so` returns True, and return the elapsed milliseconds."""
         for passed in range(milliseconds_max):
             if is_so():
                 return passed
@@ -75,18 +74,18 @@ class Story:
         raise AssertionError(f"no {what} within {milliseconds_max} ms")
 
     def end(self) -> None:
-        """Everything is repaired; everybody must be served and agree."""
+        """Repair everything, and check that clients progress and replicas converge."""
         self.simulation.end()
 
-    # --- Looking ---
+    # --- Inspection ---
 
     @property
     def nodes(self) -> list[Node]:
-        """Every node that ever was, by number."""
+        """All nodes that have ever existed, ordered by number."""
         return self.cluster.nodes
 
     def leaders(self) -> list[Node]:
-        """The nodes that take themselves for the leader of the clients' group."""
+        """Return the nodes that consider themselves leader of the key group."""
         return [
             node
             for node in self.nodes
@@ -97,41 +96,41 @@ class Story:
 
     @property
     def has_leader(self) -> bool:
-        """Whether anybody leads the clients' group."""
+        """Whether the key group has a leader."""
         return bool(self.leaders())
 
     @property
     def leader(self) -> Node:
-        """The one that leads in the latest term."""
+        """The leader with the highest term."""
         return max(self.leaders(), key=lambda node: self.term(node))
 
     @property
     def follower(self) -> Node:
-        """A node that works and does not lead any group."""
+        """A running node that leads no group."""
         return next(node for node in self.nodes if node.manager and not node.manager.leads)
 
     def term(self, node: Node) -> int:
-        """The term of a node in the clients' group."""
+        """Return the node's term in the key group."""
         assert node.manager is not None
         return node.manager.replicas[KEYS].consensus.term
 
     def applied(self, node: Node) -> int:
-        """How far a node has applied the log of the clients' group."""
+        """Return the node's applied index in the key group."""
         assert node.manager is not None
         return node.manager.replicas[KEYS].machine.status().applied_index
 
     def told(self, words: str) -> bool:
-        """Whether the timeline has a line with these words."""
+        """Return whether a line of the timeline contains `words`."""
         return any(words in line for line in self.simulation.trace.lines)
 
-    # --- Doing ---
+    # --- Actions ---
 
     def restart(self, node: Node) -> None:
-        """Starts a machine again."""
+        """Restart a node."""
         node.start()
         self.cluster.links_changed()
 
     def crash(self, node: Node, *, power_loss: bool = False) -> None:
-        """Ends a process, or the machine."""
+        """Kill the node's process, or cut its power."""
         node.crash(power_loss=power_loss)
         self.cluster.links_changed()

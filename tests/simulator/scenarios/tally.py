@@ -1,8 +1,8 @@
-"""How often something was done: for certain, and perhaps.
+"""Counts operations that were certainly or possibly applied.
 
-Whoever asks a cluster to do something learns that it was done, or that it was not, or neither: the
-answer was lost, the caller was cancelled, the whole process is gone. A count that is exactly right
-lies between what was certainly done and that plus what perhaps was.
+An operation succeeds, fails or has an unknown outcome, for example after a lost response, a
+cancellation or a crash. A correct count is at least the number of successes and at most that number
+plus the unknown outcomes.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from tests.simulator.checks.checkers import require
 
 
 class Tally:
-    """Counts attempts by what became of them.
+    """Counts attempts by outcome.
 
     >>> tally = Tally()
     >>> with tally.attempt(): pass
@@ -27,7 +27,7 @@ class Tally:
 
     @contextmanager
     def attempt(self, amount: int = 1) -> Iterator[None]:
-        """Does something inside that the library answers for."""
+        """Count the library call in the block according to its outcome."""
         self.perhaps += amount
         try:
             yield
@@ -40,7 +40,7 @@ class Tally:
         self.certain += amount
 
     def check(self, count: int, what: str) -> None:
-        """Raises Violation when there is more or less than there can be."""
+        """Raise Violation if `count` is outside the possible range."""
         most = self.certain + self.perhaps
         require(
             self.certain <= count <= most, f"{what} is {count}, not within {self.certain}..{most}"

@@ -1,10 +1,9 @@
-"""A scenario of watches and views: whoever follows a range hears of everything, once, and in order.
+"""A scenario of watches and views, which must receive every event once and in order.
 
-Everybody writes to the same few keys, which may lie in several partitions. Some watch while they
-write, and must hear of their own write; what they heard goes into diaries, one for each partition,
-and the places where they stopped are left behind, for anybody to go on there. Others keep the keys
-in memory and compare them with the cluster. In the end the diaries are held against the committed
-logs.
+All processes write the same few keys, possibly in several partitions. Some watch while they write
+and must receive their own write. They record the events in one diary per partition, and any process
+may later resume from those diaries. Others cache the keys in a view. At the end, diaries and views
+are compared with the committed logs.
 """
 
 import asyncio
@@ -31,16 +30,16 @@ PREFIX, PREFIX_END = "watched/", "watched0"
 WRITES_MAX = 10
 PAUSE_SECONDS_MAX = 0.2
 PAIRS = tuple((f"{PREFIX}{{{letter}}}/one", f"{PREFIX}{{{letter}}}/other") for letter in "abc")
-"""A txn can change both keys of a pair."""
+"""Pairs of keys in the same partition, so that one txn can change both."""
 KEYS = tuple(key for pair in PAIRS for key in pair)
 
 Diaries = dict[GroupId, Diary]
-"""What one watch was told, by partition."""
+"""The events that one watch received, by partition."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What a view showed of one partition, and the revision that it had reached there."""
+    """The items of one partition in a view, and the revision that the view had reached."""
 
     group: GroupId
     revision: int
@@ -48,18 +47,18 @@ class Shown:
 
 
 class Watching:
-    """See the module's text."""
+    """The watch scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._cluster = run.setup.cluster
         self._diaries: list[Diaries] = []
         self._left: list[Diaries] = []
-        """Those that nobody writes, and anybody may go on with."""
+        """The diaries that are not in use, which any process may resume."""
         self._shown: list[Shown] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """One of three."""
+        """Write, watch or open a view."""
         table = await kv._caller.table("act", None)
         match self._generator.randrange(5):
             case 0 | 1:
@@ -70,7 +69,7 @@ class Watching:
                 await self._view(kv, process, table)
 
     async def _write(self, kv: AsyncClient, process: Process) -> None:
-        """Changes a key, or two at once."""
+        """Change one key, or two keys atomically."""
         key, other = self._generator.choice(PAIRS)
         match self._generator.randrange(3):
             case 0:
@@ -81,7 +80,7 @@ class Watching:
                 await kv.put(key, process.name)
 
     async def _watch(self, kv: AsyncClient, process: Process, table: RoutingTable) -> None:
-        """Begins diaries, or goes on with some, until they tell of some writes of our own."""
+        """Start or resume a watch, and record events until it reports this task's writes."""
         diaries = self._take_diaries()
         wanted = diaries[table.groups[0]].wanted
         since = {group: diary.since for group, diary in diaries.items()}
@@ -113,7 +112,7 @@ class Watching:
                 self._left.append(diaries)
 
     def _take_diaries(self) -> Diaries:
-        """Some that were left behind, without what will be told again, or new ones."""
+        """Return new diaries, or unused ones without the events that will be redelivered."""
         if self._left and self._generator.random() < 0.7:
             diaries = self._left.pop(self._generator.randrange(len(self._left)))
             for diary in diaries.values():
@@ -131,7 +130,7 @@ class Watching:
         return diaries
 
     async def _view(self, kv: AsyncClient, process: Process, table: RoutingTable) -> None:
-        """Keeps the keys in memory until a write of our own shows."""
+        """Open a view, wait until it shows this task's write, and record its contents."""
         async with kv.view(prefix=PREFIX) as view:
             key = self._generator.choice(KEYS).encode()
             written = await kv.put(key, process.name)
@@ -144,7 +143,7 @@ class Watching:
                 self._shown.append(Shown(group, place - 1, items))
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``."""
+        """Check the diaries and views against the committed logs."""
         for group in self._cluster.key_groups:
             replayed = replay_all(self._cluster, group)
             told = [diaries[group] for diaries in self._diaries]
@@ -155,9 +154,7 @@ class Watching:
 
 
 def check_shown(shown: Shown, happened: Sequence[WatchEvent]) -> None:
-    """Raises Violation unless a view showed the keys as they were at some moment, which was not
-    before the revision that it had reached.
-    """
+    """Raise Violation unless the view matches the state at its revision or a later one."""
     present: dict[bytes, Item] = {}
     for event in happened:
         if event.item.mod_revision > shown.revision and shown.items == present:
@@ -174,7 +171,7 @@ def check_shown(shown: Shown, happened: Sequence[WatchEvent]) -> None:
 
 
 def message_of(event: Event) -> WatchEvent:
-    """An event as nodes tell it."""
+    """Convert a library event to its wire message."""
     told = WatchEvent(
         item=wire.Item(
             key=event.key,

@@ -1,7 +1,7 @@
-"""A scenario about a queue: every job that was put is done, whoever dies over it.
+"""A queue scenario, in which every job must be completed even if workers crash.
 
-An act puts some jobs, or works on one when some are left. Some bodies fail, some are cut off, some
-are killed between the work and the end.
+An act adds jobs or processes one. Some workers fail, some are partitioned, and some are killed
+between the work and its acknowledgement.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ NAME = "mill"
 
 
 class Working:
-    """See the module's text."""
+    """The queue scenario."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._clocks_agree = run.clocks_agree
         self._put: set[bytes] = set()
-        """Jobs that are in the queue for certain."""
+        """The jobs whose put was acknowledged."""
         self._perhaps: set[bytes] = set()
         self._worked_on: set[bytes] = set()
         self._done: set[bytes] = set()
@@ -35,7 +35,7 @@ class Working:
         self._tokens: dict[int, int] = defaultdict(int)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Puts some jobs, or works on one."""
+        """Add some jobs, or process one."""
         queue = kv.queue(NAME, ttl=TTL)
         if len(self._put) - len(self._done) <= self._generator.randrange(4):
             first = len(self._perhaps)
@@ -70,7 +70,7 @@ class Working:
             inside.remove(visitor)
 
     async def judge(self, kv: AsyncClient) -> None:
-        """See ``Scenario``: what is left comes in its order, and nothing was forgotten."""
+        """Check that the remaining jobs are in order and that no job was lost."""
         queue = kv.queue(NAME, ttl=TTL)
         left: dict[int, bytes] = {}
         while await queue.size():

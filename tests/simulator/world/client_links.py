@@ -1,8 +1,8 @@
-"""Connections of clients to one simulated process, which the product's ``ClientStream`` serves.
+"""The client connections of one simulated node, served by the product's ``ClientStream``.
 
-Two kinds of clients come here. Those of ``bare_client.py`` send bare frames, which the network may
-lose and repeat: worse than any stream, so that sessions have something to be good for. The others
-open streams (``streams.py``), as the product's own library does.
+Clients from ``bare_client.py`` send individual frames, which the network may lose and duplicate.
+This is worse than any stream and exercises the sessions. Other clients open streams
+(``streams.py``), like the real library.
 """
 
 from collections.abc import Callable
@@ -19,43 +19,43 @@ from tests.simulator.world.scheduler import Action, Scheduler
 from tests.simulator.world.streams import Stream, StreamFrame, refuse
 
 UNCONFIRMED_MAX = 3
-"""Frames that may be on their way to a client before what else there is has to wait."""
+"""The number of unacknowledged frames to a client above which output waits."""
 
 USER = Identity(1, "everybody")
-"""The first user, as which all clients and the operator are known where rights count."""
+"""The user of all clients and of the operator when auth is enabled."""
 
 Place = tuple[int, int]
-"""A client's endpoint, and the number of its stream; 0: bare frames."""
+"""A client's endpoint and stream number, which is 0 for individual frames."""
 
 SIMULATED = RemoteCaller("127.0.0.1:1", names=Names(user=USER.name))
-"""Whoever calls, should somebody ask."""
+"""The caller identity of every simulated connection."""
 
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """One client's stream; ``transport`` is None for bare frames."""
+    """One client connection. `transport` is None for individual frames."""
 
     served: ClientStream[Any]
     transport: Stream | None
     is_writing: bool = False
-    """Whether somebody will look soon for what there is to write."""
+    """Whether a write is already scheduled."""
 
 
 @dataclass(slots=True)
 class ClientLinks:
-    """The clients of one process."""
+    """The client connections of one node process."""
 
     core: NodeCore
     scheduler: Scheduler
     send: Callable[[int, ClientBytes], None]
     when_running: Callable[[Action], None]
-    """Does it next, or when a process that is paused goes on: only its machine takes frames."""
+    """Runs an action next, or when the paused process resumes."""
     _connections: dict[Place, Connection] = field(default_factory=dict)
 
-    # --- In ---
+    # --- Receiving ---
 
     def receive(self, client: int, frame: ClientBytes) -> None:
-        """Something of a client has arrived."""
+        """Handle a frame from a client."""
         if isinstance(frame, bytes):
             self.when_running(lambda: self._receive_bare((client, 0), frame))
             return
@@ -102,11 +102,11 @@ class ClientLinks:
         return connection
 
     def _deliver(self, connection: Connection, place: Place, data: bytes) -> None:
-        # It may have broken while the process stood still, and a late copy have begun another.
+        # During a pause, the stream may have broken and a late duplicate may have opened another.
         if self._connections.get(place) is connection:
             connection.served.receive(data)
 
-    # --- Out ---
+    # --- Sending ---
 
     def _write_soon(self, connection: Connection, place: Place) -> None:
         if not connection.is_writing:
@@ -128,10 +128,10 @@ class ClientLinks:
         if served.is_closed and not served.is_due:
             self._hang_up(place)
 
-    # --- Ends ---
+    # --- Closing ---
 
     def disconnect(self, client: int) -> None:
-        """Whatever carries a client's bare frames broke; a stream finds out by itself."""
+        """Close a client's streamless connection. Streams detect failures themselves."""
         self._close((client, 0))
 
     def _close(self, place: Place) -> None:
@@ -146,12 +146,12 @@ class ClientLinks:
         self._close(place)
 
     def hang_up(self) -> None:
-        """Ends all streams; whoever has opened them dials again, and may find somebody else."""
+        """Close all streams, so that the clients reconnect, possibly to another node."""
         for place in list(self._connections):
             self._hang_up(place)
 
     def stop(self) -> None:
-        """The process is gone: its streams neither repeat nor confirm any more."""
+        """Stop all retransmissions and acknowledgements, because the process has exited."""
         for connection in self._connections.values():
             if connection.transport is not None:
                 connection.transport.stands = False

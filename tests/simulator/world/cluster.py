@@ -1,9 +1,9 @@
-"""The machines, the network and the clients of one run, under the eyes of the checkers.
+"""The machines, network and clients of one run, connected to the checkers.
 
-The set of nodes changes. A machine whose disk was emptied, or exchanged for an old copy, runs
-another node from then on; what it was before is ``lost`` and stays in the list, because what it
-promised stays promised. A node may be lost, or *spoiled* by damage that has not shown yet, only as
-long as the others are a quorum without it: nobody promises more.
+The set of nodes changes. A machine whose disk was wiped or replaced by an old copy becomes a new
+node. The previous node is marked ``lost`` and stays in the list, because its votes and
+acknowledgements still matter. A node may be lost or *spoiled* (corrupt, possibly undetected) only
+while the other nodes are a quorum, because no guarantee holds otherwise.
 """
 
 import itertools
@@ -42,20 +42,20 @@ from tests.simulator.world.wire import CLIENT_ENDPOINTS, Wire
 from tests.simulator.world.world import Times, World
 
 ROWS_EVERY = 5
-"""Rows are compared at every so many applied indexes."""
+"""The number of applied indexes between row comparisons."""
 
 INVARIANTS_EVERY = 8
-"""Hosts check their own invariants every so many turns."""
+"""The number of turns between checks of a replica manager's own invariants."""
 
 GHOST = b"\xff ghost"
-"""A key that no client knows."""
+"""A key that no client uses."""
 
 LIMITS_EVERY = 4
-"""Queues are measured every so many turns."""
+"""The number of turns between queue limit checks."""
 
 
 class Cluster:
-    """Everything of one run but its faults."""
+    """All components of one run except the fault injection."""
 
     check_interval_factor = 1
     """Makes the checks that read all rows less frequent."""
@@ -68,22 +68,21 @@ class Cluster:
         self.history: list[Call] = []
         self.turns = 0
         self.rotten: set[tuple[int, GroupId]] = set()
-        """Nodes and groups whose rows a fault has changed; until they were rebuilt, nobody judges
-        them."""
+        """The (node, group) pairs with a corrupt row, which are not compared until rebuilt."""
         self.harmed: set[GroupId] = set()
-        """Groups that such a fault has met once."""
+        """The groups that have ever had a corrupt row."""
         self.faults: Counter[str] = Counter()
-        """How often each fault has struck."""
+        """The number of injected faults, by type."""
         self.on_end: Callable[[Node], None] = lambda node: None
-        """Told of a process that ended by itself and may be started again."""
+        """Called when a process has exited and may be restarted."""
         self.on_members: Callable[[], None] = lambda: None
-        """Told when a node has become a member, or has learned that it is none any more."""
+        """Called when a node has become a member or has learned of its removal."""
         self.leaving: set[NodeId] = set()
-        """Whom the operator has told to leave: they may do so at any moment from then on."""
+        """The nodes whose removal was requested, which may take effect at any time."""
         self.coming: set[NodeId] = set()
-        """Whom it has told to become voters, likewise."""
+        """The nodes whose promotion was requested, which may take effect at any time."""
         self._configurations: dict[tuple[int, GroupId], Configuration] = {}
-        """What each node takes for the members of a group, as far as we have seen."""
+        """The last observed configuration of each group on each node."""
         self._compared: dict[tuple[int, GroupId], tuple[int, int]] = {}
         self._generator = random.Random(f"{seed} cluster")
         self.nodes: list[Node] = []
@@ -114,7 +113,7 @@ class Cluster:
             count=self.count,
         )
         self.endpoints = self._world.endpoints
-        """Number of the node that listens at an address."""
+        """The number of the node that listens at each address."""
         self.peer_links, self.wire = self._make_links(seed)
         for member in self.bootstrap.members:
             self.add_node(member.name, member.identity)
@@ -142,21 +141,21 @@ class Cluster:
 
     @property
     def groups(self) -> range:
-        """The catalog, and those that have the keys."""
+        """The catalog group and the key groups."""
         return range(1 + self.options.partitions)
 
     @property
     def key_groups(self) -> range:
-        """Those that have the keys."""
+        """The groups that store keys."""
         return self.groups[1:]
 
     @property
     def times(self) -> Times:
-        """When entries were appended and clocks jumped."""
+        """The times of log appends and clock jumps."""
         return self._world.times
 
     def links_changed(self) -> None:
-        """A link or a machine changed: all concerned will notice, some of them late."""
+        """Let the affected endpoints detect a link or machine change, some with a delay."""
         self.peer_links.links_changed()
         for node in self.nodes:
             for client in self.clients if node.clients else ():
@@ -165,7 +164,7 @@ class Cluster:
                     node.clients.disconnect(client.endpoint)
 
     def count(self, fault: str) -> None:
-        """A fault has struck."""
+        """Count an injected fault."""
         self.faults[fault] += 1
 
     @property
@@ -178,12 +177,12 @@ class Cluster:
         """The clients that only watch."""
         return [client for client in self.clients if isinstance(client, Watcher)]
 
-    # --- Nodes come and go ---
+    # --- Membership ---
 
     def add_node(
         self, name: str, identity: int, *, is_copy: bool = False, port: int = PORT
     ) -> Node:
-        """A machine of this name with an empty disk; nothing runs yet."""
+        """Add a machine with an empty disk, without starting it."""
         number = len(self.nodes) + 1
         node = Node(number, name, identity, self._world, port)
         node.is_copy = is_copy
@@ -195,7 +194,7 @@ class Cluster:
         return node
 
     def end_copies(self) -> None:
-        """The operator has noticed: no process runs on an old copy of a disk any more."""
+        """Permanently stop all nodes that run on an old copy of a disk."""
         for node in self.machines:
             if node.is_copy:
                 if node.alive:
@@ -203,14 +202,14 @@ class Cluster:
                 node.lost = "an old copy of a disk"
 
     def new_identity(self) -> int:
-        """What an empty disk begins with."""
+        """Return a random identity for an empty disk."""
         return self._generator.getrandbits(63) | 1
 
     def point_addresses_at(self, nodes: Sequence[Node], others: Sequence[Node]) -> None:
-        """Lets every address lead to its own node if it is among these, else to one of the others.
+        """Route each address to its own node if that is in `nodes`, else to one of `others`.
 
-        A client may have been told the address of a single machine. If that one is gone, nothing
-        that it does helps, and somebody has to give the name to another machine.
+        A client may know only one address. If that machine is gone, the client can make progress
+        only after the address is reassigned.
         """
         spare = itertools.cycle(others)
         own = {node.address: node for node in nodes}
@@ -223,17 +222,17 @@ class Cluster:
                     present.clients.hang_up()
 
     def node_of(self, identity: NodeId) -> Node:
-        """The node that an identity is or was."""
+        """Return the node that has or had `identity`."""
         return self.nodes[self._world.numbers[identity] - 1]
 
     @property
     def machines(self) -> list[Node]:
-        """All nodes but those that will never run again."""
+        """All nodes that are not lost."""
         return [node for node in self.nodes if not node.lost]
 
     @property
     def members(self) -> list[Node]:
-        """The nodes that the groups consist of, lost ones not counted."""
+        """The cluster members that are not lost."""
         machines = (node for node in self.machines if not node.is_copy)
         return [
             node
@@ -242,7 +241,7 @@ class Cluster:
         ]
 
     def suffices(self, nodes: Iterable[Node]) -> bool:
-        """Whether these nodes are a quorum in every configuration that a member goes by."""
+        """Return whether `nodes` are a quorum in every configuration that a member uses."""
         identities = {node.identity for node in nodes}
         configurations = {
             (group, configuration)
@@ -267,16 +266,14 @@ class Cluster:
         )
 
     def _are_enough(self, present: int, voters: int) -> bool:
-        """Whether so many of the voters could elect and write, in the catalog and elsewhere."""
+        """Return whether `present` of `voters` can elect and write in every kind of group."""
         writers = min(self.options.config.write_quorum, voters)
         return 2 * present > voters and (
             not writers or present >= max(writers, voters - writers + 1)
         )
 
     def _wanted(self, configurations: Iterable[Configuration]) -> Iterator[set[NodeId]]:
-        """Who may vote at any moment: as the catalog wants it, and when they have come and left
-        whom the operator has told to.
-        """
+        """Yield the voter sets that may take effect, given placements and pending changes."""
         coming = {identity for identity in self.coming if not self.node_of(identity).lost}
         roster = self.roster()
         placements = {} if roster is None else roster.placements
@@ -292,7 +289,7 @@ class Cluster:
             yield voters - self.leaving
 
     def roster(self) -> Roster | None:
-        """The tables of the catalog as its most advanced replica has them."""
+        """Return the roster of the most up-to-date catalog replica."""
         catalogs = [
             node.manager.directory.catalog
             for node in self.members
@@ -302,17 +299,17 @@ class Cluster:
         return None if newest is None else newest.roster
 
     def bears_the_loss_of(self, victim: Node) -> bool:
-        """Whether the sound members could do without one of them."""
+        """Return whether the uncorrupted members are a quorum without `victim`."""
         return self.suffices(
             node for node in self.members if node is not victim and not node.is_spoiled
         )
 
     def may_leave(self, identity: NodeId) -> bool:
-        """Notes that a member is told to leave, if the sound ones are a quorum without it."""
+        """Record and allow a removal if the uncorrupted members remain a quorum."""
         return self._may(self.leaving, identity)
 
     def may_vote(self, identity: NodeId) -> bool:
-        """Notes that a learner is told to vote, if the sound ones are a quorum with it."""
+        """Record and allow a promotion if the uncorrupted members remain a quorum."""
         return self._may(self.coming, identity)
 
     def _may(self, told: set[NodeId], identity: NodeId) -> bool:
@@ -325,7 +322,7 @@ class Cluster:
         return stands
 
     def _make_clients(self, seed: int) -> list[Asker]:
-        """At least half of them use the product's own library."""
+        """Create the clients, at least half of which use the real library."""
         workload = Workload(
             self.options,
             random.Random(f"{seed} workload"),
@@ -374,14 +371,14 @@ class Cluster:
         )
 
     def start(self) -> None:
-        """Starts all machines and clients."""
+        """Start all machines and clients."""
         for node in self.nodes:
             node.start()
         self.links_changed()
         for client in self.clients:
             client.start()
 
-    # --- What the nodes report ---
+    # --- Observer callbacks ---
 
     def started(self, node: Node) -> None:
         """See ``Observer``."""
@@ -389,7 +386,7 @@ class Cluster:
         assert node.manager is not None
         self._compared = {at: place for at, place in self._compared.items() if at[0] != node.number}
         for group, replica in node.manager.replicas.items():
-            # What it had not synced is lost, and may have been a configuration.
+            # The crash may have lost an unsynced configuration.
             self._configurations[node.number, group] = replica.consensus.configuration
         if not node.is_copy:
             self.checkers.started(node.name, node.recovered)
@@ -411,7 +408,7 @@ class Cluster:
         if self.turns % (INVARIANTS_EVERY * self.check_interval_factor) == 0:
             node.manager.check_invariants()
         for transition in effects.transitions:
-            # The product compares states, too, and may only find what a fault has put there.
+            # The product also compares states, and may detect only injected corruption.
             if transition.name in ("states differ", "state lost"):
                 known = transition.group in self.harmed
                 require(known, f"{node.name}: {transition.name} {transition.details}")
@@ -425,7 +422,7 @@ class Cluster:
             self._configurations[node.number, group] = status.configuration
             if replica.consensus.rebuilding:
                 self.rotten.discard((node.number, group))
-                # Another state takes its place, one that may be older than what was applied.
+                # The replacement state may have a lower applied index.
                 self.checkers.nodes[node.identity].seen.pop(group, None)
                 continue
             machine = replica.machine.status()
@@ -438,7 +435,7 @@ class Cluster:
                 self.compare_rows(node, group)
 
     def compare_rows(self, node: Node, group: GroupId) -> None:
-        """Compares the rows that replicas share with those of others at the same applied index."""
+        """Compare a replica's shared rows with those of others at the same applied index."""
         replica = None if node.manager is None else node.manager.replicas.get(group)
         if replica is None or replica.consensus.rebuilding or node.engine.is_rotten:
             return
@@ -451,7 +448,7 @@ class Cluster:
         self.checkers.check_rows(node.identity, group, applied, digest.digest())
 
     def rot(self, node: Node, group: GroupId) -> None:
-        """A row that nobody wrote appears among the present ones of a replica."""
+        """Corrupt a replica by inserting a row that no client wrote."""
         assert node.manager is not None
         self.trace.note(node.name, f"group {group}: a row has changed by itself")
         start = table_prefix(node.manager.replicas[group].space, Table.CURRENT)
@@ -469,7 +466,7 @@ class Cluster:
         self.peer_links.dial(node, address)
 
     def removed(self, node: Node) -> None:
-        """See ``Observer``: the process ends; somebody may well start it again, once."""
+        """Stop a removed node, which may be restarted once. See ``Observer``."""
         self.count("removed node ends")
         node.crash(power_loss=False)
         self.links_changed()
@@ -481,7 +478,7 @@ class Cluster:
             self.on_end(node)
 
     def ended(self, node: Node, error: StorageError | None) -> None:
-        """See ``Observer``: a damaged log ends a node for good, all else its process only."""
+        """Handle a process exit. Only a corrupt log loses the node. See ``Observer``."""
         if error is not None and not isinstance(error, DiskFailure | NoRoom | EngineDamage):
             require(node.is_spoiled, f"{node.name} finds damage that nobody has done: {error}")
             self.count(f"{type(error).__name__} ends a node")
@@ -490,11 +487,11 @@ class Cluster:
         if not node.lost:
             self.on_end(node)
 
-    # --- Rest ---
+    # --- Convergence ---
 
     @property
     def is_whole(self) -> bool:
-        """Whether all members are up, and hear a leader of each group."""
+        """Whether all members are running and in contact with a leader of each group."""
         return all(
             node.manager is not None
             and not node.stopping
@@ -508,8 +505,10 @@ class Cluster:
         )
 
     def converged(self, nodes: Sequence[Node] | None = None) -> str:
-        """Empty when all of these nodes (None: all members) that a group names have applied the
-        same, the end of all leases included; else what is missing.
+        """Describe what prevents convergence, or return an empty string.
+
+        `nodes` defaults to all members. They have converged when each group's replicas among them
+        have applied the same entries and all leases have ended.
         """
         nodes = self.members if nodes is None else nodes
         for group in self.groups:
@@ -534,7 +533,7 @@ class Cluster:
         return ""
 
     def newest_configuration(self, group: GroupId, nodes: Iterable[Node]) -> Configuration | None:
-        """The members of a group, as the replica of these nodes has them that applied most."""
+        """Return the newest configuration of `group` that any of `nodes` has applied."""
         replicas = [
             node.manager.replicas[group] for node in nodes if node.holds(group) and node.manager
         ]
@@ -542,7 +541,7 @@ class Cluster:
         return None if newest is None else newest.applied_configuration
 
     def holders(self, group: GroupId) -> list[Node]:
-        """The nodes with a replica of a group that the group knows of."""
+        """Return the nodes that hold a replica in the group's configuration."""
         configuration = self.newest_configuration(group, self.members)
         return [
             node
@@ -552,7 +551,7 @@ class Cluster:
 
 
 def _check_handover(node: Node, effects: Effects) -> None:
-    """A node that stops with the others up answers everything before it goes."""
+    """Check that a node that stops gracefully leaves no outcome unknown."""
     for reply in effects.replies:
         for result in reply.results:
             error = Result.FromString(result).error

@@ -1,13 +1,12 @@
-"""Bits that turn on a disk, only where a promise of the log has to notice.
+"""Flips bits in the parts of the write-ahead log where corruption must be detected.
 
-The write-ahead log promises to recognise damage below its newest durable claim, and says itself
-that it cannot tell a flip in its very last write from a torn write. So flips fall below the newest
-claim that the medium holds: on entries, votes, terms, checkpoints, claims, and on the prefixes of
-segments. Above the last write of a segment there are zeros that mean nothing; they are spared,
-because a flip that may go unnoticed proves nothing.
+The log guarantees to detect corruption below its newest durable claim. It cannot distinguish a flip
+in its last write from a torn write. Flips therefore hit only claimed bytes: entries, votes, terms,
+checkpoints, claims and segment prefixes. The unused zeros at the end of a segment are skipped,
+because a flip there may go undetected.
 
-After such a flip there is one right outcome: the next start ends in WalDamage. (Unless the segment
-was no longer needed and is gone by then; ``SimulatedDisk.damaged`` knows.)
+After a flip, the next start must raise WalDamage, unless the segment has been removed by then (see
+``SimulatedDisk.damaged``).
 """
 
 import random
@@ -17,7 +16,7 @@ from tests.simulator.world.disk import SimulatedDisk
 
 
 def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
-    """The segments that hold claimed bytes, with how many of their first bytes those are."""
+    """Return the name of each segment with claimed bytes and the length of its claimed prefix."""
     segments = {
         number: (name, data)
         for name, data in disk.durable().items()
@@ -36,7 +35,7 @@ def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
 
 
 def flip_log(disk: SimulatedDisk, generator: random.Random) -> str:
-    """Turns one bit of what the log has claimed; where. Empty when nothing was claimed yet."""
+    """Flip one claimed bit and return its location, or an empty string if none is claimed."""
     places = places_below_claim(disk)
     if not places:
         return ""

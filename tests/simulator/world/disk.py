@@ -1,20 +1,19 @@
-"""The simulated twin of the real disk: a directory in memory that keeps exactly what it must.
+"""An in-memory disk that gives only the durability guarantees of POSIX.
 
-It makes the contract of ``kvorum_server.storage.disk`` as unhelpful as POSIX allows. A file has
-two faces: what a running process reads, and what is durable. Writes since the last ``sync`` of the
-file and changes of names since the last ``sync_directory`` are kept aside, and ``crash`` decides
-by its random source what becomes of each: it happened, it did not, or only pieces of it did, torn
-at any byte and in any order. Even the length of a file is only as durable as its last sync.
+It implements the contract of ``kvorum_server.storage.disk``. A file has visible contents and
+durable contents. Writes since the last ``sync`` and name changes since the last ``sync_directory``
+are pending. ``crash`` randomly keeps, drops or tears each of them, at any byte and in any order.
+Even a file's length is durable only after a sync.
 
-Faults are ordered from outside. ``capacity_bytes`` fills the disk. ``interrupt`` is asked before
-every operation and may raise in its place: an OSError is what a broken device reports, and
-:class:`Killed` ends the process right there, in the middle of whatever it was doing. A write that
-is interrupted has happened up to some byte. A sync that fails forgets, like Linux, that the pages
-were dirty: the next one succeeds and writes nothing, and what processes see of these pages may be
-the old content. ``fail_next_sync`` is the short form for tests; there, processes go on to see the
-new content. ``flip`` turns one bit of what is stored; ``damaged`` tells whether a flipped file is
-still there; ``copy`` is what a backup of the machine would hold; ``open_files`` counts what was
-opened since the last crash and not closed. Everything is a function of the random source given.
+Callers inject the faults. ``capacity_bytes`` limits the space. ``interrupt`` is called before every
+operation and may raise OSError for a device failure, or :class:`Killed` to end the process there.
+An interrupted write leaves a prefix. As on Linux, a failed sync marks the pages clean: the next
+sync succeeds without writing them, and reads may return the old contents. ``fail_next_sync`` is a
+simpler form for tests, after which reads still return the new contents.
+
+``flip`` corrupts one bit, and ``damaged`` reports whether a corrupt file still exists. ``copy``
+returns a backup. ``open_files`` counts the files opened since the last crash and not closed. All
+behavior is determined by the given random generator.
 """
 
 import errno
@@ -26,11 +25,11 @@ from random import Random
 from kvorum_server.storage.disk import NoSpaceLeft
 
 Interrupt = Callable[[str], None]
-"""Asked with the name of an operation that is about to happen; raises what is to happen instead."""
+"""Called with the name of an operation before it runs. It may raise to fail the operation."""
 
 
 class Killed(Exception):
-    """The process ends in the middle of what it was doing; with ``power_loss`` the machine does."""
+    """Ends the process in the middle of an operation, or the machine if `power_loss` is set."""
 
     def __init__(self, *, power_loss: bool) -> None:
         super().__init__("power loss" if power_loss else "kill -9")
@@ -39,7 +38,7 @@ class Killed(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Node:
-    """A file behind its names: both faces and what happened between them."""
+    """An inode, with its visible contents, durable contents and unsynced writes."""
 
     content: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
@@ -47,7 +46,7 @@ class _Node:
     flipped: bool = False
 
     def evict(self, random: Random) -> None:
-        """The pages of a failed sync count as clean: each may be read again from the medium."""
+        """Mark the pages of a failed sync clean, and randomly revert them to the durable data."""
         for offset, data in self.unsynced:
             if random.random() < 0.5:
                 old = bytes(self.durable[offset : offset + len(data)])
@@ -57,7 +56,7 @@ class _Node:
 
 @dataclass(frozen=True, slots=True)
 class _NameChange:
-    """``target`` gets the file; ``source``, when there is one, loses it. No file: a removal."""
+    """Links `node` to `target` and unlinks `source`. Without a `node`, removes `target`."""
 
     target: str
     node: _Node | None
@@ -73,7 +72,7 @@ class _NameChange:
 
 
 class SimulatedFile:
-    """An open file; of no use after the crash of its disk."""
+    """An open file, which becomes invalid when its disk crashes."""
 
     def __init__(self, disk: "SimulatedDisk", node: _Node) -> None:
         self._disk = disk
@@ -83,7 +82,7 @@ class SimulatedFile:
         disk.open_files += 1
 
     def write(self, offset: int, data: bytes) -> None:
-        """Visible at once, durable after ``sync``."""
+        """Write data that is visible immediately and durable after ``sync``."""
         self._check_open()
         try:
             self._disk.interrupt("write")
@@ -97,13 +96,13 @@ class SimulatedFile:
         self._node.unsynced.append((offset, bytes(data)))
 
     def read(self, offset: int, size: int) -> bytes:
-        """What a process sees, durable or not."""
+        """Read the visible contents, durable or not."""
         self._check_open()
         self._disk.interrupt("read")
         return bytes(self._node.content[offset : offset + size])
 
     def sync(self) -> None:
-        """Makes the visible content durable, or fails and forgets what it had to do."""
+        """Make the contents durable. A failure discards the pending writes."""
         self._check_open()
         if self._disk.fail_next_sync:
             self._node.unsynced.clear()
@@ -117,12 +116,12 @@ class SimulatedFile:
         self._node.unsynced.clear()
 
     def size(self) -> int:
-        """Length that a process sees."""
+        """Return the visible length."""
         self._check_open()
         return len(self._node.content)
 
     def close(self) -> None:
-        """Idempotent, like the real one; a file may also be closed after a crash."""
+        """Close the file. This is idempotent and also allowed after a crash."""
         if not self._closed and self._generation == self._disk.generation:
             self._disk.open_files -= 1
         self._closed = True
@@ -156,7 +155,7 @@ class SimulatedDisk:
         self._changes: list[_NameChange] = []
 
     def create(self, name: str, size: int) -> SimulatedFile:
-        """A new file of zeros; DiskFull leaves no file behind."""
+        """Create a zero-filled file. No file is left if the disk is full."""
         if name in self._names:
             raise FileExistsError(errno.EEXIST, "the file exists", name)
         self.interrupt("create")
@@ -168,32 +167,32 @@ class SimulatedDisk:
         return SimulatedFile(self, node)
 
     def open(self, name: str) -> SimulatedFile:
-        """An existing file."""
+        """Open an existing file."""
         return SimulatedFile(self, self._named(name))
 
     def rename(self, old: str, new: str) -> None:
-        """Replaces ``new``; in a crash the whole step happens or none of it."""
+        """Rename a file, replacing `new`. The change is atomic in a crash."""
         self.interrupt("rename")
         self._change(_NameChange(new, self._named(old), old))
 
     def remove(self, name: str) -> None:
-        """Takes the name away; open files stay usable."""
+        """Unlink a file. Open handles stay usable."""
         self._named(name)
         self.interrupt("remove")
         self._change(_NameChange(name, None))
 
     def names(self) -> list[str]:
-        """All names that a process sees, sorted."""
+        """Return the visible file names, sorted."""
         return sorted(self._names)
 
     def sync_directory(self) -> None:
-        """Makes the visible names durable."""
+        """Make the visible names durable."""
         self.before_sync("sync directory")
         self._durable_names = dict(self._names)
         self._changes.clear()
 
     def before_sync(self, operation: str) -> None:
-        """Raises what the next sync is to end with instead of doing its work."""
+        """Raise the injected failure for a sync, if there is one."""
         self.syncs += 1
         if self.fail_next_sync:
             self.fail_next_sync = False
@@ -201,7 +200,7 @@ class SimulatedDisk:
         self.interrupt(operation)
 
     def free_bytes(self) -> int:
-        """Capacity minus the visible files."""
+        """Return the capacity minus the size of the visible files."""
         return self.capacity_bytes - sum(len(node.content) for node in self._names.values())
 
     def total_bytes(self) -> int:
@@ -209,12 +208,12 @@ class SimulatedDisk:
         return self.capacity_bytes
 
     def crash(self) -> None:
-        """The power fails and comes back: unsynced changes survive, vanish or tear, at random."""
+        """Simulate a power loss, which randomly keeps, drops or tears unsynced changes."""
         survivors = dict(self._durable_names)
         for change in self._changes:
             if self.random.random() < 0.5:
                 change.apply(survivors)
-        # A file may have two names or none left; each one's fate is drawn once, in a fixed order.
+        # A file may have two names or none. Decide each file once, in a deterministic order.
         for node in dict.fromkeys([*survivors.values(), *self._names.values()]):
             for offset, data in node.unsynced:
                 for start, end in self._surviving_pieces(len(data)):
@@ -229,7 +228,7 @@ class SimulatedDisk:
         self.open_files = 0
 
     def flip(self, name: str, offset: int, bit: int = 0) -> None:
-        """Turns one bit of a file, for readers and on the medium."""
+        """Flip one bit in both the visible and the durable contents of a file."""
         node = self._named(name)
         node.flipped = True
         for face in (node.content, node.durable):
@@ -238,15 +237,15 @@ class SimulatedDisk:
 
     @property
     def damaged(self) -> bool:
-        """Whether a file that was flipped has still its name."""
+        """Whether a file with a flipped bit still exists."""
         return any(node.flipped for node in self._names.values())
 
     def durable(self) -> dict[str, bytes]:
-        """What is on the medium for sure, file by file."""
+        """Return the durable contents of each file."""
         return {name: bytes(node.durable) for name, node in sorted(self._durable_names.items())}
 
     def copy(self, random: Random) -> "SimulatedDisk":
-        """A disk of its own with what this one holds durably: the machine as a backup keeps it."""
+        """Return an independent disk with the durable contents of this one."""
         twin = SimulatedDisk(random, self.capacity_bytes)
         for name, content in self.durable().items():
             node = _Node(bytearray(content), bytearray(content))
@@ -277,7 +276,7 @@ class SimulatedDisk:
 
 
 def _let_it_happen(_: str) -> None:
-    """The interrupt of a disk without faults."""
+    """Inject no fault."""
 
 
 def _put(face: bytearray, offset: int, data: bytes) -> None:

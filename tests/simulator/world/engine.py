@@ -1,18 +1,15 @@
-"""An engine that loses what a crash may lose, and what it loses is drawn from the seed.
+"""A simulated storage engine that randomly loses unflushed writes in a crash.
 
-The real engine holds, after a crash, some prefix of its writes that ends at a batch boundary and is
-at least as new as its last completed flush; which one depends on when its memtables happened to be
-full. Here every such prefix can come back. The two ends are drawn more often than chance would:
-losing all and losing nothing are where mistakes show.
+After a crash, the real engine holds a prefix of its batches that includes the last completed flush.
+This engine can recover any such prefix. It favors losing everything and losing nothing, because
+those cases expose most bugs.
 
-A flush takes time in reality, and writes go on meanwhile: ``start_flush`` remembers how far it will
-reach, ``finish_flush`` makes that much durable. ``flush`` is both at once.
+Writes continue during a flush: ``start_flush`` records its extent, and ``finish_flush`` makes that
+extent durable. ``flush`` does both.
 
-Beyond what crashes do there is damage, of two kinds. *Rotten* rows are there and cannot be read:
-the real engine has a checksum on every block, so whoever touches one gets an EngineDamage and
-never a wrong value. *Lost* files take the table back to an older durable state, or to none; what
-is left looks whole, and only the log can tell that it is too old. ``copy`` is what a backup of the
-machine would hold.
+There are two kinds of corruption. *Rotten* rows raise EngineDamage when read and never return a
+wrong value, because the real engine checksums every block. *Lost* files revert the engine to an
+older or empty state, which only the log can reveal as outdated. ``copy`` returns a backup.
 """
 
 import random
@@ -27,7 +24,7 @@ Row = tuple[bytes, bytes]
 
 
 class RottenSnapshot(MemorySnapshot):
-    """A snapshot some of whose rows cannot be read."""
+    """A snapshot with some corrupt rows."""
 
     __slots__ = ("_rotten",)
 
@@ -42,17 +39,17 @@ class RottenSnapshot(MemorySnapshot):
         self._rotten = rotten
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row; EngineDamage for a rotten one."""
+        """Return the value of a row, or raise EngineDamage if it is corrupt."""
         _check_readable(key, self._rotten)
         return super().get(key)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
-        """Rows in order up to the first that is rotten: EngineDamage."""
+        """Yield rows in order, and raise EngineDamage at the first corrupt one."""
         return _readable(super().scan(start, end, reverse=reverse), self._rotten)
 
 
 class SimulatedEngine(MemoryEngine):
-    """Survives its node: after ``crash`` it is what the restarted node finds.
+    """An engine that outlives its node. After ``crash``, it holds the recovered state.
 
     >>> engine = SimulatedEngine(random.Random(3))
     >>> engine.write({b"a": b"1"}); engine.flush()
@@ -73,43 +70,43 @@ class SimulatedEngine(MemoryEngine):
         self._old: dict[bytes, bytes] = {}
         self._rotten: frozenset[bytes] = frozenset()
         self.was_rotten = False
-        """Whether rows have been rotten since the last crash: old views may have them still."""
+        """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a row, None when absent; EngineDamage for a rotten one."""
+        """Return the value of a row or None, or raise EngineDamage if it is corrupt."""
         if self._rotten:
             _check_readable(key, self._rotten)
         return super().get(key)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
-        """Rows in order; EngineDamage at a rotten one."""
+        """Yield rows in order, and raise EngineDamage at the first corrupt one."""
         rows = super().scan(start, end, reverse=reverse)
         return _readable(rows, self._rotten) if self._rotten else rows
 
     def snapshot(self) -> MemorySnapshot:
-        """A view that later writes do not change."""
+        """Return a view that later writes do not change."""
         if self._rotten:
             return RottenSnapshot(self._rows, self._keys, self._readers, self._rotten)
         return super().snapshot()
 
     def drop(self, space: int) -> None:
-        """Deletes all rows of a space without reading them."""
+        """Delete all rows of a space without reading them."""
         rows = super().scan(space_prefix(space), space_prefix(space + 1))
         self.write(dict.fromkeys(key for key, _ in rows))
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Puts all rows at once; durable after the next flush, or earlier, or never."""
+        """Write `rows` atomically. They are guaranteed to be durable only after a flush."""
         super().write(rows)
         if self._rotten:
             self._rotten -= rows.keys()
         self._batches.append(dict(rows))
 
     def start_flush(self) -> int:
-        """How many writes the flush that starts now will make durable."""
+        """Start a flush and return the number of writes that it will cover."""
         return self._flushed + len(self._batches)
 
     def finish_flush(self, reach: int) -> None:
-        """The flush that got ``reach`` at its start is done; one that met a crash never is."""
+        """Finish the flush that returned `reach`. Do not call this after a crash."""
         assert reach <= self._flushed + len(self._batches), "a flush reaches what was written"
         done = max(0, reach - self._flushed)
         for batch in self._batches[:done]:
@@ -118,11 +115,11 @@ class SimulatedEngine(MemoryEngine):
         self._flushed += done
 
     def flush(self) -> None:
-        """Makes every write so far durable, in no time."""
+        """Make all writes durable immediately."""
         self.finish_flush(self.start_flush())
 
     def crash(self) -> None:
-        """Forgets the writes after a batch boundary of the seed's choice."""
+        """Discard the unflushed writes after a random batch boundary."""
         unflushed = len(self._batches)
         kept = self._randomness.choice((0, unflushed, self._randomness.randint(0, unflushed)))
         for batch in self._batches[:kept]:
@@ -132,32 +129,32 @@ class SimulatedEngine(MemoryEngine):
         self.was_rotten = self.is_rotten
         self._come_back(self._durable)
 
-    # --- Damage ---
+    # --- Corruption ---
 
     @property
     def is_rotten(self) -> bool:
-        """Whether there are rows that cannot be read."""
+        """Whether any row is corrupt."""
         return bool(self._rotten)
 
     def rot(self, rows: int) -> None:
-        """Some durable rows of the seed's choice cannot be read any more."""
+        """Corrupt up to `rows` random durable rows."""
         keys = sorted(self._durable)
         self._rotten |= frozenset(self._randomness.sample(keys, min(rows, len(keys))))
         self.was_rotten = self.is_rotten
 
     def remember(self) -> None:
-        """Notes the durable state of now as one that ``lose`` may take the table back to."""
+        """Save the current durable state as the one that ``lose`` may revert to."""
         self._old = dict(self._durable)
 
     def lose(self) -> None:
-        """While no process runs: the files of now are gone, older ones or none are there."""
+        """Revert to the saved state or an empty one. No process may be running."""
         self._batches.clear()
         self._durable = dict(self._randomness.choice((self._old, {})))
         self._rotten = frozenset()
         self._come_back(self._durable)
 
     def copy(self, randomness: random.Random) -> "SimulatedEngine":
-        """An engine of its own with what this one holds durably."""
+        """Return an independent engine with the durable state of this one."""
         twin = SimulatedEngine(randomness)
         twin._durable = dict(self._durable)
         twin._come_back(twin._durable)

@@ -1,4 +1,4 @@
-"""What the simulated network carries."""
+"""The frame types of the simulated network."""
 
 from dataclasses import dataclass
 
@@ -6,12 +6,12 @@ from kvorum_server.types import Envelope
 from tests.simulator.world.streams import StreamFrame
 
 ClientBytes = bytes | StreamFrame
-"""What travels between clients and nodes."""
+"""A frame between a client and a node."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerFrame:
-    """What travels between nodes: bytes, or the envelopes themselves where the codec is skipped."""
+    """A frame between nodes. The payload is bytes, or envelopes if the codec is skipped."""
 
     link: int
     payload: bytes | tuple[Envelope, ...]

@@ -1,17 +1,14 @@
-"""A network that does what networks do: delays, loses, repeats, reorders, and splits.
+"""A simulated network that delays, loses, duplicates, reorders and partitions frames.
 
-Endpoints are numbers; a frame is any value. Links are directed, so that a partition can be
-one-way. A link keeps the order of its frames, as a stream would, unless the seed lets a frame
-overtake others. Worse than gRPC, where a lost or reordered frame means a broken stream: the
-protocol must not need it.
+Endpoints are numbers, and a frame is any value. Links are directed, so a partition can be one-way.
+A link preserves order unless reordering is enabled. This is worse than gRPC, where loss or
+reordering breaks the stream, and the protocol must tolerate it.
 
-A cut link loses what is on its way as well as what is sent later. A *clogged* link stands and
-delivers nothing, until it is unclogged and everything comes at once. ``break_stream`` loses what is
-on its way and nothing more. Who is connected is what ``connected`` says; noticing it is the
-business of the nodes' connections (``connections.py``).
+A *cut* link loses in-flight and future frames. A *clogged* link stays connected and holds its
+frames until it is unclogged. ``break_stream`` loses only the in-flight frames. ``connected``
+reports connectivity, and ``peer_links.py`` decides when nodes notice a change.
 
-Frames that the wire damages are handed to ``damaged`` instead of ``deliver``: what damage means is
-for those to say who know what a frame is. Where nobody says it they are lost.
+Corrupt frames go to the ``damaged`` callback instead of ``deliver``. By default they are dropped.
 """
 
 import random
@@ -25,14 +22,14 @@ from tests.simulator.world.scheduler import MILLISECOND, Action, Scheduler
 Frame = TypeVar("Frame")
 Endpoint = int
 Link = tuple[Endpoint, Endpoint]
-"""From the first to the second."""
+"""A (source, target) pair."""
 
 CALM_DELAY_MEAN = MILLISECOND
 
 
 @dataclass(slots=True)
 class Statistics:
-    """What became of the frames, for the summary of a run."""
+    """Frame counts for the summary of a run."""
 
     sent: int = 0
     delivered: int = 0
@@ -44,7 +41,7 @@ class Statistics:
 
 
 class Network(Generic[Frame]):
-    """Carries frames between endpoints; ``deliver(source, target, frame)`` takes what arrives."""
+    """Carries frames between endpoints and calls ``deliver(source, target, frame)`` on arrival."""
 
     __slots__ = (
         "_clogged",
@@ -90,9 +87,9 @@ class Network(Generic[Frame]):
         self.reordering = reordering
         self.corruption = corruption
         self._cut: set[Link] = set()
-        # What has arrived at the end of a clogged link.
+        # The deliveries held by each clogged link.
         self._clogged: dict[Link, list[Action]] = {}
-        # How often a link was cut: a frame sent before a cut must not arrive after it.
+        # The number of cuts per link. A frame sent before a cut must not arrive after it.
         self._epochs: dict[Link, int] = {}
         self._last_arrival: dict[Link, int] = {}
         self._on_the_way: dict[Link, int] = {}
@@ -101,7 +98,7 @@ class Network(Generic[Frame]):
     def send(
         self, source: Endpoint, target: Endpoint, frame: Frame, *, repeatable: bool = True
     ) -> None:
-        """Puts a frame on its way. ``repeatable`` False: this frame is never duplicated."""
+        """Send a frame. It is never duplicated if `repeatable` is false."""
         self.statistics.sent += 1
         link = (source, target)
         if link in self._cut:
@@ -144,11 +141,11 @@ class Network(Generic[Frame]):
         self._scheduler.after(arrival - self._scheduler.now, arrive)
 
     def on_the_way(self, source: Endpoint, target: Endpoint) -> int:
-        """How many frames have left the source and not reached the target yet."""
+        """Return the number of frames in flight from `source` to `target`."""
         return self._on_the_way.get((source, target), 0)
 
     def cut(self, source: Endpoint, target: Endpoint) -> None:
-        """Nothing gets from source to target any more, what is on its way included."""
+        """Drop all in-flight and future frames from `source` to `target`."""
         if (source, target) not in self._cut:
             self._cut.add((source, target))
             self._lose_frames((source, target))
@@ -159,25 +156,25 @@ class Network(Generic[Frame]):
         self._on_the_way.pop(link, None)
 
     def break_stream(self, one: Endpoint, other: Endpoint) -> None:
-        """What is on its way between the two is lost; what is sent from now on passes."""
+        """Drop the in-flight frames between two endpoints. Later frames pass."""
         self._lose_frames((one, other))
         self._lose_frames((other, one))
 
     def clog(self, source: Endpoint, target: Endpoint) -> None:
-        """Frames from source to target go on leaving and stop arriving."""
+        """Hold all frames from `source` to `target`."""
         self._clogged.setdefault((source, target), [])
 
     def unclog(self, source: Endpoint, target: Endpoint) -> None:
-        """Everything that the clogged link held back arrives at once, then the link is as usual."""
+        """Deliver the held frames immediately and restore the link."""
         for arrive in self._clogged.pop((source, target), ()):
             self._scheduler.after(0, arrive)
 
     def is_clogged(self, source: Endpoint, target: Endpoint) -> bool:
-        """Whether frames from source to target are held back."""
+        """Return whether frames from `source` to `target` are held."""
         return (source, target) in self._clogged
 
     def split(self, one: Iterable[Endpoint], other: Iterable[Endpoint]) -> None:
-        """Cuts all links between two sides, both ways."""
+        """Cut all links between two sides in both directions."""
         others = list(other)
         for left in one:
             for right in others:
@@ -185,25 +182,25 @@ class Network(Generic[Frame]):
                 self.cut(right, left)
 
     def mend(self, source: Endpoint, target: Endpoint) -> None:
-        """Lets frames pass from source to target again."""
+        """Restore the link from `source` to `target`."""
         self._cut.discard((source, target))
 
     def heal(self) -> None:
-        """Mends every cut link; clogs, losses, duplicates and delays stay."""
+        """Restore all cut links. Clogs, loss, duplication and delays remain."""
         self._cut.clear()
 
     def mend_among(self, endpoints: Iterable[Endpoint]) -> None:
-        """Mends and unclogs the links between these endpoints only."""
+        """Restore and unclog only the links among `endpoints`."""
         chosen = set(endpoints)
         self._cut = {link for link in self._cut if not chosen.issuperset(link)}
         for link in [link for link in self._clogged if chosen.issuperset(link)]:
             self.unclog(*link)
 
     def calm(self) -> None:
-        """Mends every link and switches every fault off: only the delays of a good network remain.
+        """Restore all links, disable all faults and shorten the delays.
 
-        A slow network would be no fair test of liveness: no protocol makes progress when a round
-        trip takes longer than its timeouts.
+        Liveness tests need short delays, because no protocol makes progress if a round trip exceeds
+        its timeouts.
         """
         self.heal()
         for link in list(self._clogged):
@@ -211,22 +208,22 @@ class Network(Generic[Frame]):
         self.be_good()
 
     def be_good(self) -> None:
-        """Short delays and no random faults any more; links stay as they are."""
+        """Shorten the delays and disable random faults, without changing the links."""
         self.delay_mean = min(self.delay_mean, CALM_DELAY_MEAN)
         self.loss = self.duplication = self.reordering = self.corruption = 0.0
 
     @contextmanager
     def good_for_now(self) -> Iterator[None]:
-        """As ``be_good``, and afterwards as before."""
+        """Apply ``be_good`` for the duration of the block."""
         before = self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption
         self.be_good()
         yield
         self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption = before
 
     def connected(self, one: Endpoint, other: Endpoint) -> bool:
-        """Whether a stream between the two would stand: frames pass both ways."""
+        """Return whether frames pass in both directions."""
         return (one, other) not in self._cut and (other, one) not in self._cut
 
 
 def _drop(_: Endpoint, __: Endpoint, ___: object) -> None:
-    """What happens to a damaged frame unless somebody looks at it: a checksum did not fit."""
+    """Drop a corrupt frame, as a checksum mismatch would."""

@@ -1,14 +1,13 @@
-"""One simulated machine: a disk, and the product's ``NodeCore`` driven in virtual time.
+"""One simulated machine: a disk and the product's ``NodeCore``, driven in virtual time.
 
-Each thing that leaves a turn has an instant of its own, so that a crash may fall between any two. A
-crash loses the process; a power loss also loses what the disk and the engine had not been made to
-keep. A paused machine does nothing and forgets nothing: what would have happened happens when it
-goes on, all at once. An *ambush* makes what goes wrong go wrong in the middle of something: a few
-steps from now the process ends, or the disk reports an error.
+The effects of a turn happen at separate instants, so a crash can fall between them. A crash loses
+the process, and a power loss also loses unsynced disk and engine data. A paused machine defers all
+events until it resumes. An *ambush* kills the process or fails a disk operation a few steps later,
+in the middle of an operation.
 
-A node that will never run again says why in ``lost``. A machine that comes back with an empty disk,
-or with an old one, is another node with a number of its own: numbers stand for what was promised,
-and it has promised nothing.
+``lost`` holds the reason that a node will never run again. A machine that returns with an empty or
+outdated disk is a new node with a new number, because it does not have the old node's votes and
+acknowledgements.
 """
 
 import random
@@ -45,14 +44,14 @@ CLUSTER_ID_BITS = 128
 
 PORT = 7400
 STUCK_POLL = 50 * MILLISECOND
-"""How soon what waits for a stuck disk notices that it is free."""
+"""The polling interval while a disk is stuck."""
 
 PLENTY_BYTES = 1 << 40
-"""Disk space of a machine that nobody troubles."""
+"""The disk capacity when the disk is not filled by a fault."""
 
 
 class Node:
-    """A machine with its disk, which outlives its processes; ``host`` is None while none runs."""
+    """A machine and its disk. ``manager`` is None while no process is running."""
 
     def __init__(
         self, number: int, name: str, identity: int, world: World, port: int = PORT
@@ -63,27 +62,27 @@ class Node:
         self.name = name
         self.port = port
         self.address = f"{name}:{port}"
-        """Where it listens."""
+        """The listen address."""
         self.world = world
         self.lost = ""
-        """Why no process will ever run here again; empty while one may."""
+        """The reason that the node can never run again, or an empty string."""
         self.is_copy = False
         """Whether this is an old copy of another node's disk."""
         self.is_joining = False
-        """Whether it is told to join a running cluster, not to found one."""
+        """Whether the node is configured to join a cluster instead of bootstrapping one."""
         self.has_joined = False
-        """Whether it has ever held the bootstrap record of the cluster durably."""
+        """Whether the node has ever stored the cluster's bootstrap record durably."""
         self.was_removed = False
-        """Whether it has learned that it is a member no more."""
+        """Whether the node has learned of its removal."""
         self.state_is_lost = False
-        """Whether files of the engine were lost and the log does not say so yet."""
+        """Whether engine files were lost and the log has not recorded it yet."""
         self._rebuilds = False
-        """Whether the last process began with a state that was lost."""
+        """Whether the last process started with a lost state."""
         self._condemned = False
-        """Whether a process has found the state damaged: the next one sets it aside."""
+        """Whether a process found the state corrupt, so that the next one discards it."""
         self.ambush: Ambush | None = None
         self.slowness = 1.0
-        """How many times longer than usual a turn takes."""
+        """The factor by which turns are slowed down."""
         self.config: Config = world.options.config_of(name)
         self.manager: ReplicaManager | None = None
         self.recovered: Recovered | None = None
@@ -91,7 +90,7 @@ class Node:
         self.paused = False
         self.stopping = False
         self.core: NodeCore
-        """Of the running process, or of the last one."""
+        """The core of the current or most recent process."""
         self._stuck_until = 0
         self._alarm: object = None
         self._generator = random.Random(f"{seed} machine {number}")
@@ -103,20 +102,20 @@ class Node:
         self._busy_until = 0
         self.clients: ClientLinks | None = None
 
-    # --- Life and death ---
+    # --- Lifecycle ---
 
     @property
     def log_end(self) -> Position:
-        """How far the log of the running process is durable."""
+        """The durable end of the running process's log."""
         return self.core.wal.durable_end
 
     @property
     def alive(self) -> bool:
-        """Whether a process runs, be it paused."""
+        """Whether a process exists, even a paused one."""
         return self.manager is not None
 
     def start(self) -> None:
-        """A process starts on what the disk holds."""
+        """Start a process from the contents of the disk."""
         assert self.manager is None
         assert not self.lost
         self.life += 1
@@ -179,7 +178,7 @@ class Node:
         self.later(self._generator.randrange(self.config.tick_ms * MILLISECOND), self._begin)
 
     def _random_bits(self, bits: int) -> int:
-        """A cluster that is founded by its nodes is the one that everybody knows."""
+        """Return random bits, but the known cluster ID when the node generates one."""
         if bits == CLUSTER_ID_BITS:
             return int.from_bytes(self.world.bootstrap.cluster_id, "big")
         return self._generator.getrandbits(bits)
@@ -188,7 +187,7 @@ class Node:
         return [address for address in self.world.endpoints if address != self.address]
 
     def _be_born(self) -> None:
-        """As if all initial nodes had met."""
+        """Bootstrap the node as if all initial nodes had connected."""
         self.core.post(Bootstrapped(self.world.bootstrap))
 
     def _begin(self) -> None:
@@ -198,7 +197,7 @@ class Node:
         self.core.start(self.clock())
 
     def _make_host(self, recovered: Recovered) -> ReplicaManager:
-        """A Host on the state that there is, or on none if that one is damaged."""
+        """Create a replica manager on the existing state, or on an empty one if it is corrupt."""
         self._rebuilds = any(one.state_lost for one in recovered.replicas.values())
         randomness = random.Random(f"{self.world.seed} host {self.number} life {self.life}")
         if not self._condemned:
@@ -236,12 +235,12 @@ class Node:
 
     @property
     def is_initial(self) -> bool:
-        """Whether it is one of those that began the cluster."""
+        """Whether the node is an initial member of the cluster."""
         return any(member.identity == self.identity for member in self.world.bootstrap.members)
 
     @property
     def is_spoiled(self) -> bool:
-        """Whether something that was durable is damaged, be it that it has not shown yet."""
+        """Whether durable data is corrupt or lost, even if that is not detected yet."""
         return (
             self.disk.damaged
             or self.engine.is_rotten
@@ -251,18 +250,18 @@ class Node:
         )
 
     def holds(self, group: GroupId) -> bool:
-        """Whether a process runs that has a replica of this group."""
+        """Return whether a running process has a replica of `group`."""
         return self.manager is not None and group in self.manager.replicas
 
     @property
     def is_rebuilding(self) -> bool:
-        """Whether a state is not complete again; of a machine that is down, whether it may be."""
+        """Whether a state is being rebuilt, or may need to be if the machine is down."""
         if self.manager is None:
             return self._rebuilds
         return any(one.consensus.rebuilding for one in self.manager.replicas.values())
 
     def crash(self, *, power_loss: bool) -> None:
-        """The process dies, or the whole machine."""
+        """Kill the process, or cut the machine's power."""
         assert self.manager is not None
         self.world.trace.note(self.name, "power loss" if power_loss else "crash")
         self._end(power_loss=power_loss)
@@ -282,7 +281,7 @@ class Node:
         self.engine.crash()
 
     def _guard(self, step: Action) -> None:
-        """Takes a step of the process; what ends the real process ends this one."""
+        """Run a step, and end the process on any error that would end a real one."""
         try:
             step()
         except Killed as killed:
@@ -297,13 +296,13 @@ class Node:
             self.world.observer.ended(self, error)
 
     def step(self, operation: str) -> None:
-        """Something is about to happen that a crash may come before."""
+        """Mark a point at which an ambush may crash the process."""
         ambush = self.ambush
         if ambush is not None and isinstance(ambush.outcome, Killed):
             self._advance(ambush, operation)
 
     def _disk_step(self, operation: str) -> None:
-        """The same of an operation of the disk, which may also fail by itself."""
+        """Mark a disk operation, at which an ambush may crash the process or raise an error."""
         if self.ambush is not None:
             self._advance(self.ambush, operation)
 
@@ -317,26 +316,26 @@ class Node:
         raise ambush.outcome
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Pause the process, like SIGSTOP."""
         assert self.alive
         self.world.trace.note(self.name, "pause")
         self.paused = True
 
     def resume(self) -> None:
-        """SIGCONT: what was to happen meanwhile happens now."""
+        """Resume the process, like SIGCONT, and run the deferred actions."""
         self.world.trace.note(self.name, "resume")
         self.paused = False
         while self._deferred:
             self._guard(self._deferred.popleft())
 
     def stop(self) -> None:
-        """SIGTERM: the process hands over; it exits when the nemesis says so."""
+        """Start a graceful shutdown, like SIGTERM. The nemesis decides when the process exits."""
         self.world.trace.note(self.name, "stopping")
         self.stopping = True
         self.core.stop()
 
     def later(self, delay: int, action: Action) -> None:
-        """Runs ``action`` in this life of the process, not while it is paused."""
+        """Run `action` after `delay`. A pause defers it, and a process exit cancels it."""
         life = self.life
 
         def run() -> None:
@@ -350,7 +349,7 @@ class Node:
         self.world.scheduler.after(delay, run)
 
     def when_running(self, action: Action) -> None:
-        """Does it next, or when the process goes on."""
+        """Run `action` next, or when the process resumes."""
         self.later(0, action)
 
     def _delay(self, mean: int) -> int:
@@ -361,7 +360,7 @@ class Node:
         return self._clock_base / 1000 + self.world.scheduler.now * self._clock_rate / SECOND
 
     def step_clock(self, milliseconds: int) -> None:
-        """The monotonic clock jumps ahead, as after a migration of the machine."""
+        """Advance the monotonic clock abruptly, as after a VM migration."""
         self.world.clock_jumped(self.name, milliseconds)
         self._clock_base += milliseconds
 
@@ -379,7 +378,7 @@ class Node:
     # --- Turns ---
 
     def put(self, event: Event) -> None:
-        """Something happened: it is part of the next turn."""
+        """Queue an event for the next turn."""
         self.core.post(event)
 
     def turn_soon(self) -> None:
@@ -396,7 +395,7 @@ class Node:
         self.later(duration, lambda: self._carry_out(steps))
 
     def _carry_out(self, steps: Iterator[str]) -> None:
-        """All frames leave at one instant, everything else has one of its own."""
+        """Perform a turn's effects: all frames at one instant, and each other effect at its own."""
         for step in steps:
             self.step(step)
             if step != "a frame leaves":
@@ -422,7 +421,7 @@ class Node:
         self.later(0, lambda: self.world.observer.removed(self))
 
     def info(self, event: str, /, **details: str | float) -> None:
-        """What an operator would read is a line of the timeline."""
+        """Add a log event to the timeline."""
         what = " ".join(f"{name}={value}" for name, value in details.items())
         self.world.trace.note(self.name, f"{event} {what}")
 
@@ -431,26 +430,26 @@ class Node:
     # --- Disk ---
 
     def fill_disk(self, room: int) -> None:
-        """Somebody else's files take all space but ``room`` bytes."""
+        """Limit the free disk space to `room` bytes."""
         self.world.trace.note(self.name, f"disk full but for {room} bytes")
         used = self.disk.capacity_bytes - self.disk.free_bytes()
         self.disk.capacity_bytes = used + room
 
     def free_disk(self) -> None:
-        """There is room again."""
+        """Restore the disk's capacity."""
         self.disk.capacity_bytes = PLENTY_BYTES
 
     def stick_disk(self, duration: int) -> None:
-        """No sync and no flush of this machine returns before so many microseconds have passed."""
+        """Block all syncs and flushes for `duration` microseconds."""
         self.world.trace.note(self.name, f"disk stuck for {duration // MILLISECOND} ms")
         self._stuck_until = self.world.scheduler.now + duration
 
     def free_stuck_disk(self) -> None:
-        """The disk answers again."""
+        """Unblock the disk."""
         self._stuck_until = 0
 
     def _after_disk(self, mean: int, action: Action) -> None:
-        """Runs ``action`` when the disk has done its work, which takes a stuck one very long."""
+        """Run `action` after a random disk delay, once the disk is not stuck."""
 
         def done() -> None:
             wait = self._stuck_until - self.world.scheduler.now
@@ -462,7 +461,7 @@ class Node:
         self.later(self._delay(mean), done)
 
     def sync(self, done: Callable[[], None]) -> None:
-        """See ``Driver``. A sync happens at the end of the time that it takes."""
+        """See ``Driver``. The sync takes effect at the end of its delay."""
 
         def finish() -> None:
             writer, before = self.core.log_writer, self.core.log_writer.durable
@@ -470,7 +469,7 @@ class Node:
             self.core.wal.check_invariants()
             done()
             if writer.durable > before:
-                self.state_is_lost = False  # The first write of a life says it, if it is so.
+                self.state_is_lost = False  # A process's first write records the loss.
             self.world.observer.synced(self, writer.durable - before)
 
         self._after_disk(self.world.options.sync_mean, finish)
@@ -488,14 +487,14 @@ class Node:
     # --- Peers ---
 
     def receive(self, stream: PeerStream, payload: bytes | tuple[Envelope, ...]) -> None:
-        """Something of another node has arrived."""
+        """Handle a payload from another node."""
         if isinstance(payload, bytes):
             stream.receive(payload)
         else:
             self.core.post(Received(stream.peer.identity, payload))
 
     def receive_from_client(self, client: int, frame: ClientBytes) -> None:
-        """Something of a client has arrived; a machine without a process refuses streams."""
+        """Handle a frame from a client. A machine without a process resets streams."""
         if self.clients is None:
             refuse(frame, lambda answer: self.world.network.send(self.number, client, answer))
         else:

@@ -1,12 +1,11 @@
 """Streams between simulated nodes, driven by the product's ``PeerStreams`` on both sides.
 
-Who dials whom, who is let in and what a lost stream means is decided there. What the network does
-is decided here: messages are lost, repeated and overtaken, which is worse than any stream; what
-nodes say besides, hellos first of all, comes whole and once, because nobody repeats it. A stream
-that broke is noticed by each side for itself, usually soon, sometimes late, as the seed has it.
+``PeerStreams`` decides which node dials, which peers are accepted and how lost streams are handled.
+This module simulates the transport. Messages are lost, duplicated and reordered, which is worse
+than any stream. Other frames, such as hellos, arrive exactly once because they are never
+retransmitted. Each side detects a broken stream independently, sometimes late.
 
-What must never happen is a finding: a member that is refused, and an old copy of a disk that is let
-in.
+Rejecting a member or accepting an outdated copy of a disk is a violation.
 """
 
 import itertools
@@ -40,37 +39,37 @@ LOST = "the connection is lost"
 
 @dataclass(slots=True, eq=False)
 class End:
-    """One side of a link: the process that has it, and its stream once it stands there."""
+    """One side of a link: its process and, once established, its stream."""
 
     node: Node
     life: int
     dialling: Dialling | None = None
     stream: PeerStream | None = None
     early: list[Payload] = field(default_factory=list)
-    """What has arrived before the hellos were judged."""
+    """The payloads that arrived before the handshake finished."""
     is_over: bool = False
     is_about_to_notice: bool = False
 
     @property
     def is_there(self) -> bool:
-        """Whether its process lives."""
+        """Whether the process of this side is still running."""
         return self.node.alive and self.node.life == self.life
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Link:
-    """A connection from the one who has dialled to the one who has accepted."""
+    """A connection from a dialling node to an accepting node."""
 
     number: int
     dialler: End
     acceptor: End
 
     def at(self, node: int) -> End:
-        """The side of a node."""
+        """Return the side of `node`."""
         return self.dialler if self.dialler.node.number == node else self.acceptor
 
     def other(self, end: End) -> End:
-        """The other side."""
+        """Return the side opposite to `end`."""
         return self.acceptor if end is self.dialler else self.dialler
 
 
@@ -86,14 +85,14 @@ class PeerLinks:
     nodes: Sequence[Node]
     count: Callable[[str], None]
     addresses: dict[str, int] = field(default_factory=dict)
-    """Number of the node that listens at an address."""
+    """The number of the node that listens at each address."""
     _links: dict[int, Link] = field(default_factory=dict)
     _numbers: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
 
     # --- Dialling ---
 
     def dial(self, node: Node, address: str) -> None:
-        """Keeps a stream from a node to whoever is at an address."""
+        """Maintain a stream from `node` to `address`."""
         self._rest(node, Dialling(node.core.peers, address, self.generator.random))
 
     def _rest(self, node: Node, dialling: Dialling) -> None:
@@ -122,16 +121,16 @@ class PeerLinks:
             self._rest(node, dialling)
 
     def introduce(self, node: Node, peer: Node) -> None:
-        """A node says hello to a peer, whoever has to dial."""
+        """Send a hello from `node` to `peer`, regardless of which should dial."""
         if self._connected(node, peer):
             self.meet(node, peer, Contact(peer.address, peer.name, peer.identity))
 
     def meet(
         self, node: Node, peer: Node, contact: Contact, dialling: Dialling | None = None
     ) -> None:
-        """The node says hello to a peer, which judges it; the answer comes a moment later.
+        """Send a hello for `peer` to validate, and schedule the response.
 
-        Each has a certificate for its name.
+        Each node is assumed to have a certificate for its name.
         """
         verdict = peer.core.peers.accept(node.core.peers.hello(contact), node.name)
         self._check(peer, node, verdict)
@@ -146,7 +145,7 @@ class PeerLinks:
         node.later(self._delay(), lambda: self._judge(link, contact, answer))
 
     def _judge(self, link: Link, contact: Contact, answer: bytes) -> None:
-        """The node that has dialled hears who has answered."""
+        """Handle the response to a hello on the dialling node."""
         end, other = link.dialler, link.acceptor
         if not self._is_whole(link) or other.is_over:
             end.is_over = True
@@ -167,7 +166,7 @@ class PeerLinks:
             self._rest(end.node, end.dialling)
 
     def _check(self, node: Node, peer: Node, verdict: StreamDecision) -> None:
-        """A node has judged a peer."""
+        """Check a node's decision about a peer's hello."""
         if verdict.status != REFUSED and not verdict.last_frame:
             return
         self.count("hellos refused")
@@ -178,7 +177,7 @@ class PeerLinks:
         wrong = knows and not peer.is_copy and node.identity not in removed
         require(not wrong, f"{node.name} refuses the member {peer.name}: {verdict}")
 
-    # --- A link that stands ---
+    # --- Established links ---
 
     def _begin(self, link: Link, end: End, verdict: StreamDecision) -> None:
         other = link.other(end).node
@@ -190,7 +189,7 @@ class PeerLinks:
             self._hear(link, end, payload)
 
     def _write(self, link: Link, end: End) -> None:
-        """Takes from the stream what the network takes now."""
+        """Send as many of the stream's frames as the network accepts."""
         stream, source, target = end.stream, end.node.number, link.other(end).node.number
         assert stream is not None
         if end.is_over:
@@ -212,7 +211,7 @@ class PeerLinks:
             self._end(link, end, None)
 
     def _say(self, link: Link, end: End, frame: bytes) -> None:
-        """Carries a frame that nobody repeats, for as long as the link stands."""
+        """Deliver a frame that is never retransmitted, unless the link breaks first."""
 
         def arrive() -> None:
             if end.is_over or not end.is_there:
@@ -227,7 +226,7 @@ class PeerLinks:
         self.scheduler.after(self._delay(), arrive)
 
     def deliver(self, target: int, frame: PeerFrame) -> None:
-        """A frame has reached its target."""
+        """Deliver a frame to its target."""
         link = self._links.get(frame.link)
         if link is None:
             return
@@ -243,7 +242,7 @@ class PeerLinks:
             self._receive(link, end, frame.payload)
 
     def damage(self, target: int, frame: PeerFrame, damaged: bytes) -> None:
-        """The same, and the bytes are not what was sent."""
+        """Deliver the corrupt bytes `damaged` in place of a frame."""
         link = self._links.get(frame.link)
         if link is not None and (end := link.at(target)).is_there and not end.is_over:
             self._receive(link, end, damaged)
@@ -261,10 +260,10 @@ class PeerLinks:
         except (MalformedFrame, RefusedByPeer) as error:
             self._end(link, end, error)
 
-    # --- Its end ---
+    # --- Closing ---
 
     def _end(self, link: Link, end: End, error: Exception | None) -> None:
-        """A process knows that its stream is over."""
+        """Close one side of a link, whose process has detected the end of the stream."""
         if end.is_over:
             return
         assert end.stream is not None
@@ -280,7 +279,7 @@ class PeerLinks:
             node.later(grace, lambda: peers.report_lost(verdict.peer.identity))
 
     def _tell(self, link: Link, other: End, reason: str) -> None:
-        """The other side hears that a stream was ended, if the network lets it."""
+        """Notify the other side of a closed stream, if the network allows it."""
         if other.stream is None or other.is_over or not other.is_there:
             self._links.pop(link.number, None)
         elif self._is_whole(link):
@@ -294,7 +293,7 @@ class PeerLinks:
             end.node.when_running(lambda: self._end(link, end, error))
 
     def links_changed(self) -> None:
-        """A link or a machine changed: all concerned will notice, some of them late."""
+        """Let both sides of each broken link detect the break, some with a delay."""
         for link in list(self._links.values()):
             if not self._is_whole(link):
                 for end in (link.dialler, link.acceptor):
@@ -322,7 +321,7 @@ class PeerLinks:
         return self.network.connected(one.number, other.number)
 
     def _is_whole(self, link: Link) -> bool:
-        """Whether both processes live and frames pass both ways."""
+        """Return whether both processes are running and frames pass in both directions."""
         one, other = link.dialler, link.acceptor
         return one.is_there and other.is_there and self._connected(one.node, other.node)
 
@@ -332,8 +331,9 @@ class PeerLinks:
 
 
 def _largest_message(payload: Payload) -> int:
-    """Bytes of the largest message in a frame between nodes, beside its head, for which production
-    leaves room; it sends each on its own.
+    """Return the size of the largest message in a peer frame, without its header.
+
+    Production sends each message separately and reserves space for the header.
     """
     envelopes = decode_frame(payload) if isinstance(payload, bytes) else payload
     return max(map(envelope_bytes, envelopes), default=ENVELOPE_BYTES) - ENVELOPE_BYTES

@@ -1,11 +1,10 @@
-"""Virtual time: a heap of things to do, and the only clock of a simulation.
+"""The virtual-time scheduler, which is the only clock of a simulation.
 
-Nothing in a simulation waits. What has to happen later is put here with a delay; the scheduler
-jumps from one instant to the next, so that seconds of a cluster's life cost milliseconds. Two
-things that fall on the same instant happen in the order in which they were asked for: with the
-same seed the same things happen in the same order, always.
+Future actions are kept in a heap, and the scheduler jumps from one to the next without waiting.
+Actions at the same instant run in the order in which they were scheduled, so runs are
+deterministic.
 
-Times are integers of microseconds since the start of the simulation.
+Times are integer microseconds since the start of the simulation.
 """
 
 import heapq
@@ -18,7 +17,7 @@ SECOND = 1000 * MILLISECOND
 
 
 class Scheduler:
-    """Runs actions in the order of their instants.
+    """Runs actions in time order.
 
     >>> scheduler = Scheduler()
     >>> seen = []
@@ -37,13 +36,13 @@ class Scheduler:
         self._asked = 0
 
     def after(self, delay: int, action: Action) -> None:
-        """Runs ``action`` after ``delay`` microseconds; 0: at this instant, after the others."""
+        """Run `action` after `delay` microseconds. With 0, it follows the actions due now."""
         assert delay >= 0, f"time does not run backwards: {delay}"
         self._asked += 1
         heapq.heappush(self._heap, (self.now + delay, self._asked, action))
 
     def run(self, until: int) -> None:
-        """Runs everything that is due up to the instant ``until`` and stops there."""
+        """Run all actions that are due up to `until`, and advance the clock to `until`."""
         assert until >= self.now
         while self._heap and self._heap[0][0] <= until:
             self.now, _, action = heapq.heappop(self._heap)

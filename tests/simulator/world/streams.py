@@ -1,16 +1,15 @@
-"""A connection over a network that loses, repeats and reorders: what TCP and gRPC make of it.
+"""Reliable streams over the unreliable simulated network, like TCP and gRPC.
 
-The SDK talks over streams: frames arrive whole, once and in order, or the stream breaks. The
-simulated network promises none of that, so both ends of a stream number their frames, confirm what
-has arrived and repeat what was not confirmed; a stream that gets no confirmation for too long is
-broken, as is one whose other end does not know it (any more). A short partition therefore only
-delays, a long one breaks, a dead process refuses, and a dead machine is silent, as in real life.
+The SDK expects frames to arrive once and in order, or the stream to break. Both ends therefore
+number, acknowledge and retransmit frames. A stream breaks if acknowledgements stop for too long or
+the other end does not know it. A short partition only delays frames, and a long one breaks the
+stream. A dead process resets streams, and a dead machine does not respond.
 
-Streams belong to a machine and not to its process: a paused process still confirms.
+Streams belong to the machine, so a paused process still acknowledges frames.
 
-The first frame of a stream may reach a process that is about to die, and a copy of it the next one.
-As in TCP, whose sequence numbers begin where a clock stands, the ends of the two are told apart by
-when they began, and the opener keeps to the one that it hears first.
+A stream's first frame may reach a process that then crashes, and a duplicate may reach its
+successor. Like TCP's clock-based sequence numbers, the accept time distinguishes these two ends.
+The opener stays bound to the first one that responds.
 """
 
 from collections.abc import Callable
@@ -24,8 +23,11 @@ PATIENCE = 2 * SECOND
 
 @dataclass(frozen=True, slots=True)
 class StreamFrame:
-    """What travels for a stream. ``number`` 0: carries no data. All frames of the other direction
-    up to ``received`` have arrived. ``reset``: there is no such stream here."""
+    """A frame of a stream.
+
+    `number` is 0 if the frame has no data. `received` acknowledges all frames up to that number.
+    `reset` means that the sender does not know the stream.
+    """
 
     stream: int
     number: int
@@ -33,14 +35,14 @@ class StreamFrame:
     data: bytes = b""
     reset: bool = False
     watches: bool = False
-    """Whether the stream is a call of KV.Watch and not of KV.Session."""
+    """Whether the stream is a KV.Watch call instead of a KV.Session call."""
     accepted_at: int = 0
-    """When the end began that accepted the stream, and is meant; 0: its opener has not heard it."""
+    """The time that identifies the accepting end, or 0 if the opener does not know it yet."""
 
 
 @dataclass(slots=True)
 class Stream:
-    """One end. ``deliver`` takes what arrives, in order; ``broken`` is called once, or never."""
+    """One end of a stream. `deliver` gets the data in order; `broken` is called at most once."""
 
     number: int
     scheduler: Scheduler
@@ -48,24 +50,24 @@ class Stream:
     deliver: Callable[[bytes], None]
     broken: Callable[[str], None]
     confirmed: Callable[[], None] = lambda: None
-    """Called when frames have arrived at the other side."""
+    """Called when the other side has acknowledged frames."""
     watches: bool = False
     accepted_at: int = 0
     received: int = 0
     stands: bool = True
     _sent: int = 0
     _unconfirmed: dict[int, tuple[int, bytes]] = field(default_factory=dict)
-    """Number of a frame -> when it was sent first, and its data."""
+    """The first send time and the data of each unacknowledged frame, by number."""
     _early: dict[int, bytes] = field(default_factory=dict)
     _repeating: bool = False
 
     @property
     def unconfirmed(self) -> int:
-        """How many frames may not have arrived."""
+        """The number of unacknowledged frames."""
         return len(self._unconfirmed)
 
     def send(self, data: bytes) -> None:
-        """Puts a frame on its way. An empty one only asks whether the other side is there."""
+        """Send a frame. An empty frame is a keepalive."""
         assert self.stands, "a broken stream carries nothing"
         self._sent += 1
         self._unconfirmed[self._sent] = (self.scheduler.now, data)
@@ -73,7 +75,7 @@ class Stream:
         self._repeat_later()
 
     def receive(self, frame: StreamFrame) -> None:
-        """Takes in a frame of this stream."""
+        """Handle a frame of this stream."""
         if not self.stands:
             return
         if frame.accepted_at and self.accepted_at not in (0, frame.accepted_at):
@@ -102,7 +104,7 @@ class Stream:
                 self.deliver(data)
 
     def close(self) -> None:
-        """Ends the stream from here; the other side is told, if the network lets it."""
+        """Close the stream and try to notify the other side."""
         if self.stands:
             self.stands = False
             self._transmit(0, reset=True)
@@ -137,6 +139,6 @@ class Stream:
 
 
 def refuse(frame: bytes | StreamFrame, answer: Callable[[StreamFrame], None]) -> None:
-    """Tells an end of a stream that there is no other end here; who knows that is told nothing."""
+    """Respond to a frame of an unknown stream with a reset, unless it is itself a reset."""
     if isinstance(frame, StreamFrame) and not frame.reset:
         answer(StreamFrame(frame.stream, 0, 0, reset=True, accepted_at=frame.accepted_at))

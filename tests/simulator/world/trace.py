@@ -1,7 +1,7 @@
-"""What happened in a run, for people and for the proof that a seed always gives the same run.
+"""The timeline of a run, used for debugging and to verify determinism.
 
-Every happening is one line: when (milliseconds of virtual time), who, what. The hash covers all
-lines, those that nobody keeps included: two runs of a seed that differ anywhere have different
+Each event is one line: the virtual time in milliseconds, the actor and a description. The hash
+covers all lines, including those that are not kept, so runs that differ anywhere have different
 hashes.
 """
 
@@ -11,7 +11,7 @@ from tests.simulator.world.scheduler import MILLISECOND, Scheduler
 
 
 class Trace:
-    """A timeline; ``print_lines`` prints it while it grows.
+    """A timeline. With `print_lines`, each line is printed when it is added.
 
     >>> trace = Trace(Scheduler())
     >>> trace.note("n1", "crash")
@@ -31,7 +31,7 @@ class Trace:
         self.lines: list[str] = []
 
     def note(self, who: str, what: str) -> None:
-        """Something a reader of the timeline wants to see."""
+        """Add a line to the timeline."""
         line = f"{self._scheduler.now / MILLISECOND:8.3f} {who:<8} {what}"
         self._hash.update(line.encode())
         if len(self.lines) < self._lines_max:
@@ -40,9 +40,9 @@ class Trace:
             print(line)
 
     def digest(self, data: bytes) -> None:
-        """Something that must repeat and that nobody wants to read: a frame, say."""
+        """Add `data`, such as a frame, to the hash without adding a line."""
         self._hash.update(b"%d " % self._scheduler.now + data)
 
     def hash(self) -> str:
-        """The fingerprint of the run so far."""
+        """Return the hash of the run so far."""
         return self._hash.hexdigest()

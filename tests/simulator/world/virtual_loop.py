@@ -1,26 +1,23 @@
-"""An asyncio event loop without sockets, threads or waiting: its time is that of the simulation.
+"""An asyncio event loop that runs in virtual time, without sockets or threads.
 
-Code that was written for asyncio runs on it as it is: tasks, timers, timeouts, locks, queues, task
-groups, asynchronous generators. Each simulated process has a loop of its own, and all loops of a
-run share one scheduler, which jumps from instant to instant. A *pass* does what asyncio does in
-one: timers that are due become ready, then everything that is ready by now runs. The next pass
-comes a few microseconds later, drawn from the seed, so that processes overtake each other and code
-that waits without end cannot stop the time.
+Tasks, timers, timeouts, locks, queues, task groups and asynchronous generators work unchanged. Each
+simulated process has its own loop, and all loops of a run share one scheduler. A *pass* is one loop
+iteration: due timers become ready, and then all ready callbacks run. The next pass follows a few
+random microseconds later, so processes interleave and a busy task cannot stop time.
 
-A loop can stand still, as under SIGSTOP: whatever arrives or falls due meanwhile is met by the
-first pass afterwards. When the whole machine is suspended, its clock stands still as well, and only
-:meth:`VirtualLoop.boot_time` goes on; in a frozen virtual machine nothing does. A loop that nobody
-resumes is dead; :meth:`VirtualLoop.haunt` lets its code come to an end under another scheduler,
-where nobody hears of it.
+A loop can be paused, as by SIGSTOP, and handles all accumulated events in its next pass. While the
+machine is suspended, the loop's clock also stops, and only :meth:`VirtualLoop.boot_time` advances.
+In a frozen virtual machine, neither advances. :meth:`VirtualLoop.haunt` lets the code of a killed
+process finish on a separate scheduler.
 
-*One seed, one run.* Sets of tasks and futures, which asyncio itself uses, would be walked through
-in the order of memory addresses; here both have numbers for hashes.
+*Determinism.* Tasks and futures are hashed by sequence number instead of memory address, so the
+sets that asyncio uses iterate in the same order in every run.
 
-*Nothing is overlooked.* What asyncio would write to a log (a callback that raised, a task that was
-destroyed while it waited) is raised out of the pass, and :meth:`VirtualLoop.lost_errors` finds the
-exceptions that nobody has looked at without waiting for the garbage collector.
+*Errors.* Errors that asyncio would only log, such as a failed callback or a destroyed pending task,
+are raised from the pass. :meth:`VirtualLoop.lost_errors` finds unretrieved exceptions without
+waiting for garbage collection.
 
-Left out: everything that touches the outside. Those methods raise NotImplementedError.
+Methods that need real I/O raise NotImplementedError.
 """
 
 import asyncio
@@ -38,14 +35,14 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 PASS_MAX = 40
-"""A pass follows the one before after at most so many microseconds when there is work."""
+"""The longest delay between two passes of a busy loop, in microseconds."""
 
 TASKS_KEPT = 1000
-"""Tasks that have ended well are forgotten when there are so many."""
+"""The number of tracked tasks at which successfully finished ones are discarded."""
 
 
 class NumberedTask(asyncio.Task[T]):
-    """A task whose place in a set does not depend on its address."""
+    """A task with a deterministic hash."""
 
     def __init__(self, number: int, coroutine: Coroutine[Any, Any, T], **options: Any) -> None:
         self.number = number
@@ -56,7 +53,7 @@ class NumberedTask(asyncio.Task[T]):
 
 
 class NumberedFuture(asyncio.Future[T]):
-    """The same for a future; its loop hears of its failure."""
+    """A future with a deterministic hash, which reports its failure to its loop."""
 
     def __init__(self, number: int, loop: "VirtualLoop") -> None:
         self.number = number
@@ -66,7 +63,7 @@ class NumberedFuture(asyncio.Future[T]):
         return self.number
 
     def set_exception(self, exception: type | BaseException, /) -> None:
-        """As every future."""
+        """Set the exception and record the failure in the loop."""
         super().set_exception(exception)
         loop = self.get_loop()
         assert isinstance(loop, VirtualLoop)
@@ -74,7 +71,7 @@ class NumberedFuture(asyncio.Future[T]):
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """See the module's text. ``rate``: how fast its clock runs, 1.0 = as the simulation's."""
+    """A virtual-time event loop. `rate` is the speed of its clock relative to the simulation."""
 
     def __init__(
         self, scheduler: Scheduler, generator: random.Random, *, rate: float = 1.0
@@ -93,27 +90,27 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._paused = False
         self._suspended_at: int | None = None
         self._missed = 0
-        """Microseconds that its clock has not counted."""
+        """The microseconds spent suspended, which ``time`` does not count."""
         self._is_frozen = False
         self._frozen = 0
-        """Microseconds that no clock has counted."""
+        """The microseconds spent frozen, which no clock counts."""
         self._deaf = False
         self._tasks: list[NumberedTask[Any]] = []
         self._complaints: list[BaseException] = []
 
-    # --- Life ---
+    # --- Lifecycle ---
 
     def pause(self) -> None:
-        """Nothing runs until :meth:`resume`."""
+        """Stop running callbacks until :meth:`resume`."""
         self._paused = True
 
     def suspend(self, *, is_frozen: bool = False) -> None:
-        """Neither does the clock."""
+        """Pause the loop and stop its clock."""
         self._paused = True
         self._suspended_at, self._is_frozen = self.scheduler.now, is_frozen
 
     def resume(self) -> None:
-        """Goes on; all timers that fell due meanwhile are late."""
+        """Resume the loop. Timers that became due in the meantime run late."""
         self._paused = False
         if self._suspended_at is not None:
             gap = self.scheduler.now - self._suspended_at
@@ -123,43 +120,43 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._plan()
 
     def haunt(self, scheduler: Scheduler) -> None:
-        """Goes on in a time of its own; what goes wrong there does not matter."""
+        """Resume on a separate scheduler and ignore the errors that asyncio reports."""
         self.scheduler = scheduler
         self._wake_at = 0
         self._deaf = True
         self.resume()
 
     def is_running(self) -> bool:
-        """Whether it is in the middle of a pass."""
+        """Return whether a pass is in progress."""
         return asyncio._get_running_loop() is self
 
     def is_closed(self) -> bool:
-        """Never: it ends with its process."""
+        """Return False, because the loop lasts as long as its process."""
         return False
 
     @property
     def is_late(self) -> bool:
-        """Whether something was due before this instant and has not run yet."""
+        """Whether a timer is overdue."""
         return bool(self._timers) and self._timers[0][0] < self._elapsed
 
     def get_debug(self) -> bool:
-        """Never."""
+        """Return False."""
         return False
 
     # --- Time and callbacks ---
 
     def boot_time(self) -> float:
-        """Seconds of a clock that goes on while the machine is suspended."""
+        """Return the seconds of a clock that also advances while the machine is suspended."""
         return self._origin + (self.scheduler.now - self._frozen) * self._rate / SECOND
 
     @property
     def _elapsed(self) -> int:
-        """Microseconds of the simulation that its clock has counted."""
+        """The simulated microseconds that the loop's clock has counted."""
         now = self.scheduler.now if self._suspended_at is None else self._suspended_at
         return now - self._missed
 
     def time(self) -> float:
-        """Seconds of a monotonic clock that nobody else has."""
+        """Return the seconds of this loop's monotonic clock."""
         return self._origin + self._elapsed * self._rate / SECOND
 
     def call_soon(
@@ -168,7 +165,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: *Arguments,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """In the next pass."""
+        """Schedule `callback` for the next pass."""
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         if not self.is_running():
@@ -184,7 +181,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """After ``delay`` seconds."""
+        """Schedule `callback` after `delay` seconds."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def call_at(
@@ -194,7 +191,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Not before ``time()`` has reached ``when``."""
+        """Schedule `callback` for when ``time()`` reaches `when`."""
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         instant = int((when - self._origin) / self._rate * SECOND) + 1
         heapq.heappush(self._timers, (instant, self._number(), handle))
@@ -203,7 +200,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """A cancelled timer is dropped when its time has come."""
+        """Do nothing. A cancelled timer is dropped when it becomes due."""
 
     def _number(self) -> int:
         self._numbers += 1
@@ -212,7 +209,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     # --- Passes ---
 
     def _plan(self) -> None:
-        """Sees to it that the next pass comes in time."""
+        """Schedule the next pass."""
         if self._paused:
             return
         now = self.scheduler.now
@@ -251,13 +248,13 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             sys.set_asyncgen_hooks(*hooks)
 
     def _end_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
-        """Somebody has left an asynchronous generator in the middle."""
+        """Close an abandoned asynchronous generator."""
         self.call_soon(self.create_task, generator.aclose())
 
     # --- Futures and tasks ---
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future of this loop."""
+        """Create a future with a deterministic hash."""
         return NumberedFuture(self._number(), self)
 
     def create_task(
@@ -267,7 +264,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[T]:
-        """Begins to run a coroutine in the next pass."""
+        """Create a task that starts in the next pass."""
         assert isinstance(coro, Coroutine)
         task = NumberedTask(self._number(), coro, loop=self, name=name, context=context)
         if len(self._tasks) >= TASKS_KEPT:
@@ -276,11 +273,11 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return task
 
     def pending_tasks(self) -> list[asyncio.Task[Any]]:
-        """The tasks that have not ended, oldest first."""
+        """Return the unfinished tasks, oldest first."""
         return [task for task in self._tasks if not task.done()]
 
     def lost_errors(self) -> list[BaseException]:
-        """What tasks and futures have raised and nobody has looked at; forgets it."""
+        """Return and clear the unretrieved exceptions of tasks and futures."""
         lost = []
         for future in (*self._tasks, *self.failed):
             if _is_lost(future):
@@ -291,15 +288,15 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return lost
 
     def complain(self, error: BaseException) -> None:
-        """Raises an error out of the present pass, at the end of the callback that runs."""
+        """Raise `error` from the current pass after the running callback returns."""
         self._complaints.append(error)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """What asyncio would write to a log is raised at the end of the callback."""
+        """Raise the error after the running callback returns, instead of logging it."""
         if not self._deaf:
             self.complain(context.get("exception") or RuntimeError(context["message"]))
 
 
 def _is_lost(future: asyncio.Future[Any]) -> bool:
-    """Whether it would say "exception was never retrieved" if it were forgotten now."""
+    """Return whether `future` has an exception that was never retrieved."""
     return future.done() and bool(future._log_traceback)

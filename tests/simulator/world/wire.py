@@ -1,10 +1,9 @@
-"""Who gets what has crossed the network, and what becomes of damaged bytes.
+"""Delivers network frames to nodes and clients, and simulates corrupt frames.
 
-Under a stream lie TCP and HTTP/2, with TLS in earnest, whose checksums leave next to nothing of a
-damage for us to see; a bug in a proxy may. What we can see are bytes that are no frame: the real
-codec reads the damaged bytes here, and whatever they are, its answer has to be a value or an error.
-An error breaks the stream, as in production. A value is dropped: a frame that parses and says
-something else than was sent is outside the fault model of a protocol for crash faults.
+TCP and TLS detect almost all corruption, but a faulty proxy can still produce it. The real codec
+decodes the corrupt bytes here and must return a value or raise a decoding error. An error breaks
+the stream, as in production. A value is dropped, because a frame that parses with different
+contents is outside the crash fault model.
 """
 
 import random
@@ -23,12 +22,12 @@ from tests.simulator.world.streams import StreamFrame
 from tests.simulator.world.trace import Trace
 
 CLIENT_ENDPOINTS = 100
-"""Clients have the endpoints from here on, nodes those from 1 on."""
+"""The first client endpoint. Node endpoints start at 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wire:
-    """Hands out the frames of a cluster. ``nodes`` and ``clients`` are the cluster's own lists."""
+    """Delivers the frames of a cluster. `nodes` and `clients` are the cluster's own lists."""
 
     trace: Trace
     generator: random.Random
@@ -38,7 +37,7 @@ class Wire:
     count: Callable[[str], None]
 
     def deliver(self, source: int, target: int, frame: Frame) -> None:
-        """A frame has reached its target."""
+        """Deliver a frame to its target."""
         if isinstance(frame, PeerFrame):
             self.peer_links.deliver(target, frame)
         else:
@@ -52,7 +51,7 @@ class Wire:
             self.nodes[target - 1].receive_from_client(source, frame)
 
     def damaged(self, source: int, target: int, frame: Frame) -> None:
-        """A frame has reached its target, and some of its bytes are not what was sent."""
+        """Corrupt some bytes of a frame and handle its arrival."""
         data = self._garble(_bytes_of(frame))
         try:
             if isinstance(frame, PeerFrame):

@@ -1,9 +1,9 @@
-"""What the machines of a simulated cluster share, and who watches them.
+"""The state shared by the machines of a simulated cluster, and the observer interface.
 
-The *world* is handed to every machine at its making: time, network, trace, the options of the seed,
-and the tables that say which machine an identity or an address belongs to. Machines come and go, so
-these tables are looked at anew each time. The *observer* sees what machines do, before anything of
-it has left them. An *ambush* waits in a machine for the moment to strike.
+Each machine receives the *world*: the scheduler, network, trace, options, and the tables that map
+identities and addresses to machines. Those tables change, so lookups are never cached. The
+*observer* sees each action of a machine before its effects leave the machine. An *ambush* is a
+fault that triggers after a number of steps.
 """
 
 from collections.abc import Callable, Iterable
@@ -27,36 +27,36 @@ if TYPE_CHECKING:
 
 
 class Observer(Protocol):
-    """Who watches a node: the checkers, by way of the cluster."""
+    """Receives the events of a node. The cluster implements it and calls the checkers."""
 
     def started(self, node: "Node") -> None:
-        """The node has recovered its log and made its Host."""
+        """Called when the node has recovered its log and created its replica manager."""
         ...
 
     def turned(self, node: "Node", effects: Effects) -> None:
-        """The node has taken a turn; nothing of its effects has left yet."""
+        """Called after a turn, before any of its effects are performed."""
         ...
 
     def synced(self, node: "Node", writes: int) -> None:
-        """The oldest so many writes of the node have become durable."""
+        """Called when the node's oldest `writes` unsynced writes have become durable."""
         ...
 
     def dials(self, node: "Node", address: str) -> None:
-        """The node wants a stream to whoever is at an address."""
+        """Called when the node requests a stream to `address`."""
         ...
 
     def removed(self, node: "Node") -> None:
-        """The node has understood that it is a member no more."""
+        """Called when the node has learned of its removal."""
         ...
 
     def ended(self, node: "Node", error: StorageError | None) -> None:
-        """The process has ended by itself: killed in the middle of a step, or by this error."""
+        """Called when the process exits because of an ambush or `error`."""
         ...
 
 
 @dataclass(slots=True)
 class Ambush:
-    """After ``steps`` more steps ``outcome`` is raised, in place of the next one."""
+    """A fault that lets `steps` steps pass and raises `outcome` in place of the next one."""
 
     steps: int
     outcome: OSError | Killed
@@ -64,17 +64,17 @@ class Ambush:
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """When things really happened, for those who judge how long others have taken."""
+    """The virtual times of events, for checks of measured durations."""
 
     appended: dict[tuple[int, int], int] = field(default_factory=dict)
-    """When an entry (index, term) of the partition first was in a log."""
+    """The time at which each (index, term) of the key group was first appended."""
     clock_jumps: list[int] = field(default_factory=list)
-    """When the clock of a machine jumped ahead, in order."""
+    """The times at which a machine's clock jumped forward, in order."""
 
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """What all machines of a cluster share."""
+    """The state shared by all machines of a cluster."""
 
     options: Options
     scheduler: Scheduler
@@ -83,23 +83,23 @@ class World:
     observer: Observer
     bootstrap: peer_pb2.Bootstrap
     initial_cluster: str
-    """As every initial node is told it."""
+    """The initial cluster setting of every initial node."""
     seed: int
     numbers: dict[int, int] = field(default_factory=dict)
-    """Number of the node with an identity."""
+    """The number of the node with each identity."""
     endpoints: dict[str, int] = field(default_factory=dict)
-    """Number of the node that listens at an address."""
+    """The number of the node that listens at each address."""
     times: Times = field(default_factory=Times)
     count: Callable[[str], None] = lambda fault: None
-    """Notes that a fault has happened."""
+    """Counts an injected fault."""
 
     def clock_jumped(self, name: str, milliseconds: int) -> None:
-        """Notes that the clock of a machine has jumped ahead: leases may have lost so much."""
+        """Record a forward clock jump, which may shorten leases."""
         self.trace.note(name, f"the clock steps {milliseconds} ms ahead")
         self.times.clock_jumps.append(self.scheduler.now)
 
     def appended(self, group: GroupId, records: Iterable[Record]) -> None:
-        """Notes when the entries of a group came into being."""
+        """Record when the entries of `group` were first appended."""
         for record in records:
             if isinstance(record, EntriesAppended) and record.group == group:
                 for entry in record.entries:
