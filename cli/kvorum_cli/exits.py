@@ -87,7 +87,7 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
             if type(error) is Unavailable and not endpoints_given and not was_there:
                 line += "; 'kvorum up' starts a cluster, --endpoints names another one"
             return Stop(Exit.UNAVAILABLE, line)
-        case Unauthenticated() if "provide a user" in line or "give a user" in line:  # or 0.2
+        case Unauthenticated() if "give a user" in line:
             options = "--user and --password-file, or --tls-certificate and --tls-key"
             return Stop(Exit.REFUSED, f"{subject}: {line} ({options})")
         case Unauthenticated() if " TLS" in line or "certificate" in line:

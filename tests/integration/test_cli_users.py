@@ -120,7 +120,7 @@ def test_auth_enable_creates_the_administrator(kvorum: As) -> None:
 
 def test_missing_credentials_error_lists_login_options(kvorum: As) -> None:
     said = kvorum("", "get", "a", code=5)
-    assert "authentication is required: provide a user and password, or a certificate" in said
+    assert "authentication is required: give a user and password, or a certificate" in said
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in said
 
 

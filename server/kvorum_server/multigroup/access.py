@@ -135,7 +135,7 @@ class Access:
         if claimed is not None and claimed != name:
             reason = (
                 f"the client names the user {claimed!r} but has no password or certificate for it; "
-                "provide a user and password"
+                "give a user and password"
             )
             return Error(code=UNAUTHENTICATED, message=reason)
         if token and claimed is None:
@@ -150,7 +150,7 @@ class Access:
             reason = f"the certificate names {name!r}, which is not a user of this cluster"
         else:
             reason = (
-                "authentication is required: provide a user and password, or a certificate "
+                "authentication is required: give a user and password, or a certificate "
                 "that names a user"
             )
         return Error(code=UNAUTHENTICATED, message=reason)
