@@ -1,7 +1,8 @@
 """A scenario with counters of every mode and with updates that may leave the key unchanged.
 
 Every acknowledged addition must be in the sum, and none may count twice. An update that leaves the
-key unchanged must see every addition that finished before it, even when tasks share a client.
+key unchanged must see every addition that finished before it, although the tasks of one client
+reuse each other's reads. Only one process may succeed in claiming an unclaimed key.
 """
 
 from typing import get_args
