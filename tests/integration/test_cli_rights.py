@@ -12,7 +12,7 @@ import pytest
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
 from tests.kit.guarded import CAPABILITIES, PASSWORD, GuardedCluster
-from tests.unit.cli.test_cli_docs import verbs
+from tests.unit.cli.test_cli_docs import commands as cli_commands
 
 TXN = b"when\nabsent other\nthen\nput x 1\n"
 
@@ -136,7 +136,7 @@ def typed(
 
 def test_every_subcommand_is_covered() -> None:
     lines = (*OF_TEAM, *OF_ANYBODY, *(line for _, line in OF_CAPABILITIES))
-    paths = [path.removeprefix("kvorum ") for path, _ in verbs()]
+    paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
     assert set(paths) - tried == OF_THIS_MACHINE
 
