@@ -24,6 +24,8 @@ BENCH_VENV    := .venv-bench
 BENCH_READY   := $(BENCH_VENV)/.installed
 WHEELS_VENV   := .venv-wheels
 WHEELS_READY  := $(WHEELS_VENV)/.installed
+DOCS_VENV     := .venv-docs
+DOCS_READY    := $(DOCS_VENV)/.installed
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
 # Of tools/build/hatch_build.py, for a build without isolation.
@@ -111,6 +113,12 @@ $(WHEELS_READY): requirements/wheels.txt
 	@$(WHEELS_VENV)/bin/python $(PIP_INSTALL) -r requirements/wheels.txt
 	@touch $@
 
+$(DOCS_READY): requirements/docs.txt
+	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
+	"$$python" -m venv $(DOCS_VENV)
+	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) -r requirements/docs.txt
+	@touch $@
+
 .PHONY: help
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) \
@@ -160,6 +168,10 @@ fix: $(INSTALLED) ## Format the code, fix lint errors and regenerate the tables 
 	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py \
 	  tests/unit/cli/test_cli_docs.py
 
+.PHONY: docs
+docs: $(DOCS_READY) ## Build the documentation into build/docs and validate its links and anchors
+	@$(DOCS_VENV)/bin/mkdocs build
+
 .PHONY: proto
 proto: $(PROTO_READY) ## Generate the protobuf modules from proto/kvorum_proto/*.proto
 	@$(PROTOC) --python_out=proto --pyi_out=proto $(PROTO_SOURCES)
@@ -206,6 +218,6 @@ lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.
 
 .PHONY: clean
 clean: ## Remove the virtual environments, caches and builds; the data of 'make up' stays
-	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(WHEELS_VENV) build dist \
+	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
 	  .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find client server cli proto tests -name __pycache__ -type d -exec rm -rf {} +
