@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
-from kvorum_proto.command_pb2 import KeyRead, Query, RangeRead, TransactionPart
+from kvorum_proto.command_pb2 import Query, TransactionPart
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, TICKET_BYTES
 
 HOLD_SECONDS_MIN = 0.5
@@ -118,7 +118,7 @@ def hold_seconds_for(expected_seconds: float) -> float:
     return min(max(expected_seconds, HOLD_SECONDS_MIN), HOLD_SECONDS_MAX)
 
 
-def _reads_of(parts: Mapping[int, TransactionPart]) -> list[KeyRead | RangeRead]:
+def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
     return [read for part in parts.values() for read in (*part.reads, *part.scans)]
 
 
