@@ -38,9 +38,9 @@ OF_TEAM = (
 )
 """Commands for a user with read and write permission in its namespace."""
 
+REVOKE_LEASE = "lease revoke 1"
 OF_ANYBODY = (
     "lease info 1",
-    "lease revoke 1",
     "lease keep-alive 1",
     "whoami",
     "auth status",
@@ -135,7 +135,7 @@ def typed(
 
 
 def test_every_subcommand_is_covered() -> None:
-    lines = (*OF_TEAM, *OF_ANYBODY, *(line for _, line in OF_CAPABILITIES))
+    lines = (*OF_TEAM, *OF_ANYBODY, REVOKE_LEASE, *(line for _, line in OF_CAPABILITIES))
     paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
     assert set(paths) - tried == OF_THIS_MACHINE
@@ -158,6 +158,11 @@ def test_data_command_without_a_grant_is_rejected(typed: Typed, line: str) -> No
 def test_unrestricted_command_needs_no_permission(typed: Typed, line: str) -> None:
     code, said = typed("nothing", line)
     assert code in (0, Exit.NOT_FOUND), said
+
+
+def test_lease_revoke_requires_some_write_permission(typed: Typed) -> None:
+    assert typed("nothing", REVOKE_LEASE)[0] == Exit.REFUSED
+    assert typed("team", REVOKE_LEASE)[0] == Exit.NOT_FOUND
 
 
 @pytest.mark.parametrize(("user", "line"), OF_CAPABILITIES)
