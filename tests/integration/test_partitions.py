@@ -34,7 +34,7 @@ def test_cli_watch_resumes_where_its_command_failed(kvorum: Shell) -> None:
 
     def fail(place: str) -> tuple[str, str]:
         watch = ("watch", "--prefix", "resumed/", "--from", place, "--exec", until)
-        what, hint = kvorum(*watch, code=1).split("; --from ")
+        what, hint = kvorum(*watch, code=1).split(" --from ")
         return what, hint[1 : hint.index("}") + 1]
 
     told, place = fail("1")
