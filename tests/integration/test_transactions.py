@@ -347,7 +347,7 @@ def test_cli_lists_shows_and_resolves_pending_transactions(
     for key in ACCOUNTS:
         kvorum("--timeout", "30", "put", key, "mine")
     assert kvorum("transactions", "resolve", identity).startswith("aborted")
-    assert "has ended" in kvorum("transactions", "show", identity, code=Exit.NOT_FOUND)
+    assert "is not in progress" in kvorum("transactions", "show", identity, code=Exit.NOT_FOUND)
 
 
 async def test_new_watch_sees_a_committed_transaction(kv: AsyncClient) -> None:
