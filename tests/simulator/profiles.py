@@ -522,6 +522,11 @@ def _slow_network(options: Options, delay: int) -> Options:
     )
 
 
+def first_feature_level(options: Options) -> Options:
+    """Start the cluster at feature level 1, like one that was created by release 0.1."""
+    return replace(options, config=replace(options.config, initial_level=1))
+
+
 def paxos(options: Options) -> Options:
     """Use Multi-Paxos with the seed's write quorum."""
     voters = options.nodes
@@ -569,6 +574,7 @@ PROFILES = (
     regional_network,
     continental_network,
     global_network,
+    first_feature_level,
     paxos,
 )
 """All profiles, for the command line and the control tests."""

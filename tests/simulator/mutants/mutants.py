@@ -73,8 +73,8 @@ MUTANTS = (
     Mutant(
         agreement.compare_logs_by_length,
         "openraft a48a3282",
-        profiles.half_replicated_entries,
-        hint=16,
+        together(profiles.half_replicated_entries, profiles.first_feature_level),
+        hint=5,
     ),
     Mutant(
         agreement.keep_the_votes_of_the_last_candidacy,
