@@ -12,7 +12,7 @@ would meet a newer lock, so the leader keeps a first-in, first-out queue with tw
 Waiters and reservations thus take turns, and clients that cannot reserve make progress too.
 
 The queue is advisory and exists only in memory. Losing it affects fairness and never correctness,
-because locks and validation alone decide what commits. Apply updates the queue but never reads it:
+because locks and validation alone decide what commits. Results of apply never depend on the queue:
 the leader records its decision in ``Submission.must_yield``. All times are log time in
 milliseconds. Below feature level 5 there are no reservations, and only readers are waiters.
 """
@@ -127,7 +127,7 @@ class LockQueue:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether ``leave`` can have any effect."""
+        """Whether the queue has any waiter, including expired ones that are not pruned yet."""
         return self._waiters > 0
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
