@@ -33,7 +33,7 @@ from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
-from kvorum_server.events import Asked, Event, Proposed, Reply, Write
+from kvorum_server.events import Event, Proposed, Queried, Reply, Write
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.node.worker import Worker
@@ -192,8 +192,8 @@ class Leader:
         self._followers = followers
         self._streams = [Replication(self._matched, self._confirmed) for _ in followers]
         self._inbox: list[Proposed] = []
-        self._queued_reads: list[Asked] = []
-        self._asked: list[Asked] = []
+        self._queued_reads: list[Queried] = []
+        self._asked: list[Queried] = []
         """The reads that wait for the current heartbeat response."""
         self._pending: Pending | None = None
         self._last_index = self._own_index = self._follower_index = 0
@@ -233,7 +233,7 @@ class Leader:
             if not self._inbox:
                 asyncio.get_running_loop().call_soon(self._turn)
             self._inbox.append(event)
-        elif isinstance(event, Asked):
+        elif isinstance(event, Queried):
             if not self._queued_reads:
                 asyncio.get_running_loop().call_soon(self._confirm_leadership)
             self._queued_reads.append(event)
@@ -257,7 +257,7 @@ class Leader:
         self._confirm_leadership()
 
     def _deliver(
-        self, asked: Asked | Proposed, results: list[bytes], revision: int, log_time: int
+        self, asked: Queried | Proposed, results: list[bytes], revision: int, log_time: int
     ) -> None:
         self.sessions.deliver(
             Reply(

@@ -68,7 +68,7 @@ class Proposed:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class Queried:
     """Queries of a client for one group, one id each."""
 
     connection: int
@@ -79,7 +79,7 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class WatchesAsked:
+class WatchesRequested:
     """A client's requests to create watches, cancel watches or report progress in some groups.
 
     Watch ids increase within a connection.
@@ -147,7 +147,7 @@ class JoinRequested:
 
 
 @dataclass(frozen=True, slots=True)
-class TransferAsked:
+class TransferRequested:
     """An operator requests a leader transfer. ``target`` None = the most up-to-date voter."""
 
     group: GroupId
@@ -155,7 +155,7 @@ class TransferAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class CompareAsked:
+class StateCheckRequested:
     """An operator requests a consistency check of the groups that this node leads."""
 
 
@@ -170,8 +170,8 @@ Event = (
     | PeerConnected
     | PeerDisconnected
     | Proposed
-    | Asked
-    | WatchesAsked
+    | Queried
+    | WatchesRequested
     | Disconnected
     | BackpressureOn
     | BackpressureOff
@@ -179,8 +179,8 @@ Event = (
     | Flushed
     | Bootstrapped
     | JoinRequested
-    | TransferAsked
-    | CompareAsked
+    | TransferRequested
+    | StateCheckRequested
     | Stopping
 )
 

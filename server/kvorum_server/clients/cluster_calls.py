@@ -13,7 +13,7 @@ from kvorum_proto.cluster_pb2 import (
     TransferRequest,
     TransferResponse,
 )
-from kvorum_server.events import CompareAsked, Event, TransferAsked
+from kvorum_server.events import Event, StateCheckRequested, TransferRequested
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.transport.context import ServicerContext
 
@@ -51,7 +51,7 @@ class ClusterCalls:
         target = members.get(message.target)
         if message.target and target is None:
             await context.abort(grpc.StatusCode.NOT_FOUND, f"no member is named {message.target!r}")
-        self._post(TransferAsked(message.group, target))
+        self._post(TransferRequested(message.group, target))
         leader = directory.name_of(directory.leader_of(message.group))
         return TransferResponse(leader=leader).SerializeToString()
 
@@ -61,7 +61,7 @@ class ClusterCalls:
             CompareRequest.FromString(request)
         except DecodeError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a CompareRequest: {error}")
-        self._post(CompareAsked())
+        self._post(StateCheckRequested())
         groups = self._status(StatusRequest()).groups
         led = [group.group for group in groups if group.role == "leader"]
         return CompareResponse(groups=led).SerializeToString()

@@ -24,7 +24,7 @@ from kvorum_server.clients.client_streams import (
     check_size,
 )
 from kvorum_server.clients.load_shedding import FairShareLimiter
-from kvorum_server.events import Asked, Proposed, Reply
+from kvorum_server.events import Proposed, Queried, Reply
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -225,7 +225,7 @@ class RequestStreams:
             if len(ids) != len(queries):
                 raise BadFrame(f"{len(queries)} queries came with {len(ids)} ids")
             if self._admit(number, len(ids), each_bytes):
-                self._post(Asked(number, inquiry.group, ids, queries, identity))
+                self._post(Queried(number, inquiry.group, ids, queries, identity))
             elif ids:
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
 

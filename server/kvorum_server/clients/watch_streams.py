@@ -23,7 +23,7 @@ from kvorum_server.clients.client_streams import (
     ClientStreams,
     check_size,
 )
-from kvorum_server.events import Watched, WatchesAsked
+from kvorum_server.events import Watched, WatchesRequested
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 OVERHEAD_BYTES = 16
@@ -58,7 +58,7 @@ class WatchStream(ClientStream[Watched]):
         if not self.is_greeted:
             self.greet(frame)
         self._streams.post(
-            WatchesAsked(
+            WatchesRequested(
                 self.number,
                 tuple(frame.created),
                 tuple(frame.cancelled),

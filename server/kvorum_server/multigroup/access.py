@@ -34,7 +34,7 @@ from kvorum_server.auth.tokens import (
     token_end,
 )
 from kvorum_server.config import Config
-from kvorum_server.events import Asked, Proposed
+from kvorum_server.events import Proposed, Queried
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
@@ -258,7 +258,7 @@ class Access:
 
     # --- Authorization ---
 
-    def judge(self, asked: Proposed | Asked, replica: Replica) -> Authorizer | Error | None:
+    def judge(self, asked: Proposed | Queried, replica: Replica) -> Authorizer | Error | None:
         """Return the Authorizer for requests to `replica`, or None if auth is disabled.
 
         A returned Error applies to every request in `asked`.

@@ -14,11 +14,9 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.ready import Randomness
 from kvorum_server.events import (
     Appended,
-    Asked,
     BackpressureOff,
     BackpressureOn,
     Bootstrapped,
-    CompareAsked,
     Disconnected,
     Effects,
     Event,
@@ -27,11 +25,13 @@ from kvorum_server.events import (
     PeerConnected,
     PeerDisconnected,
     Proposed,
+    Queried,
     Received,
+    StateCheckRequested,
     Stopping,
     Ticked,
-    TransferAsked,
-    WatchesAsked,
+    TransferRequested,
+    WatchesRequested,
 )
 from kvorum_server.kv.group_view import GroupView
 from kvorum_server.kv.lease import timestamp_command
@@ -387,7 +387,7 @@ class ReplicaManager:
                     if event.connection != NODES:
                         judge = self.access.judge(event, replica)
                     replica.requests.submit(replica, event, self._level, judge, outbox)
-            case Asked():
+            case Queried():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
                     judge = self.access.judge(event, replica)
@@ -401,7 +401,7 @@ class ReplicaManager:
             case PeerDisconnected():
                 self.peers.discard(event.peer)
                 self._hint(event.peer, connected=False)
-            case WatchesAsked():
+            case WatchesRequested():
                 self._watching.ask(event, outbox)
             case Disconnected():
                 self._watching.disconnect(event.connection)
@@ -424,9 +424,9 @@ class ReplicaManager:
             case JoinRequested():
                 self._activate_all()
                 self._membership.join_requested(event, outbox)
-            case TransferAsked():
+            case TransferRequested():
                 self._transfer(event.group, event.target)
-            case CompareAsked():
+            case StateCheckRequested():
                 for replica in self._activate_all():
                     replica.comparison.ask()
             case Stopping():

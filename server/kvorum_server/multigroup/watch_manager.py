@@ -25,7 +25,7 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
-from kvorum_server.events import WatchesAsked
+from kvorum_server.events import WatchesRequested
 from kvorum_server.kv.changes import Changes, Position
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
@@ -103,7 +103,7 @@ class WatchManager:
 
     # --- Client requests ---
 
-    def ask(self, event: WatchesAsked, outbox: Outbox) -> None:
+    def ask(self, event: WatchesRequested, outbox: Outbox) -> None:
         """Create and cancel a connection's watches, and record its progress requests."""
         watcher = self._watchers.setdefault(
             event.connection, ConnectionWatches(identity=event.identity)

@@ -28,7 +28,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRefusal
-from kvorum_server.events import Asked, Proposed
+from kvorum_server.events import Proposed, Queried
 from kvorum_server.replica.batching import (
     Admitted,
     Batch,
@@ -146,7 +146,7 @@ class Requests:
     def ask(
         self,
         replica: "Replica",
-        asked: Asked,
+        asked: Queried,
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:

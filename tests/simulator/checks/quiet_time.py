@@ -5,7 +5,7 @@ appear correct. This check therefore transfers leadership at the end of a run, w
 idle, and verifies the new leader's log time.
 """
 
-from kvorum_server.events import TransferAsked
+from kvorum_server.events import TransferRequested
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.bare_client import KEY_GROUP
 from tests.simulator.world.cluster import Cluster
@@ -43,7 +43,7 @@ def check_quiet_time(cluster: Cluster) -> None:
             return
         if before.manager is None:
             return
-        before.put(TransferAsked(KEY_GROUP, None))
+        before.put(TransferRequested(KEY_GROUP, None))
         _wait(cluster, config.election_timeout_ms)
 
 

@@ -13,7 +13,7 @@ sync or a recovery, or between two frames of a turn.
 import random
 from collections.abc import Sequence
 
-from kvorum_server.events import TransferAsked
+from kvorum_server.events import TransferRequested
 from tests.simulator.faults.disk_faults import STEPS_MAX, DiskFaults
 from tests.simulator.faults.link_faults import LinkFaults
 from tests.simulator.faults.operator import Operator
@@ -311,4 +311,4 @@ class Nemesis:
             target = self._generator.choice([None, *identities])
             group = self._generator.choice(self._cluster.groups)
             self._cluster.count("transfer")
-            self._generator.choice(running).put(TransferAsked(group, target))
+            self._generator.choice(running).put(TransferRequested(group, target))

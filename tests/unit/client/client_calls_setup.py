@@ -22,9 +22,9 @@ from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
-    Asked,
     Event,
     Proposed,
+    Queried,
     Reply,
 )
 from kvorum_server.transport.context import ServicerContext
@@ -113,7 +113,7 @@ class Node:
 
 
 def answered(event: Event) -> Reply | None:
-    if isinstance(event, Proposed | Asked):
+    if isinstance(event, Proposed | Queried):
         results = [OK] * len(event.ids)
         return Reply(event.connection, event.group, list(event.ids), results, 3, 100, 2)
     return None

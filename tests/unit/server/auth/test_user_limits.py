@@ -11,7 +11,7 @@ from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import ADMIN_SHARE, LIMITS_LEVEL
 from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
-from kvorum_server.events import Disconnected, Proposed, WatchesAsked
+from kvorum_server.events import Disconnected, Proposed, WatchesRequested
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.owners import Owners
 from kvorum_server.multigroup.membership import REPORT_TICKS
@@ -198,7 +198,7 @@ def test_owner_index_drops_a_user_that_owns_nothing() -> None:
 def watch(node: Guarded, connection: int, user: Identity) -> str:
     """Start a watch on a new connection; return why it was rejected, or an empty string."""
     created = WatchCreate(watch=1, group=GROUP, key=b"a/1")
-    effects = node.machine.turn(WatchesAsked(connection, (created,), (), (), user))
+    effects = node.machine.turn(WatchesRequested(connection, (created,), (), (), user))
     return "".join(error.message for watched in effects.watched for _, error in watched.ended)
 
 

@@ -11,7 +11,7 @@ from kvorum_proto.cluster_pb2 import (
     TransferResponse,
 )
 from kvorum_server.clients.cluster_calls import ClusterCalls
-from kvorum_server.events import CompareAsked, Event, TransferAsked
+from kvorum_server.events import Event, StateCheckRequested, TransferRequested
 from tests.unit.client.client_calls_setup import Aborted, Context, checked
 from tests.unit.server.multigroup.manager_setup import GROUP, trio
 
@@ -41,7 +41,7 @@ async def test_status_transfer_and_comparison() -> None:
     assert answer.leader == "n1"
     compared = CompareResponse.FromString(await node.calls.compare(b"", context))
     assert list(compared.groups) == [1], "only groups that this node leads"
-    assert node.events == [TransferAsked(GROUP, 22), CompareAsked()]
+    assert node.events == [TransferRequested(GROUP, 22), StateCheckRequested()]
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from kvorum_proto.command_pb2 import WRONG_GROUP, GroupReport, RaiseLevel, Submission
 from kvorum_server.clients.hello import HelloCache
-from kvorum_server.events import Asked, Bootstrapped, Proposed
+from kvorum_server.events import Bootstrapped, Proposed, Queried
 from kvorum_server.multigroup.cluster_view import ClusterView
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
@@ -98,7 +98,7 @@ def test_request_for_remote_group_is_redirected() -> None:
     held = set(machine.manager.replicas)
     for group in {1, 2, 3} - held:
         (request,) = machine.request()
-        machine.turn(Asked(CLIENT, group, (request,), (get(b"k"),)))
+        machine.turn(Queried(CLIENT, group, (request,), (get(b"k"),)))
         assert machine.error(request).code == WRONG_GROUP
         (holder,) = machine.manager.directory.holders(group)
         assert machine.error(request).leader == f"n{holder // 11}:7400"

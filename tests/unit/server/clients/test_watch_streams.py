@@ -22,7 +22,7 @@ from kvorum_server.events import (
     BackpressureOn,
     Disconnected,
     Watched,
-    WatchesAsked,
+    WatchesRequested,
 )
 from tests.unit.client.client_calls_setup import HELLO, Aborted, Context, Node, checked
 
@@ -68,7 +68,7 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     (mark,) = marks.progress
     assert (mark.group, mark.revision, mark.newest_watch) == (1, 9, 4)
     assert [(end.watch, end.error.code) for end in told.ended] == [(2, COMPACTED)]
-    assert node.events == [WatchesAsked(1, (created,), (7,), (1,)), Disconnected(1)]
+    assert node.events == [WatchesRequested(1, (created,), (7,), (1,)), Disconnected(1)]
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from random import Random
 from kvorum_proto.command_pb2 import Error, Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
 from kvorum_server.config import Config
-from kvorum_server.events import Effects, Event, WatchesAsked
+from kvorum_server.events import Effects, Event, WatchesRequested
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.rows import Table
 from kvorum_server.types import NodeId
@@ -80,7 +80,7 @@ class WatchedMachine(Machine):
         created = WatchCreate(
             watch=number, group=GROUP, key=key, range_end=range_end, from_revision=since, **options
         )
-        self.turn(WatchesAsked(connection, (created,)))
+        self.turn(WatchesRequested(connection, (created,)))
 
     def heard(self, number: int, connection: int = 1) -> list[Told]:
         """Return the events that a watch received, without previous items."""

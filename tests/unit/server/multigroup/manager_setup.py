@@ -14,13 +14,13 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Appended,
-    Asked,
     Bootstrapped,
     Effects,
     Event,
     Flushed,
     PeerConnected,
     Proposed,
+    Queried,
     Received,
     Served,
     Ticked,
@@ -205,7 +205,7 @@ class Machine:
     def ask(self, *queries: wire.Query, connection: int = CLIENT) -> tuple[int, ...]:
         """Submit queries in one turn and return their request IDs."""
         ids = self.request(len(queries))
-        self.turn(Asked(connection, GROUP, ids, queries))
+        self.turn(Queried(connection, GROUP, ids, queries))
         return ids
 
     def error(self, request: int) -> wire.Error:

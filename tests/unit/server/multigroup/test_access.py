@@ -9,7 +9,13 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
-from kvorum_server.events import Asked, PeerConnected, PeerDisconnected, Proposed, WatchesAsked
+from kvorum_server.events import (
+    PeerConnected,
+    PeerDisconnected,
+    Proposed,
+    Queried,
+    WatchesRequested,
+)
 from kvorum_server.kv.rows import encoded_owner
 from kvorum_server.multigroup.access import BLIND_MS
 from kvorum_server.placement.catalog import STAMP_MS
@@ -76,7 +82,7 @@ class Guarded:
     def ask(self, query: wire.Query, who: Identity | None, group: int = GROUP) -> wire.Error:
         machine = self.machine
         ids = machine.request()
-        machine.turn(Asked(CLIENT, group, ids, (query,), identity=who))
+        machine.turn(Queried(CLIENT, group, ids, (query,), identity=who))
         machine.settle()
         return machine.answers[ids[0]].error
 
@@ -223,7 +229,7 @@ def test_enabling_auth_with_a_follower_not_known_to_be_strict_is_rejected(
 
 def watch(node: Guarded, number: int, key: bytes, range_end: bytes, who: Identity) -> None:
     created = WatchCreate(watch=number, group=GROUP, key=key, range_end=range_end)
-    effects = node.machine.turn(WatchesAsked(CLIENT, (created,), identity=who))
+    effects = node.machine.turn(WatchesRequested(CLIENT, (created,), identity=who))
     node.ended = [end for watched in effects.watched for end in watched.ended]  # type: ignore[attr-defined]
 
 

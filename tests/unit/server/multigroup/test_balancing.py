@@ -12,7 +12,7 @@ from kvorum_server.events import (
     PeerConnected,
     PeerDisconnected,
     Proposed,
-    TransferAsked,
+    TransferRequested,
 )
 from kvorum_server.multigroup.balancing import HAND_OVER_TICKS
 from kvorum_server.multigroup.membership import REPORT_TICKS
@@ -211,7 +211,7 @@ def test_failed_transfer_to_preferred_leader_backs_off() -> None:
     preferred = cluster.leader(1)
     assert preferred is not None
     other = next(m for m in cluster.machines if m is not preferred and 1 in m.manager.replicas)
-    preferred.turn(TransferAsked(1, other.identity))
+    preferred.turn(TransferRequested(1, other.identity))
     cluster.until(lambda: cluster.leader(1) is other)
     asked: list[int] = []
 
@@ -322,7 +322,7 @@ def test_leader_of_only_partition_also_leads_catalog() -> None:
     cluster.elect(first)
     cluster.tick(2 * QUICK.preferred_leader_wait_ms // QUICK.tick_ms)
     assert first.is_leader(CATALOG_GROUP)
-    first.turn(TransferAsked(GROUP, second.identity))
+    first.turn(TransferRequested(GROUP, second.identity))
     cluster.settle()
     assert second.is_leader(GROUP)
     assert first.is_leader(CATALOG_GROUP), "the catalog waits until the new leader is stable"
@@ -356,7 +356,7 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
     cluster.settle()
     newcomer.turn(Bootstrapped(cluster.bootstrap))
     cluster.tick(2 * REPORT_TICKS)
-    first.turn(TransferAsked(GROUP, newcomer.identity))
+    first.turn(TransferRequested(GROUP, newcomer.identity))
     cluster.settle()
     for _ in range(PATIENCE_TICKS):
         if not second.is_leader(CATALOG_GROUP):

@@ -23,15 +23,15 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Appended,
-    Asked,
     Bootstrapped,
-    CompareAsked,
     Disconnected,
     Event,
     Proposed,
+    Queried,
     Received,
+    StateCheckRequested,
     Ticked,
-    TransferAsked,
+    TransferRequested,
 )
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.replica.outbox import Outbox
@@ -148,7 +148,7 @@ def test_crash_loses_only_unacknowledged_writes() -> None:
 def test_disconnect_drops_pending_reads() -> None:
     machine = alone()
     (request,) = machine.ask(get(b"k", stale=True))
-    machine.turn(Asked(CLIENT, GROUP, machine.request(), (get(b"k"),)), Disconnected(CLIENT))
+    machine.turn(Queried(CLIENT, GROUP, machine.request(), (get(b"k"),)), Disconnected(CLIENT))
     machine.settle()
     assert set(machine.answers) == {request}
     assert machine.replica.requests.readers.waiting == 0
@@ -157,7 +157,7 @@ def test_disconnect_drops_pending_reads() -> None:
 def test_request_for_absent_group_returns_wrong_group() -> None:
     machine = alone()
     machine.turn(
-        Proposed(CLIENT, 99, (1,), encoded(put(b"k"))), Asked(CLIENT, 99, (2,), (get(b"k"),))
+        Proposed(CLIENT, 99, (1,), encoded(put(b"k"))), Queried(CLIENT, 99, (2,), (get(b"k"),))
     )
     assert machine.error(1).code == machine.error(2).code == WRONG_GROUP
 
@@ -403,7 +403,7 @@ def test_message_to_removed_replica_gets_removal_notice() -> None:
 def test_leadership_is_transferred_on_request() -> None:
     cluster = trio()
     old, _, wanted = cluster.machines
-    old.turn(TransferAsked(GROUP, wanted.identity))
+    old.turn(TransferRequested(GROUP, wanted.identity))
     cluster.settle()
     assert wanted.is_leader()
     assert not old.is_leader()
@@ -572,7 +572,7 @@ def test_awaited_event_triggers_turn() -> None:
     cluster.tick(8)
     own, first, second = answers_to_a_put(leader, followers)
     leader.turn(own, first)
-    leader.turn(TransferAsked(GROUP, followers[1].identity))
+    leader.turn(TransferRequested(GROUP, followers[1].identity))
     leader.settle()
     assert not leader.manager.has_work
     assert leader.manager.absorb(second, 0.0) is None
@@ -594,7 +594,7 @@ def test_late_response_can_commit_under_joint_configuration() -> None:
     def reconfigure(outgoing: tuple[int, ...]) -> None:
         present = leader.replica.consensus.configuration
         leader.replica.reconfigure(replace(present, voters=(1, 3, 4), outgoing=outgoing), 1)
-        leader.turn(CompareAsked())  # any event that involves all replicas
+        leader.turn(StateCheckRequested())  # any event that involves all replicas
 
     cluster.fate = withhold
     reconfigure(outgoing=(1, 2, 3))

@@ -13,7 +13,7 @@ from kvorum_server.events import (
     Disconnected,
     Proposed,
     Received,
-    WatchesAsked,
+    WatchesRequested,
 )
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import EFFORT_BYTES
@@ -119,7 +119,7 @@ def test_cancelled_or_disconnected_watch_gets_no_events() -> None:
     machine.watch(1, b"a")
     machine.watch(2, b"a")
     machine.watch(1, b"a", connection=2)
-    machine.turn(WatchesAsked(1, cancelled=(1, 9)))
+    machine.turn(WatchesRequested(1, cancelled=(1, 9)))
     write(machine, put(b"a"))
     machine.turn(Disconnected(1), Disconnected(2))
     write(machine, put(b"a"))
@@ -140,7 +140,7 @@ def test_cancelled_or_disconnected_watch_gets_no_events() -> None:
 def test_invalid_watch_is_rejected_with_reason(created: WatchCreate, code: wire.ErrorCode) -> None:
     machine = alone()
     created.watch = 5
-    machine.turn(WatchesAsked(1, (created,)))
+    machine.turn(WatchesRequested(1, (created,)))
     assert machine.ended[1, 5].code == code
     assert machine.ended[1, 5].message
 
@@ -169,10 +169,10 @@ def test_progress_covers_all_watches_of_connection() -> None:
     machine.watch(1, b"a")
     assert machine.marks == [(1, 3)], "a new watch reports its start revision"
     write(machine, put(b"x"))
-    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    machine.turn(WatchesRequested(1, progress=(GROUP,)))
     assert machine.marks[1:] == [(1, 4)]
     machine.turn(BackpressureOn(1))
-    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    machine.turn(WatchesRequested(1, progress=(GROUP,)))
     write(machine, put(b"a"))
     assert machine.marks[2:] == []
     machine.turn(BackpressureOff(1))
@@ -193,7 +193,7 @@ def test_progress_request_is_answered_while_lagging() -> None:
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
-    machine.turn(WatchesAsked(1, progress=(GROUP,)))
+    machine.turn(WatchesRequested(1, progress=(GROUP,)))
     ((connection, revision),) = machine.marks
     assert connection == 1
     assert 2 < revision < 21
@@ -207,11 +207,11 @@ def test_progress_of_lagging_watch_excludes_newer_watch() -> None:
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
     machine.watch(2, b"a")
-    (behind,) = machine.turn(WatchesAsked(1, progress=(GROUP,))).watched
+    (behind,) = machine.turn(WatchesRequested(1, progress=(GROUP,))).watched
     revision, newest = behind.progress[GROUP]
     assert (revision < 21, newest) == (True, 1)
     machine.finish()
-    (up_to_date,) = machine.turn(WatchesAsked(1, progress=(GROUP,))).watched
+    (up_to_date,) = machine.turn(WatchesRequested(1, progress=(GROUP,))).watched
     assert up_to_date.progress[GROUP] == (21, 2)
 
 
@@ -309,7 +309,7 @@ def test_resumed_watches_share_history_reads() -> None:
         WatchCreate(watch=number, group=GROUP, key=b"%d" % number, from_revision=2 + number % 1000)
         for number in range(1, 10_001)
     )
-    machine.turn(WatchesAsked(1, created))
+    machine.turn(WatchesRequested(1, created))
     turns = machine.finish()
     assert machine.marks == [(1, 1001)]
     assert machine.counting_engine.event_rows_read < 2000, (
@@ -324,7 +324,7 @@ def test_event_delivery_per_turn_is_bounded() -> None:
         WatchCreate(watch=number, group=GROUP, key=b"a", range_end=b"\x00")
         for number in range(1, 2001)
     ]
-    machine.turn(WatchesAsked(1, tuple(created)))
+    machine.turn(WatchesRequested(1, tuple(created)))
     machine.propose(*[put(b"k", b"v" * 1000)] * 100)
     turns = [machine.sync()]
     while turns[-1].again:
@@ -349,7 +349,7 @@ def test_groups_share_watch_delivery_fairly() -> None:
         WatchCreate(watch=group, group=group, key=key, from_revision=2)
         for group, key in keys.items()
     ]
-    machine.turn(WatchesAsked(1, tuple(created)))
+    machine.turn(WatchesRequested(1, tuple(created)))
     for _ in range(9):
         machine.turn()
     assert len(machine.heard(1)) == len(machine.heard(2)) > 0
@@ -372,7 +372,7 @@ def test_commit_turn_answers_client_and_notifies_watched_follower() -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
     created = WatchCreate(watch=1, group=GROUP, key=b"k", from_revision=1)
-    follower.turn(WatchesAsked(CLIENT, (created,)))
+    follower.turn(WatchesRequested(CLIENT, (created,)))
     cluster.tick(2 * follower.config.heartbeat_ticks)
     (request,) = leader.propose(put(b"k"))
     leader.sync()

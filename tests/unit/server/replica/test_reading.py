@@ -4,7 +4,7 @@ import dataclasses
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import Query
-from kvorum_server.events import Asked, BackpressureOff, BackpressureOn, Disconnected, Ticked
+from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Queried, Ticked
 from kvorum_server.replica.outbox import SLICES_PER_TURN
 from kvorum_server.replica.reads import SCANS_OPEN_MAX, ReadQueue
 from tests.unit.server.multigroup.manager_setup import (
@@ -64,7 +64,7 @@ def test_idle_group_reports_current_log_time() -> None:
     for _ in range(100):
         machine.now += CONFIG.tick_ms
         machine.turn(Ticked(PLENTY))
-    (reply,) = machine.turn(Asked(CLIENT, GROUP, machine.request(), (get(b"k"),))).replies
+    (reply,) = machine.turn(Queried(CLIENT, GROUP, machine.request(), (get(b"k"),))).replies
     assert reply.log_time == machine.replica.log_time
     assert reply.log_time >= machine.replica.machine.status().log_time + 100 * CONFIG.tick_ms
 
@@ -97,8 +97,8 @@ def test_queries_of_disconnected_client_are_dropped() -> None:
     machine.ask(count_all(), get(b"key 00"))
     (kept,) = machine.ask(count_all(), connection=others)
     machine.turn(
-        Asked(CLIENT, GROUP, (99,), (get(b"key 01"),)),
-        Asked(CLIENT, GROUP, (98,), (get(b"key 01", stale=True),)),
+        Queried(CLIENT, GROUP, (99,), (get(b"key 01"),)),
+        Queried(CLIENT, GROUP, (98,), (get(b"key 01", stale=True),)),
         Disconnected(CLIENT),
     )
     while machine.turn().again:
@@ -140,8 +140,8 @@ def test_gets_per_turn_are_limited_and_served_round_robin() -> None:
     flood = machine.request(40)
     (one,) = machine.request()
     machine.turn(
-        Asked(CLIENT, GROUP, flood, (get(b"k"),) * 40),
-        Asked(CLIENT + 1, GROUP, (one,), (get(b"k"),)),
+        Queried(CLIENT, GROUP, flood, (get(b"k"),) * 40),
+        Queried(CLIENT + 1, GROUP, (one,), (get(b"k"),)),
     )
     assert [request in machine.answers for request in flood[:4]] == [True, True, True, False]
     assert one in machine.answers
@@ -202,5 +202,5 @@ def test_too_many_stale_queries_return_busy() -> None:
     machine.settle()
     stale = count_all()
     stale.consistency = Query.STALE
-    machine.turn(Asked(CLIENT, GROUP, (91, 92, 93, 94), (stale,) * 4))
+    machine.turn(Queried(CLIENT, GROUP, (91, 92, 93, 94), (stale,) * 4))
     assert machine.error(94).code == wire.BUSY

@@ -12,7 +12,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Operation, Query, Submission, Txn
 from kvorum_server.config import Config
-from kvorum_server.events import Asked, Effects, Event, Proposed, Ticked
+from kvorum_server.events import Effects, Event, Proposed, Queried, Ticked
 from kvorum_server.replica.batching import Batcher, admit
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.storage.memory import MemorySnapshot
@@ -178,8 +178,8 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
     gets = leader.request(200)
     leader.turn(
         Proposed(CLIENT, GROUP, commands, encoded(*submissions)),
-        Asked(CLIENT, GROUP, counts, (count(),) * 200),
-        Asked(CLIENT, GROUP, gets, (get(b"key 000"),) * 200),
+        Queried(CLIENT, GROUP, counts, (count(),) * 200),
+        Queried(CLIENT, GROUP, gets, (get(b"key 000"),) * 200),
     )
     work_off(cluster)
 
@@ -193,7 +193,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
 def test_leader_sends_heartbeats_during_backlog() -> None:
     cluster = filled()
     leader, *_ = cluster.machines
-    leader.turn(Asked(CLIENT, GROUP, leader.request(200), (count(),) * 200))
+    leader.turn(Queried(CLIENT, GROUP, leader.request(200), (count(),) * 200))
     cluster.deliver()  # send the read round
     cluster.deliver()  # deliver the responses
     turns = 0

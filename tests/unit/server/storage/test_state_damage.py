@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.consensus.ready import Role
-from kvorum_server.events import CompareAsked, PeerConnected, TransferAsked
+from kvorum_server.events import PeerConnected, StateCheckRequested, TransferRequested
 from kvorum_server.replica.state_hash import shared_rows
 from kvorum_server.storage.errors import StateDamaged
 from kvorum_server.storage.lost_state import irreplaceable, without_states
@@ -97,7 +97,7 @@ def test_comparison_runs_on_request() -> None:
         "an interval of 0 disables automatic comparison"
     )
     for machine in cluster.machines:
-        machine.turn(CompareAsked())
+        machine.turn(StateCheckRequested())
     cluster.tick(40)
     for group in (0, GROUP):
         verdict = leader.manager.replicas[group].comparison.verdict
@@ -123,13 +123,13 @@ def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
     )
     # The next comparison finds all equal, and the replica may lead.
     cluster.tick(100)
-    leader.turn(CompareAsked())
+    leader.turn(StateCheckRequested())
     cluster.tick(100)
     verdict = leader.replica.comparison.verdict
     assert verdict is not None
     assert not verdict.differs
     assert not verdict.missing
-    leader.turn(TransferAsked(GROUP, damaged.identity))
+    leader.turn(TransferRequested(GROUP, damaged.identity))
     cluster.tick(2)
     assert damaged.is_leader()
 

@@ -8,7 +8,13 @@ from hypothesis import strategies as st
 
 from kvorum_proto.command_pb2 import COMPACTED, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event, WatchesAsked
+from kvorum_server.events import (
+    BackpressureOff,
+    BackpressureOn,
+    Disconnected,
+    Event,
+    WatchesRequested,
+)
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.record import EntriesAppended
 from kvorum_server.types import EntryKind
@@ -131,13 +137,15 @@ class Scenario:
                 created.watch = len(self.begun) + 1
                 if created.range_end not in (b"", b"\x00"):
                     created.key = min(created.key, created.range_end[:-1] or b"a")
-                event = WatchesAsked(connection, (created,))
+                event = WatchesRequested(connection, (created,))
                 if not created.from_revision:
                     created = WatchCreate.FromString(created.SerializeToString())
                     created.from_revision = machine.replica.machine.status().revision + 1
                 self.begun.append(Begun(machine, connection, created))
             case "cancel":
-                event = WatchesAsked(connection, (), tuple(one.created.watch for one in ours[:2]))
+                event = WatchesRequested(
+                    connection, (), tuple(one.created.watch for one in ours[:2])
+                )
                 for one in ours[:2]:
                     one.is_over = True
             case "pause":
