@@ -53,7 +53,7 @@ def test_documented_tests_exist() -> None:
 
 
 def test_documented_scripts_exist() -> None:
-    named = re.findall(r"`(\w+\.txt)`", section(KNOWN_BUGS, "Bugs that others shipped"))
+    named = re.findall(r"`(\w+\.txt)`", section(KNOWN_BUGS, "Known bugs of other systems"))
     assert len(named) > 20
     for name in named:
         assert (ROOT / "tests/scripts/consensus" / name).exists(), name
@@ -61,7 +61,7 @@ def test_documented_scripts_exist() -> None:
 
 def test_documented_mutants_exist() -> None:
     text = KNOWN_BUGS.read_text(encoding="utf-8") + TESTING.read_text(encoding="utf-8")
-    named = set(re.findall(r"(?:bug|mutant)\s+`(\w+)`", text))
+    named = set(re.findall(r"mutant\s+`(\w+)`", text))
     assert len(named) > 20
     assert named <= {mutant.name for mutant in (*MUTANTS, *CORE_MUTANTS)}
 
