@@ -143,8 +143,7 @@ class Scenario:
                     created.from_revision = machine.replica.machine.status().revision + 1
                 self.begun.append(Begun(machine, connection, created))
             case "cancel":
-                watches = tuple(one.created.watch for one in ours[:2])
-                event = WatchesRequested(connection, (), watches)
+                event = WatchesRequested(
                     connection, (), tuple(one.created.watch for one in ours[:2])
                 )
                 for one in ours[:2]:
