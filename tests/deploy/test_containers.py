@@ -48,7 +48,7 @@ def test_compose_nodes_are_configured_as_one_cluster() -> None:
             ","
         )
         assert nodes[name]["read_only"]
-        assert nodes[name]["tmpfs"] == "/tmp", "a node has a socket of its own there"
+        assert nodes[name]["tmpfs"] == "/tmp", "a node creates its private socket there"
         assert nodes[name]["volumes"] == [f"{name}:{config.data.parent}", "tls:/tls:ro"]
         assert (config.tls_ca, config.tls_certificate) == ("/tls/ca.pem", f"/tls/{name}.pem")
     scraped = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())["scrape_configs"]
@@ -124,7 +124,7 @@ async def test_compose_cluster_enables_tls_and_auth(composed: Composition) -> No
 
     for _ in range(2):  # each `up` runs both again
         assert composed.run_once("certificates")
-        await eventually(users_are_there, "the service users, which restarts on failure, ends well")
+        await eventually(users_are_there, "the restarted `users` service succeeds")
     async with composed.client_of("admin") as admin, composed.client_of("prometheus") as watcher:
         assert (await admin.accounts()).enabled
         await admin.put("a", "1")

@@ -111,7 +111,7 @@ def test_grafana_finds_the_dashboard_and_its_data() -> None:
     numbers = [panel["id"] for panel in board["panels"]]
     assert len(set(numbers)) == len(numbers)
     places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in board["panels"]]
-    assert len(set(places)) == len(places), "no panel hides another"
+    assert len(set(places)) == len(places), "panels must not overlap"
     provisioning = DEPLOY / "grafana/provisioning"
     (source,) = yaml.safe_load((provisioning / "datasources/prometheus.yaml").read_text())[
         "datasources"
@@ -242,4 +242,4 @@ async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
         async def is_calm() -> bool:
             return not await prometheus.firing()
 
-        await eventually(is_calm, "the alerts end")
+        await eventually(is_calm, "the alerts are resolved")

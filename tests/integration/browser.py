@@ -13,7 +13,7 @@ async def chromium() -> AsyncIterator[Browser]:
     """Launch the installed browser and close it on exit."""
     program = shutil.which("chromium") or shutil.which("google-chrome")
     if program is None:
-        pytest.skip("the dashboard is tested in Chromium: install it")
+        pytest.skip("Chromium is not installed; the dashboard tests need it")
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=program)
         try:

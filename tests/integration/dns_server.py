@@ -70,8 +70,8 @@ class DnsServer:
         return self
 
     def __exit__(self, *error: object) -> None:
-        assert self._server is not None, "it runs"
-        assert self._thread is not None, "it runs"
+        assert self._server is not None, "the server is not running"
+        assert self._thread is not None, "the server is not running"
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()

@@ -12,7 +12,7 @@ import pytest
 def http2_proxies(ways: dict[str, str]) -> Iterator[None]:
     """Run one proxy for each frontend and backend address (``host:port``) in `ways`."""
     if shutil.which("nghttpx") is None:
-        pytest.skip("what passes HTTP/2 alone is tested with nghttpx: install nghttp2-proxy")
+        pytest.skip("nghttpx is not installed: apt-get install nghttp2-proxy")
     with contextlib.ExitStack() as stack:
         for front, back in ways.items():
             command = (

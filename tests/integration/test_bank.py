@@ -57,7 +57,7 @@ async def more_moves(kv: AsyncClient) -> None:
     async def moved() -> bool:
         return await sum_of(kv, "moves/") >= before + MOVES
 
-    await eventually(moved, f"{MOVES} transactions more")
+    await eventually(moved, f"{MOVES} more transactions commit")
 
 
 async def crash(kv: AsyncClient, node: NodeProcess) -> None:

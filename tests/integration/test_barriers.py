@@ -62,12 +62,12 @@ async def test_double_barrier_keeps_parties_in_step(cluster: Cluster) -> None:
     async def party(number: int) -> None:
         for step in range(5):
             async with clients[number].double_barrier("walk", parties=3):
-                assert set(steps) <= {step, step + 1}, "everybody has ended the step before"
+                assert set(steps) <= {step, step + 1}, "all parties have finished the previous step"
                 steps[number] += 1
-            assert min(steps) > step, "everybody has done this step"
+            assert min(steps) > step, "all parties have finished this step"
 
     await asyncio.gather(*map(party, range(3)))
-    assert await clients[0].leases() == (), "nothing is left"
+    assert await clients[0].leases() == (), "no leases may remain"
     for client in clients:
         await client.close()
 
@@ -83,7 +83,7 @@ async def test_double_barrier_does_not_wait_for_crashed_parties(
         async def are_taken() -> bool:
             return len(await kv.leases()) == count
 
-        await eventually(are_taken, f"{count} have come")
+        await eventually(are_taken, f"{count} parties have arrived")
 
     with Program(cluster, PARTY) as early, Program(cluster, PARTY) as late:
         assert await early.line() == "comes"
@@ -118,7 +118,7 @@ async def test_double_barrier_party_that_raises_leaves_without_waiting(kv: Async
 async def test_double_barrier_entry_and_exit_time_out(kv: AsyncClient) -> None:
     with pytest.raises(DeadlineExceeded, match=r"'lonely' was not complete for 0\.1 s"):
         async with kv.double_barrier("lonely", parties=2, timeout=0.1):
-            raise AssertionError("entered alone")
+            raise AssertionError("the barrier opened for a single party")
     slow, hasty = (kv.double_barrier("slow", parties=2) for _ in range(2))
     await asyncio.gather(slow.__aenter__(), hasty.__aenter__())
     hasty._timeout = 0.1  # applies only to the exit

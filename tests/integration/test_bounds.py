@@ -41,7 +41,7 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
             assert status is not None
             group = status.groups[1]
             assert group.compacted_revision > group.revision // 2
-            assert group.log_last - group.log_first < group.log_last // 2, "the log was cut"
+            assert group.log_last - group.log_first < group.log_last // 2, "the log was compacted"
 
 
 @pytest.mark.parametrize("partitions", [1, 64])

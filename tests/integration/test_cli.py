@@ -122,7 +122,7 @@ def test_txn(kvorum: Shell, tmp_path: Path) -> None:
         "when\n value account/a = 100\nthen\n put account/a 90\n incr account/b by 10\n"
         "else\n put account/a 100\n"
     )
-    assert kvorum("txn", "--file", str(transfer), code=3) == "", "else ran: no line, but a code"
+    assert kvorum("txn", "--file", str(transfer), code=3) == "", "the else branch prints nothing"
     assert kvorum("txn", "--file", str(transfer)).splitlines()[1:] == [
         "  put account/a",
         "  incr account/b: 10",
@@ -255,7 +255,7 @@ def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     codes = [process.wait(PATIENCE_SECONDS) for process in both]
     as_another_shell_may_spell_it = data / ".." / "data"
     assert run(["down", "--data", str(as_another_shell_may_spell_it)]) == 0
-    assert sorted(codes) == [0, 5], "the other one is told that it runs"
+    assert sorted(codes) == [0, 5], "the second command finds the cluster running"
 
 
 def test_node_start_failure_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -315,7 +315,7 @@ def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> N
             read_until(output, "try it from a second shell")
             os.kill(pids(data)["n2"], signal.SIGKILL)
             assert " n2: down: " in read_until(output, " n2: down")
-            assert up(data).returncode == 0, "a second shell starts it again"
+            assert up(data).returncode == 0, "a second `up` restarts the node"
             assert read_until(output, r" n2: .*healthy")
         finally:
             process.send_signal(signal.SIGTERM)

@@ -33,7 +33,7 @@ def test_counters(kvorum: Shell) -> None:
 
 def test_leases(kvorum: Shell) -> None:
     lease = kvorum("lease", "grant", "600").strip()
-    assert int(lease) < 2**53, "JavaScript and jq would round it"
+    assert int(lease) < 2**53, "JavaScript and jq would round the ID"
     kvorum("put", "service/1", "here", "--lease", lease)
     kvorum("put", "cached", "1", "--ttl", "600")
     assert kvorum("lease", "keep-alive", lease, "--once") == f"lease {lease} lives for 600 s\n"
@@ -148,13 +148,13 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     picture.write_bytes(bytes(range(256)) * 400)
     job = kvorum.json("queue", "push", "mail", "--file", str(picture))["job"]
     kvorum("queue", "push", "mail", "to: grace")
-    work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/told"
+    work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/env"
     failed = kvorum("queue", "pop", "mail", "--", "sh", "-c", f"{work}; exit 4", code=4)
     assert failed == "kvorum: the command failed with exit code 4: the job of 'mail' was released\n"
-    assert (tmp_path / "told").read_text() == f"{job} 1\n"
+    assert (tmp_path / "env").read_text() == f"{job} 1\n"
     assert kvorum("queue", "size", "mail") == "2\n"
     kvorum("queue", "pop", "mail", "--", "sh", "-c", work)
-    assert (tmp_path / "told").read_text() == f"{job} 2\n"
+    assert (tmp_path / "env").read_text() == f"{job} 2\n"
     assert (tmp_path / "copy").read_bytes() == picture.read_bytes()
     assert kvorum("queue", "pop", "mail") == "to: grace\n"
     assert kvorum("queue", "size", "mail") == "0\n"
@@ -209,7 +209,7 @@ def test_elect_again_fails_if_the_cluster_was_never_reachable(
 
 async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        script = "trap 'echo told' TERM; echo begun; while :; do sleep 0.01; done"
+        script = "trap 'echo term' TERM; echo begun; while :; do sleep 0.01; done"
         arguments = ("lock", "nightly", "--ttl", "4", "--", "sh", "-c", script)
         with started(cluster.endpoints, *arguments) as holder:
             assert await asyncio.to_thread(line_of, holder) == "begun"
@@ -220,7 +220,7 @@ async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path:
                 if node.running:
                     node.signal(signal.SIGSTOP)
             began = time.monotonic()
-            assert await asyncio.to_thread(line_of, holder) == "told"
+            assert await asyncio.to_thread(line_of, holder) == "term"
             assert await asyncio.to_thread(holder.wait, PATIENCE_SECONDS) == Exit.LOST
             assert holder.stderr is not None
             assert holder.stderr.readline() == (

@@ -16,7 +16,7 @@ def test_doctor_reports_a_missing_backup_until_one_is_saved(kvorum: Shell, tmp_p
         found = kvorum.json("doctor", "--data", str(tmp_path), code=Exit.UNWELL)["problems"]
         assert isinstance(found, list)
         severities = [SEVERITIES.index(problem["severity"]) for problem in found]
-        assert severities == sorted(severities), "the worst comes first"
+        assert severities == sorted(severities), "the most severe problem comes first"
         return [problem["text"] for problem in found]
 
     assert "no node remembers a complete backup" in problems()

@@ -83,7 +83,7 @@ async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: 
             async def all_wait() -> bool:
                 return len(await kv.leases()) == 5
 
-            await eventually(all_wait, "each has a lease for its place")
+            await eventually(all_wait, "every waiter has a lease")
             assert await asyncio.to_thread(line_of, watching) == typed
             new = await join(cluster, tmp_path)
             await remove_first(cluster)

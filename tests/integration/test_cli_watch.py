@@ -64,9 +64,9 @@ def test_exec_runs_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) ->
 
 
 def test_exec_command_receives_the_endpoints(kvorum: Shell, begin: str, tmp_path: Path) -> None:
-    command = f"printf %s $KVORUM_ENDPOINTS > {tmp_path}/told"
+    command = f"printf %s $KVORUM_ENDPOINTS > {tmp_path}/env"
     kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "1", "--exec", command)
-    assert (tmp_path / "told").read_text() == kvorum.endpoints
+    assert (tmp_path / "env").read_text() == kvorum.endpoints
 
 
 def test_resuming_after_a_failed_exec_misses_no_change(
@@ -125,7 +125,7 @@ def test_signal_also_terminates_the_exec_command(
         assert line_of(watch) == "begun"
         watch.send_signal(number)
         assert watch.stdout is not None
-        assert watch.stdout.read() == "", "it is closed when the last one that has it has ended"
+        assert watch.stdout.read() == "", "the pipe closes when all child processes have exited"
         assert watch.wait(PATIENCE_SECONDS) == -number
 
 
@@ -136,7 +136,7 @@ def test_exec_command_that_ignores_sigterm_is_killed(kvorum: Shell, begin: str) 
         assert line_of(watch) == "begun"
         watch.send_signal(signal.SIGTERM)
         assert watch.stdout is not None
-        assert watch.stdout.read() == "", "it is closed when the last one that has it has ended"
+        assert watch.stdout.read() == "", "the pipe closes when all child processes have exited"
         assert watch.wait(PATIENCE_SECONDS) == -signal.SIGTERM
 
 

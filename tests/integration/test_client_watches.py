@@ -57,7 +57,7 @@ class Writers:
         async def done() -> bool:
             return len(self.written) >= goal
 
-        await eventually(done, f"{more} writes more")
+        await eventually(done, f"{more} more writes succeed")
 
 
 async def read(watch: Watch, count: int) -> list[Event]:
@@ -126,7 +126,7 @@ async def test_watch_delivers_each_event_once_when_nodes_fail(
             async def has_all() -> bool:
                 return len(events) >= len(writers.written)
 
-            await eventually(has_all, "every event was told")
+            await eventually(has_all, "all events are delivered")
             following.cancel()
         assert told(events) == sorted(writers.written)
 
@@ -193,7 +193,7 @@ async def test_one_client_runs_a_thousand_watches(kv: AsyncClient) -> None:
         streams = kv._caller.connections.watches._streams.values()
         return [len(stream.feeds) >= 300 for stream in streams] == [True] * 3
 
-    await eventually(are_spread, "every node serves its part")
+    await eventually(are_spread, "every node serves part of the watch")
     results = await kv.put_many({name: name for name in names})
     events = await waiting
     assert [event.key.decode() for event in events] == names

@@ -112,7 +112,7 @@ async def named(
         return True
 
     names = ", ".join(node.name for node in expected)
-    await eventually(lambda: asyncio.to_thread(answers), f"all name {names}")
+    await eventually(lambda: asyncio.to_thread(answers), f"all nodes return {names}")
 
 
 async def test_dig_finds_the_nodes_their_ports_and_their_leader(tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ async def test_stub_resolver_fails_over_and_an_isolated_node_returns_servfail(
                 return "SERVFAIL" in str(error)
             return False
 
-        await eventually(lambda: asyncio.to_thread(is_refused), "the last node says SERVFAIL")
+        await eventually(lambda: asyncio.to_thread(is_refused), "the last node returns SERVFAIL")
 
 
 async def test_grpc_resolver_finds_the_nodes(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ async def test_grpc_resolver_finds_the_nodes(tmp_path: Path) -> None:
             async def get_calls() -> bool:
                 return set(await served_by(target, 30)) == set(names)
 
-            await eventually(get_calls, f"{', '.join(names)} get calls")
+            await eventually(get_calls, f"{', '.join(names)} receive calls")
 
         await serve("n1", "n2", "n3")
         victim.kill()
@@ -215,7 +215,7 @@ async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
         async def have_got_on() -> bool:
             return len(rounds - before) == len(workers)
 
-        await eventually(have_got_on, "every worker has done one round more")
+        await eventually(have_got_on, "every worker has finished another round")
 
     async with asyncio.TaskGroup() as group:
         for key, kv in workers.items():

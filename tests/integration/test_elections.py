@@ -58,7 +58,7 @@ async def test_observer_sees_every_leader_and_proclamation(
         async def first() -> bool:
             return bool(seen)
 
-        await eventually(first, "the observer has seen that nobody leads")
+        await eventually(first, "the observer reports that there is no leader")
 
         async def lead(client: AsyncClient, name: str) -> int:
             async with client.election("observed").campaign(name) as leadership:
@@ -161,7 +161,7 @@ async def test_party_observer_sees_joins_and_leaves(cluster: Cluster, kv: AsyncC
                 assert names(await party.members()) == ["ada", "grace"]
             assert names(await anext(guests)) == ["ada"]
         assert await anext(guests) == ()
-        assert await kv.leases() == (), "nothing is left"
+        assert await kv.leases() == (), "no leases may remain"
 
 
 async def test_crashed_member_is_removed_after_its_ttl(cluster: Cluster, kv: AsyncClient) -> None:
@@ -186,7 +186,7 @@ async def test_member_rejoins_automatically_after_losing_its_lease(kv: AsyncClie
         async def knows() -> bool:
             return presence.token > token
 
-        await eventually(knows, "the sleeper has another token")
+        await eventually(knows, "the paused candidate has a new token")
     assert await party.members() == ()
 
 

@@ -180,7 +180,7 @@ async def test_follower_behind_the_compacted_log_receives_a_snapshot(
                 status = await cluster.status(leader)
                 return status is not None and status.groups[1].log_first > 200
 
-            await eventually(cut, "the leader has cut its log")
+            await eventually(cut, "the leader has compacted its log")
             behind.start()
             await _caught_up(cluster)
             assert "snapshot installed" in behind.log

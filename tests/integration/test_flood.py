@@ -75,7 +75,7 @@ async def test_existing_and_new_clients_work_during_a_flood(
             async def are_gone() -> bool:
                 return open_files(node) < files + 20
 
-            await eventually(are_gone, "nobody of the flood is left")
+            await eventually(are_gone, "all flood connections are closed")
     finally:
         if flood is not None and flood.returncode is None:
             flood.kill()

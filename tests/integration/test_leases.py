@@ -58,7 +58,7 @@ async def log_time_passes(cluster: Cluster, seconds: float) -> None:
             await kv.put("clock", "ticks")
             return await log_time() - begin >= seconds
 
-        await eventually(has_passed, f"log time went on for {seconds} s")
+        await eventually(has_passed, f"log time has advanced by {seconds} s")
 
 
 async def test_leased_keys_survive_failover_and_are_deleted_on_exit(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ async def test_leased_keys_of_a_killed_process_expire(cluster: Cluster, kv: Asyn
     async def is_gone() -> bool:
         return await kv.get("holder") is None
 
-    await eventually(is_gone, "the key of a dead process is gone")
+    await eventually(is_gone, "the key of a dead process is deleted")
     assert await kv.lease_info(lease) is None
 
 
@@ -150,7 +150,7 @@ async def test_key_with_a_ttl_expires(kv: AsyncClient) -> None:
     async def is_gone() -> bool:
         return await kv.get("cached") is None
 
-    await eventually(is_gone, "a key is gone after its ttl")
+    await eventually(is_gone, "a key is deleted after its TTL")
 
 
 def test_lease_works_with_the_blocking_client(cluster: Cluster) -> None:

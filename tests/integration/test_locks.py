@@ -69,7 +69,7 @@ async def test_lock_is_exclusive_and_granted_in_request_order(cluster: Cluster) 
     await asyncio.gather(*tasks)
     assert order == list(range(12))
     assert tokens == sorted(set(tokens))
-    assert await clients[0].leases() == (), "nothing is left"
+    assert await clients[0].leases() == (), "no leases may remain"
     for client in clients:
         await client.close()
 
@@ -86,7 +86,7 @@ async def in_line(kv: AsyncClient, count: int) -> None:
     async def has_come() -> bool:
         return len(await kv.leases()) == count
 
-    await eventually(has_come, f"{count} in line")
+    await eventually(has_come, f"{count} contenders are queued")
 
 
 async def test_the_lock_of_a_dead_process_is_free_after_its_ttl(
@@ -143,12 +143,12 @@ async def test_reentrant_locks_belong_to_a_task(kv: AsyncClient) -> None:
     async with lock:
         async with lock:
             assert lock.held
-        assert lock.held, "the inner end does not release"
+        assert lock.held, "the inner block must not release the lock"
         assert not await asyncio.create_task(lock.try_acquire())
     assert not lock.held
     with pytest.raises(InvalidRequest, match="is not held"):
         await lock.release()
-    assert await kv.leases() == (), "nothing is left"
+    assert await kv.leases() == (), "no leases may remain"
 
 
 async def test_reentrant_lock_can_be_reentered_through_another_object(kv: AsyncClient) -> None:
@@ -165,7 +165,7 @@ async def test_reentrant_lock_can_be_reentered_through_another_object(kv: AsyncC
                 await asyncio.create_task(lock().acquire())
             assert await outer.acquire() == inner.token
         assert (outer.held, inner.held) == (False, False)
-        assert await kv.leases() == (), "nothing is left"
+        assert await kv.leases() == (), "no leases may remain"
 
 
 async def test_zero_timeout_succeeds_only_without_waiting(kv: AsyncClient) -> None:
@@ -221,7 +221,7 @@ def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cl
                 with pytest.raises(TimeoutError):
                     kv.lock("behind itself").acquire()
             thread.join()
-            assert kv.lock("behind itself").try_acquire(), "nothing was left in line"
+            assert kv.lock("behind itself").try_acquire(), "no waiter may remain in the queue"
         finally:
             signal.signal(signal.SIGUSR1, before)
     assert told == ["the same thread waits for the lock 'behind itself' already"]
@@ -260,7 +260,7 @@ async def test_leases_beyond_one_batch_are_all_renewed(
     async def are_renewed() -> bool:
         return all(now > old + TTL / 2 for now, old in zip(ends(), before, strict=True))
 
-    await eventually(are_renewed, "every lock lives longer")
+    await eventually(are_renewed, "every lock is renewed")
     assert len(await kv.leases()) == len(locks)
 
 

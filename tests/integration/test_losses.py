@@ -181,7 +181,7 @@ def test_a_loss_from_an_earlier_loop_does_not_stop_the_renewals(
             async def is_renewed() -> bool:
                 return lock.remaining > 2 * TTL
 
-            await eventually(is_renewed, "the new lock lives longer")
+            await eventually(is_renewed, "the new lock is renewed")
 
     asyncio.run(be_renewed())
 

@@ -166,7 +166,7 @@ async def test_replacing_every_node_under_load_is_linearizable(
         await done(cluster, "member", "remove", "m0")
         await gone(cluster, "m0")
         await settled(cluster, "m1", "m2", "m3")
-        assert await idle.get("nothing") is None, "it asked nothing, and was told of m1"
+        assert await idle.get("nothing") is None, "an idle client learns of m1"
     history.check()
     assert history.acknowledged > 500
 
@@ -251,7 +251,7 @@ async def test_removal_that_would_lose_quorum_is_rejected_with_a_reason(
                 ]
                 return not any(peer.connected for peer in peers if peer.name == victim.name)
 
-            await eventually(is_missed, "the others know that it is gone")
+            await eventually(is_missed, "the other nodes know of the removal")
         answer = await kvorum(cluster, "member", "remove", others[0].name, "--no-wait")
         assert answer.code == 5
         assert f"{victim.name} not connected" in answer.notes
@@ -288,7 +288,7 @@ async def test_removed_node_exits_when_restarted(tmp_path: Path) -> None:
         rest = sorted(await identities(cluster))
         told = node.log.count("removed from the cluster")
         node.start()
-        assert await asyncio.to_thread(node.wait) == 0, "it knows, and stops as it was told"
+        assert await asyncio.to_thread(node.wait) == 0, "a removed node exits after a restart"
         assert node.log.count("removed from the cluster") == told + 1
         await cluster.ready()
         assert sorted(await identities(cluster)) == rest

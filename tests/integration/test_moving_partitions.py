@@ -67,7 +67,7 @@ async def test_partitions_rebalance_without_losing_writes(tmp_path: Path) -> Non
             async def is_even() -> bool:
                 return await held(cluster) == {"n1": 6, "n2": 6, "n3": 6, "n4": 6}
 
-            await eventually(is_even, "four nodes share everything")
+            await eventually(is_even, "the replicas are spread evenly over four nodes")
 
             async def is_led_evenly() -> bool:
                 return await led(cluster) == [2, 2, 2, 2]

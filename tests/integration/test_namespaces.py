@@ -139,9 +139,9 @@ def test_blocking_client_and_cli_support_namespaces(
     with Client(cluster.endpoints, namespace="team-a/web") as kv:
         kv.put("x", "1")
     assert kvorum("--namespace", "team-a", "get", "web/x") == "1\n"
-    told = f"printf %s $KVORUM_NAMESPACE > {tmp_path}/told"
+    told = f"printf %s $KVORUM_NAMESPACE > {tmp_path}/env"
     kvorum("--namespace", "team-a", "lock", "nightly", "--", "sh", "-c", told)
-    assert (tmp_path / "told").read_text() == "team-a"
+    assert (tmp_path / "env").read_text() == "team-a"
     monkeypatch.setenv("KVORUM_NAMESPACE", "team-a/web")
     assert kvorum("get", "x") == "1\n"
     assert kvorum("get", "team-a/web/x", "--namespace", "") == "1\n"

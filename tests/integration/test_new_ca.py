@@ -47,7 +47,7 @@ async def all_are_connected(kv: AsyncClient) -> bool:
 async def last_step(cluster: Cluster, tls: TLS) -> bytes | None:
     """Wait until all nodes are connected, and return the value of the key ``step``."""
     async with AsyncClient(cluster.endpoints, tls=tls, timeout=PATIENCE_SECONDS) as kv:
-        await eventually(partial(all_are_connected, kv), "all nodes speak with each other")
+        await eventually(partial(all_are_connected, kv), "all nodes are connected")
         item = await kv.get("step")
         return None if item is None else item.value
 
@@ -87,11 +87,11 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
             await kv.put("step", "all know the old CA")
             assert not await can_ask(cluster.nodes[0].address, after)
             trust(both)
-            await all_can_be_asked(cluster, after, "knows both CAs")
+            await all_can_be_asked(cluster, after, "trusts both CAs")
             certify(new)
             await all_can_be_asked(cluster, only_new, "has a new certificate")
             trust(new / "ca.pem")
-            await eventually(is_forgotten, "nobody knows the old CA")
+            await eventually(is_forgotten, "no node trusts the old CA")
             await kv.put("step", "done")
         cluster.nodes[0].kill()
         cluster.nodes[0].start(*options(places[cluster.nodes[0]]))

@@ -43,7 +43,7 @@ async def says(node: NodeProcess, words: str) -> None:
         assert node.running, node.log
         return words in node.log
 
-    await eventually(has_said, f"{node.name} says {words!r}")
+    await eventually(has_said, f"{node.name} logs {words!r}")
 
 
 async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> None:
@@ -164,13 +164,13 @@ async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: P
                 return all(one.supported_level == FEATURE_LEVEL for one in await client.members())
 
             # A node repeats its first report, with its address, until the catalog has it.
-            await eventually(has_described_itself, "the catalog knows what the nodes support")
+            await eventually(has_described_itself, "the catalog records the supported levels")
             index = await cluster.applied(await cluster.leader(CATALOG_GROUP), CATALOG_GROUP)
 
             async def has_seen_it() -> bool:
                 return await cluster.applied(second, CATALOG_GROUP) >= index
 
-            await eventually(has_seen_it, "n2 knows that")
+            await eventually(has_seen_it, "n2 has applied the catalog's entries")
             await client.move_member("n2", second.address)
             # The move persists although the node's reports still carry its startup options.
             await asyncio.sleep(3 * REPORT_TICKS * Config().tick_ms / 1000)

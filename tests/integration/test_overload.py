@@ -113,7 +113,7 @@ async def test_paused_follower_causes_no_election(tmp_path: Path) -> None:
         async def caught_up() -> bool:
             return await cluster.applied(follower) >= index
 
-        await eventually(caught_up, "the follower has what it missed")
+        await eventually(caught_up, "the follower has caught up")
         assert "stood still" in follower.log
         assert await settled(cluster) == before
 

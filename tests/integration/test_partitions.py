@@ -69,7 +69,7 @@ async def test_a_tag_keeps_keys_together(kv: AsyncClient) -> None:
 async def test_client_with_one_endpoint_survives_node_crashes(cluster: Cluster) -> None:
     async with AsyncClient(cluster.nodes[0].address, timeout=30) as kv:
         status = await kv.cluster_status()
-        assert len(status.nodes) == len(cluster.nodes), "each names the others"
+        assert len(status.nodes) == len(cluster.nodes), "one endpoint reveals all nodes"
         for victim in (cluster.nodes[0], cluster.nodes[3]):
             written = await kv.put_many(dict.fromkeys(KEYS, victim.name))
             victim.kill()

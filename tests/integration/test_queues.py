@@ -94,18 +94,18 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
         async def all_wait() -> bool:
             return len(await kv.leases()) == consumers
 
-        await eventually(all_wait, "every consumer stands in line")
+        await eventually(all_wait, "all consumers are waiting")
         for number in range(FOLLOWERS):
             await queue.put(str(number))
 
         async def some_are_done() -> bool:
             return len(done) == FOLLOWERS
 
-        await eventually(some_are_done, "each job has woken somebody")
+        await eventually(some_are_done, "each job has woken a consumer")
         await queue.put_many(str(number) for number in range(FOLLOWERS, consumers))
         await asyncio.gather(*tasks)
         assert sorted(done) == list(range(consumers))
-        assert await kv.leases() == (), "nothing is left"
+        assert await kv.leases() == (), "no leases may remain"
 
         await queue.put_many(["x"] * 2 * KEYS_READ)
         async with asyncio.TaskGroup() as group:
@@ -140,7 +140,7 @@ async def test_no_job_is_lost_when_consumers_and_leaders_crash(tmp_path: Path) -
             await eventually(is_empty, "every job is done")
             done = [item async for item in kv.scan(prefix="done/")]
             assert [item.key.decode() for item in done] == [f"done/{job}" for job in jobs]
-            assert sum(int(item.value) > 1 for item in done) <= 2, "only what was interrupted"
+            assert sum(int(item.value) > 1 for item in done) <= 2, "only interrupted jobs rerun"
         finally:
             for program in programs:
                 program.kill()
@@ -235,7 +235,7 @@ async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: Asy
         assert len({job.id for job in taken + workers}) == jobs
         await busy.put("one more")
         async with kv.queue("shared").take(timeout=0) as job:
-            assert job.value == b"one more", "free jobs are found behind all that are taken"
+            assert job.value == b"one more", "free jobs are found after the claimed ones"
 
 
 async def test_context_object_cannot_be_entered_concurrently(kv: AsyncClient) -> None:

@@ -91,7 +91,7 @@ def test_unknown_environment_variable_causes_only_a_warning(tmp_path: Path) -> N
     ended = run_program(SERVER, "--data", str(tmp_path / "data"), KVORUM_VERSION="1.2")
     warning, line = ended.stderr.splitlines()
     assert "KVORUM_VERSION is not an option and is ignored" in warning
-    assert "initial_cluster is missing" in line, "it came as far as without the variable"
+    assert "initial_cluster is missing" in line, "startup continues after the warning"
 
 
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ def test_corrupt_log_is_reported_and_left_unchanged(node: NodeProcess) -> None:
     line = refusal(node)
     assert re.search(rf"write-ahead log damaged: {path.name} at byte \d+", line)
     assert "start the node with --join and addresses of other members, or restore a backup" in line
-    assert path.read_bytes() == data, "what is damaged is left as it was found"
+    assert path.read_bytes() == data, "corrupt files must not be modified"
 
 
 def test_missing_log_segment_is_reported(node: NodeProcess) -> None:
@@ -251,7 +251,7 @@ def test_missing_log_segment_is_reported(node: NodeProcess) -> None:
 
 
 def test_torn_log_tail_is_truncated(node: NodeProcess) -> None:
-    torn = b"half of a write that nobody knew"
+    torn = b"half of an unacknowledged write"
     path = written(node)[-1]
     data = bytearray(path.read_bytes())
     begin = len(data.rstrip(b"\0")) + 8
@@ -307,7 +307,7 @@ async def test_full_disk_rejects_puts_but_allows_reads_and_deletes(node: NodePro
                 return False  # it is still starting
             return False
 
-        await eventually(is_full, "writes are refused")
+        await eventually(is_full, "writes are rejected")
         assert await client.get("key 1") is not None
         assert await client.delete("key 1")
         assert await client.get("key 1") is None

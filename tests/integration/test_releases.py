@@ -176,7 +176,7 @@ async def test_rolling_upgrade_and_rollback_under_load_fail_no_request(
                 for node in cluster.nodes:
                     await replace(cluster, node, None)
                 await raise_level(cluster, FEATURE_LEVEL)
-            assert await program.line(), "the old client goes on"
+            assert await program.line(), "the old client keeps working"
         second.signal(signal.SIGTERM)
         second.wait()
         second.modules = old
@@ -189,4 +189,4 @@ async def test_rolling_upgrade_and_rollback_under_load_fail_no_request(
     finally:
         cluster.end()
     history.check()
-    assert not history.errors, "an upgrade costs retries, and no request"
+    assert not history.errors, "no request may fail during an upgrade"

@@ -52,7 +52,7 @@ async def in_log(node: NodeProcess, pattern: str) -> None:
     async def said() -> bool:
         return re.search(pattern, node.log) is not None
 
-    await eventually(said, f"{node.name} says {pattern!r}")
+    await eventually(said, f"{node.name} logs {pattern!r}")
 
 
 def joining(name: str, directory: Path, members: Iterable[NodeProcess]) -> NodeProcess:
@@ -112,7 +112,7 @@ async def grows(survivor: NodeProcess, newcomer: NodeProcess) -> None:
                 return False
             return item is not None
 
-    await eventually(has_everything, "the newcomer has what the survivor had")
+    await eventually(has_everything, "the new node has the survivor's data")
 
 
 async def identity_of_cluster(node: NodeProcess) -> str:
@@ -134,7 +134,7 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
         async def says_how_to_come_back() -> bool:
             return "kvorum member replace n1" in victim.log
 
-        await eventually(says_how_to_come_back, "the node asks to be replaced")
+        await eventually(says_how_to_come_back, "the node logs how to replace it")
         assert "quarantine-1" in victim.log
         assert (victim.data / "quarantine-1/log").is_dir()
         assert "at byte" in (victim.data / "quarantine-1/damage.txt").read_text()

@@ -141,7 +141,7 @@ async def health_and_reflection_answer(channel: grpc.aio.Channel) -> None:
             answer = await health.Check(health_pb2.HealthCheckRequest(service=service))
             return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
 
-        await eventually(is_serving, "the node has seen that it can serve")
+        await eventually(is_serving, "the node reports that it is ready")
     reflection = reflection_pb2_grpc.ServerReflectionStub(channel)
 
     async def question() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:

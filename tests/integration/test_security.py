@@ -240,7 +240,7 @@ def test_documented_grpcurl_login_works_through_reflection(guarded: GuardedClust
     metadata: tuple[tuple[str, str], ...] = ()
     with grpc.secure_channel(guarded.nodes[0].address, credentials) as channel:
         health = channel.unary_unary("/grpc.health.v1.Health/Check", None, None)
-        assert health(b"", timeout=10), "that is for everybody, too"
+        assert health(b"", timeout=10), "the health check needs no credentials"
         for request, service, method in commands:
             asked = request.replace("dan", "root").replace("...", PASSWORD)
             (answer,) = told_by_reflection(channel, service, method, asked, metadata)

@@ -30,7 +30,7 @@ async def in_line(kv: AsyncClient, count: int) -> None:
     async def have_come() -> bool:
         return len(await kv.leases()) == count
 
-    await eventually(have_come, f"{count} have a place")
+    await eventually(have_come, f"{count} contenders are queued")
 
 
 # --- Readers and writers ---
@@ -46,7 +46,7 @@ async def test_waiting_writer_precedes_later_readers(cluster: Cluster, kv: Async
             async with catalog.write() if name[0] == "w" else catalog.read():
                 order.append(name)
                 inside.add(name)
-                assert name[0] == "r" or inside == {name}, "a writer is alone"
+                assert name[0] == "r" or inside == {name}, "a writer has exclusive access"
                 assert not any(one[0] == "w" for one in inside - {name})
                 await client.get("anything")
                 inside.remove(name)
@@ -57,10 +57,10 @@ async def test_waiting_writer_precedes_later_readers(cluster: Cluster, kv: Async
                 client = (kv, other)[count % 2]
                 tasks.append(asyncio.create_task(visit(client, name)))
                 await in_line(kv, count)
-            assert order == [], "readers come after the writer who came before them"
+            assert order == [], "readers wait for an earlier writer"
         await asyncio.gather(*tasks)
         assert (order[0], set(order[1:3]), order[3:]) == ("w1", {"r1", "r2"}, ["w2", "r3"])
-        assert await kv.leases() == (), "nothing is left"
+        assert await kv.leases() == (), "no leases may remain"
 
 
 async def test_crashed_reader_blocks_writers_until_its_ttl_expires(
@@ -100,8 +100,8 @@ async def test_semaphore_limits_holders_and_is_fair(cluster: Cluster) -> None:
     await asyncio.gather(*(call(client) for client in clients * 15))
     assert most == 3
     late = [place - sorted(tokens).index(token) for place, token in enumerate(tokens)]
-    assert max(late) < 3, "only who enters at the same time may pass another"
-    assert await clients[0].leases() == (), "nothing is left"
+    assert max(late) < 3, "only concurrent holders may enter out of order"
+    assert await clients[0].leases() == (), "no leases may remain"
     for client in clients:
         await client.close()
 

@@ -46,7 +46,7 @@ async def fill(cluster: Cluster) -> None:
                 return len(applied) == len(cluster.nodes) and len(set(applied)) == 1
             return False
 
-        await eventually(is_everywhere, "all nodes are equally far")
+        await eventually(is_everywhere, "all nodes have the same applied index")
 
 
 async def has_everything(endpoints: str) -> bool:
@@ -190,7 +190,7 @@ async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster:
     async def is_told() -> bool:
         return f"{first.address} is the address of {first.name}; give this node its" in second.log
 
-    await eventually(is_told, "the node says what is wrong")
+    await eventually(is_told, "the node logs the problem")
     async with cluster.client() as kv:
         assert {member.name: member.address for member in await kv.members()} == homes
 
@@ -242,14 +242,14 @@ async def test_bootstrap_does_not_use_the_identity_of_a_departed_node(tmp_path: 
         async def have_met() -> bool:
             return "peer connected" in first.log
 
-        await eventually(have_met, "two have met")
+        await eventually(have_met, "two nodes are connected")
         third.kill()
         second.start()
 
         async def have_met_too() -> bool:
             return first.log.count("peer connected") > 1
 
-        await eventually(have_met_too, "the others have met")
+        await eventually(have_met_too, "the other nodes are connected")
         shutil.rmtree(third.data)
         third.start()
         await cluster.ready()

@@ -92,7 +92,7 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         leader = await cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
-        await eventually(lambda: cuts_its_logs(cluster, victim), "its logs are cut")
+        await eventually(lambda: cuts_its_logs(cluster, victim), "the node's logs are compacted")
         before = await cluster.status(victim)
         assert before is not None
         assert tables(victim)
@@ -100,7 +100,7 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
         damage(victim)
         await fill(cluster, "meanwhile")
         victim.start()
-        await eventually(lambda: is_whole(cluster, victim), "it has a state again")
+        await eventually(lambda: is_whole(cluster, victim), "the node's state is rebuilt")
         after = await cluster.status(victim)
         assert after is not None
         assert after.identity == before.identity

@@ -135,7 +135,7 @@ async def test_phantom_write_causes_a_conflict(kv: AsyncClient) -> None:
     async def book() -> None:
         async with kv.transaction() as t:
             assert [item async for item in t.scan(prefix="room 7/")] == []
-            await kv.put("room 7/monday", "somebody else")
+            await kv.put("room 7/monday", "another guest")
             t.put("bookings", "1")
 
     with pytest.raises(Conflict):
@@ -151,7 +151,7 @@ async def test_read_only_transaction_with_an_inconsistent_snapshot_fails(kv: Asy
             assert await t.get(ACCOUNTS[0])
             await write_all(kv, "new")
             values = {item.value async for item in t.scan(prefix="account/")}
-            assert values == {b"old", b"new"}, "each group shows the moment of its first read"
+            assert values == {b"old", b"new"}, "each group is read as of its first read"
 
     with pytest.raises((Conflict, Locked)):
         await read()

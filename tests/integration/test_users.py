@@ -50,7 +50,7 @@ async def test_revoked_permission_is_enforced_on_every_node(tmp_path: Path) -> N
                     return True
                 return False
 
-            await eventually(is_refused, "a stale read is refused, too")
+            await eventually(is_refused, "a stale read is also rejected")
             with pytest.raises(PermissionDenied):
                 await client.put("team/a", "2")
             await client.close()
@@ -94,7 +94,7 @@ async def test_password_change_invalidates_existing_connections(tmp_path: Path) 
                 return True
             return False
 
-        await eventually(is_unknown, "the old password is worth nothing")
+        await eventually(is_unknown, "the old password is rejected")
         async with AsyncClient(
             cluster.endpoints, tls=cluster.ca, user="team", password="another one"
         ) as again:
@@ -182,7 +182,7 @@ async def test_audit_log_records_logins_rejections_and_operations(tmp_path: Path
         async def is_complete() -> bool:
             return "remove_user" in log.read_text()
 
-        await eventually(is_complete, "the last act is in the log, which is written behind answers")
+        await eventually(is_complete, "the audit log contains the last action")
     lines = [json.loads(line) for line in log.read_text().splitlines()]
     found = {(one.get("user", ""), one["act"], one["outcome"]) for one in lines}
     assert {
@@ -217,7 +217,7 @@ async def test_survivor_reports_status_and_keeps_users_after_recovery(
                     return "permission data may be stale" in str(error)
                 return False
 
-            await eventually(is_refused, "a node without a quorum refuses")
+            await eventually(is_refused, "a node without a quorum rejects the read")
             cluster_id = (await watcher.status(survivor.address)).cluster_id.hex()
         survivor.kill()
         arguments = ["--data", str(survivor.data), "--force-new-cluster", "--yes", cluster_id]
@@ -262,7 +262,7 @@ async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
                 async def goes_on(before: int = before) -> bool:
                     return await present() > before + 100
 
-                await eventually(goes_on, "they count on")
+                await eventually(goes_on, "the counter keeps increasing")
         finally:
             is_over.set()
         assert sum(await asyncio.gather(*counting)) == await present()

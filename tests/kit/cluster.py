@@ -56,7 +56,7 @@ async def eventually(condition: Callable[[], Awaitable[bool]], what: str) -> Non
     """Wait until `condition` is true. On timeout, fail with a message that includes `what`."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not await condition():
-        assert time.monotonic() < deadline, f"still not: {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
         await asyncio.sleep(POLL_SECONDS)
 
 

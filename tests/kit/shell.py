@@ -63,7 +63,7 @@ def started(endpoints: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
         process.terminate()
         process.wait(PATIENCE_SECONDS)
         for stream in (process.stdout, process.stderr):
-            assert stream is not None, "both are pipes"
+            assert stream is not None, "stdout and stderr must be pipes"
             stream.close()
 
 

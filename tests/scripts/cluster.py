@@ -30,7 +30,7 @@ Sent = tuple[ReplicaId, ReplicaId, ConsensusMessage]
 
 @dataclass(slots=True)
 class Write:
-    """The disk write of one Ready, with the messages that must wait for it."""
+    """The disk write for one batch of consensus output, and the messages that wait for it."""
 
     ready: Ready
     term: int
@@ -55,11 +55,11 @@ class Disk:
         if write.installed is not None:
             self.start, self.entries = write.installed, []
         if write.ready.hard_state is not None:
-            assert write.ready.hard_state.term >= self.hard_state.term, "a term went back on disk"
+            assert write.ready.hard_state.term >= self.hard_state.term, "the term on disk decreased"
             self.hard_state = write.ready.hard_state
         if write.ready.entries:
             first = write.ready.entries[0].index
-            assert first <= self.start.index + len(self.entries) + 1, "a gap on disk"
+            assert first <= self.start.index + len(self.entries) + 1, "the log on disk has a gap"
             self.entries[first - self.start.index - 1 :] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
@@ -142,7 +142,7 @@ class Cluster:
     def start(self, replica: ReplicaId) -> None:
         """Start a node from its disk. Entries are applied again from the start of the log."""
         node = self.nodes[replica]
-        assert node.consensus is None, f"n{replica} is up"
+        assert node.consensus is None, f"n{replica} is already running"
         node.boot += 1
         start = node.disk.start
         node.applied = [entry for entry in node.applied if entry.index <= start.index]
@@ -177,7 +177,7 @@ class Cluster:
         node = self.nodes[replica]
         while node.consensus is not None and node.consensus.has_ready():
             ready = node.consensus.ready()
-            assert ready != Ready(), "has_ready promised something"
+            assert ready != Ready(), "has_ready() was true but there is no output"
             for change in ready.transitions:
                 self._transition(node, change.role, change.term, change.leader, change.reason)
             for target, message in ready.messages:
@@ -223,7 +223,7 @@ class Cluster:
             known = self.committed.setdefault(entry.index, entry)
             assert known == entry, f"two entries were committed at index {entry.index}"
             assert not node.applied or entry.index == node.applied[-1].index + 1
-            assert not node.lost, "applied to a state that is lost"
+            assert not node.lost, "an entry was applied to a lost state"
             node.applied.append(entry)
             self._tell("commit", f"n{node.replica} applies {entry.index}@{entry.term}")
             node.consensus.applied(entry.index)
@@ -257,8 +257,8 @@ class Cluster:
             before = node.consensus.status()
             node.consensus.step(source, message)
             after = node.consensus.status()
-            assert after.term >= before.term, "the term fell"
-            assert after.commit >= before.commit, "the commit index fell"
+            assert after.term >= before.term, "the term decreased"
+            assert after.commit >= before.commit, "the commit index decreased"
             self.drain(target)
 
     def holders(self, entry: Entry) -> set[ReplicaId]:
@@ -311,7 +311,7 @@ class Cluster:
 
 
 def birth(configuration: Configuration) -> SnapshotMeta:
-    """Return the log start of an initial member."""
+    """Return the position and configuration at which an initial member's log starts."""
     return SnapshotMeta(0, 0, 0, configuration)
 
 

@@ -372,7 +372,7 @@ def shown(result: Result) -> str:
         case "range":
             page = result.range
             items = [f"{text(one.key)}={item(one)}" for one in page.items]
-            goes_on = f"; goes on at {text(page.next_key)}" if page.next_key else ""
+            goes_on = f"; continues at {text(page.next_key)}" if page.next_key else ""
             return f"{page.count} at revision {page.revision}: {', '.join(items) or '-'}{goes_on}"
         case "put":
             previous = result.put.previous
@@ -385,7 +385,7 @@ def shown(result: Result) -> str:
             return f"revision {result.delete.revision}, {done}{', was ' + was if was else ''}"
         case "delete_range":
             answer = result.delete_range
-            goes_on = f"; goes on at {text(answer.next_key)}" if answer.next_key else ""
+            goes_on = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
             were = "".join(f", {text(one.key)} was {item(one)}" for one in answer.previous)
             return f"revision {answer.revision}, {answer.deleted} deleted{were}{goes_on}"
         case "increment":
@@ -423,7 +423,7 @@ def shown_lease(answer: LeaseResult) -> str:
     if not answer.HasField("lease"):
         return "not found"
     keys = f": {' '.join(map(text, answer.keys))}" if answer.keys else ""
-    goes_on = f"; goes on at {text(answer.next_key)}" if answer.next_key else ""
+    goes_on = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
     return f"{lease(answer.lease)}{keys}{goes_on}"
 
 

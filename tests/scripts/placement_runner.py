@@ -1,12 +1,12 @@
 """Run golden scripts for partition placement, with these commands:
 
-    found NODES PARTITIONS      bootstrap n1, n2, ... with three replicas and two concurrent moves
+    bootstrap NODES PARTITIONS  create n1, n2, ... with three replicas and two concurrent moves
     join NAME, remove NAME, drain NAME, fill NAME
     away NAME, lost NAME, back NAME
     plan                        run the planner and apply its changes to the catalog
     follow                      move groups to their placements, if the new nodes are available
     settle                      repeat plan and follow until nothing changes
-    who                         list the voters of each partition, preferred leader first
+    voters                      list the voters of each partition, preferred leader first
 
 ``plan`` prints the added and removed replicas. If only the preferred leader of a group changes, it
 prints just that node.
@@ -29,7 +29,7 @@ class PlacementRunner:
         verb, *words = command[0].split(" ")
         cluster = self.cluster
         match verb:
-            case "found":
+            case "bootstrap":
                 nodes, partitions = map(int, words)
                 self.cluster = PlannedCluster(nodes, partitions)
             case "join":
@@ -52,10 +52,10 @@ class PlacementRunner:
                     cluster.follow(group)
             case "settle":
                 return [f"settle -> {cluster.settle()} replicas have moved"]
-            case "who":
+            case "voters":
                 return [f"{group}: {names(held)}" for group, held in self.held()]
             case _:
-                raise AssertionError(f"no story has the word {verb!r}")
+                raise AssertionError(f"unknown script command: {verb!r}")
         return []
 
     def held(self) -> Iterable[tuple[GroupId, list[NodeId]]]:

@@ -204,7 +204,7 @@ class Runner:
         self._cluster.sync(int(replica), int(count) if count else None)
 
     def release(self, replica: str) -> None:
-        """End a hold and sync."""
+        """Undo ``hold`` and make the pending writes durable."""
         self._cluster.nodes[int(replica)].held = False
         self._cluster.sync(int(replica))
 
@@ -287,7 +287,7 @@ class Runner:
     def rebuild(self, source: str, target: str) -> None:
         """``rebuild 1 2``: restore replica 2's lost state from replica 1, keeping its log."""
         if not self._cluster.rebuild(int(source), int(target)):
-            self._lines.append("refused: the log does not go on from there")
+            self._lines.append("refused: the log does not continue from the snapshot")
 
     def snapshot_failed(self, replica: str, target: str) -> None:
         """``snapshot-failed 1 2``: report that the snapshot transfer from 1 to 2 failed."""

@@ -2,7 +2,7 @@
 
     watch NAME KEY [END] [since=REVISION] [previous] [without_puts] [without_deletes]
     park NAME, join NAME, end NAME
-    tell [EFFORT]       end a turn: print each watch's events, and the compacted watches
+    deliver [EFFORT]    print each watch's new events, and the compacted watches
     where               print the position and members of each watch group
 
 Events are printed as ``put key=value @revision`` and ``delete key @revision``, with the previous
@@ -40,8 +40,8 @@ class WatchRunner(Runner):
             case "end":
                 self.watches.end(self.named.pop(words[0]))
                 return []
-            case "tell":
-                return [f"{command[0]} -> {self.tell(int(words[0]) if words else PLENTY)}"]
+            case "deliver":
+                return [f"{command[0]} -> {self.deliver(int(words[0]) if words else PLENTY)}"]
             case "where":
                 return [f"where -> {self.where()}"]
             case _:
@@ -60,7 +60,7 @@ class WatchRunner(Runner):
         self.watches.begin(watch)
         self.watches.join(watch)
 
-    def tell(self, effort: int) -> str:
+    def deliver(self, effort: int) -> str:
         """Advance all watches and return the events that each one receives."""
         names = {watch: name for name, watch in self.named.items()}
         changes = self.harness.machine.changes

@@ -99,12 +99,12 @@ def is_running(pid: int) -> bool:
 def test_command_exit_code_is_propagated(script: str, code: int) -> None:
     done = shell(script)
     assert done.returncode == code
-    assert done.stderr.splitlines()[1:] == ["given back"]
+    assert done.stderr.splitlines()[1:] == ["released"]
 
 
 def test_command_inherits_streams_and_gets_extra_variables() -> None:
     with running("sh", "-c", "cat; echo token $TOKEN; echo oops >&2") as (process, _):
-        assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\ngiven back\n")
+        assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\nreleased\n")
 
 
 def test_missing_or_non_executable_program_is_reported(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_job_in_other_process_group_exits_before_release(script: str) -> None:
         if script.endswith("over"):
             os.kill(pid, signal.SIGTERM)
         assert process.stderr is not None
-        assert process.stderr.readline() == "given back\n"
+        assert process.stderr.readline() == "released\n"
         assert not any(map(is_running, left))
 
 
@@ -211,10 +211,10 @@ def test_sigterm_cancels_wait_for_lock() -> None:
 
 def test_command_gets_sigterm_before_lock_expires(tmp_path: Path) -> None:
     loss = tmp_path / "loss"
-    script = f"trap 'echo told; exit 0' TERM; touch {loss}; while true; do sleep 0.01; done"
+    script = f"trap 'echo term; exit 0' TERM; touch {loss}; while true; do sleep 0.01; done"
     done = shell(script, ttl="2", loss=str(loss))
     assert done.returncode == Exit.LOST
-    assert done.stdout == "told\n"
+    assert done.stdout == "term\n"
     assert "the place could not be renewed: the command is stopped\n" in done.stderr
 
 
@@ -232,7 +232,7 @@ def test_sigterm_precedes_sigkill_for_any_ttl(ttl: float) -> None:
 
 def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
     loss, renewed = tmp_path / "loss", tmp_path / "renewed"
-    script = "trap 'echo told; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
+    script = "trap 'echo term; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
     with running("sh", "-c", script, ttl="600", loss=str(loss)) as (process, _):
         assert process.stdout is not None
         assert process.stdout.readline() == "ready\n"
@@ -241,7 +241,7 @@ def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
         os.utime(renewed, (long_ago, long_ago))
         renewed.rename(loss)
         output, notes = process.communicate(timeout=TIMEOUT_SECONDS)
-    assert (process.returncode, output) == (Exit.LOST, "told\n")
+    assert (process.returncode, output) == (Exit.LOST, "term\n")
     assert "the place could not be renewed: the command is stopped\n" in notes
 
 

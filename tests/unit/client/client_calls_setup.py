@@ -43,7 +43,7 @@ OK = wire.Result(put=wire.PutResult(revision=2)).SerializeToString()
 
 
 class Aborted(Exception):
-    """Stands in for the exception that gRPC raises when a handler aborts."""
+    """A substitute for the exception that gRPC raises when a handler aborts."""
 
     def __init__(self, code: grpc.StatusCode, details: str) -> None:
         super().__init__(details)

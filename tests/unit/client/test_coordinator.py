@@ -203,7 +203,7 @@ def test_unconfirmed_decision_has_unknown_outcome(groups: Groups) -> None:
     assert isinstance(late, UnknownOutcome)
     assert late.transaction == text_of(IDENTITY)
     with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
-        groups.coordinator.answered({PRIMARY: Unavailable("nobody leads")})
+        groups.coordinator.answered({PRIMARY: Unavailable("no leader")})
     groups.send_last_message()
     assert groups.values() == [None, None]
 
@@ -226,7 +226,7 @@ def test_first_rejection_ends_round() -> None:
     parts = {PRIMARY: puts(a="1"), OTHER: puts(b="2"), 3: puts(c="3")}
     coordinator = Coordinator(IDENTITY, parts)
     with pytest.raises(Locked):
-        coordinator.answered({OTHER: Locked("somebody else")})
+        coordinator.answered({OTHER: Locked("locked by another transaction")})
     last_message = coordinator.last_message()
     assert last_message is not None
     assert list(last_message.decide.participants) == [3], "group 3 has not responded"

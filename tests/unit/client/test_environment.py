@@ -18,10 +18,10 @@ class DeadStream:
         self.closed = 0
 
     async def write(self, frame: bytes) -> None:
-        raise StreamBroken(f"nobody took {len(frame)} bytes")
+        raise StreamBroken(f"cannot send {len(frame)} bytes")
 
     async def read(self) -> bytes:
-        raise StreamBroken("nobody spoke")
+        raise StreamBroken("nothing received")
 
     async def close(self) -> None:
         """Count the call."""
@@ -40,7 +40,7 @@ async def _attempts(seed: int) -> int:
         _environment = Environment(connect=connect, randomness=random.Random(seed))
 
     async with DeafClient("n1:7400") as kv:
-        with pytest.raises(Unavailable, match="n1:7400 nobody took"):
+        with pytest.raises(Unavailable, match="n1:7400 cannot send"):
             await kv.get("key", timeout=0.2)
     assert {stream.opened for stream in streams} == {("n1:7400", "KV/Session")}
     assert all(stream.closed == 1 for stream in streams)

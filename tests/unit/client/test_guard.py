@@ -10,7 +10,7 @@ from kvorum._kv.guard import LossGuard
 
 
 class Ground:
-    """A guarded resource that stands in for a lock or a lease."""
+    """A guarded resource that replaces a lock or a lease."""
 
     def __init__(self, guard: LossGuard) -> None:
         self._guard = guard

@@ -7,10 +7,10 @@ from kvorum._kv.reentry_check import ReentryCheck
 
 
 def test_entry_is_allowed_after_failure_and_rejected_while_entered() -> None:
-    check = ReentryCheck("somebody is inside")
+    check = ReentryCheck("already entered")
     with pytest.raises(ValueError, match="no job"), check:
         raise ValueError("no job")
-    with check, pytest.raises(InvalidRequest, match="somebody is inside"), check:
+    with check, pytest.raises(InvalidRequest, match="already entered"), check:
         raise AssertionError("a second entry was allowed")
     with pytest.raises(InvalidRequest), check:
         raise AssertionError("a second entry was allowed")

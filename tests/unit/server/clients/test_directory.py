@@ -41,7 +41,7 @@ def test_holders_come_from_latest_group_report() -> None:
     assert directory.catalog is not None
     report = GroupReport(group=GROUP, index=1000, voters=[44, 33], learners=[22])
     directory.catalog.roster.reports[GROUP] = report
-    assert directory.holders(GROUP) == [22, 33, 44], "a node without a seat comes last"
+    assert directory.holders(GROUP) == [22, 33, 44], "a node without a replica comes last"
     assert directory.holders(99) == []
     assert directory.holder_address(GROUP) == "n2:7400"
 

@@ -237,7 +237,7 @@ async def connected(first: Node, second: Node) -> None:
             first.saw(PeerConnected(second.myself.identity))
             and second.saw(PeerConnected(first.myself.identity))
         ),
-        "both know of their stream",
+        "both nodes report the stream",
     )
 
 
@@ -286,7 +286,7 @@ async def test_bootstrap_record_is_not_shared_before_it_is_durable() -> None:
         made = bootstrap_record(founder, other)
         founder.is_durable = False
         founder.founds = lambda fresh: made if "n2" in fresh else None
-        await until(lambda: founder.saw(Bootstrapped(made)), "the cluster is founded")
+        await until(lambda: founder.saw(Bootstrapped(made)), "the cluster is bootstrapped")
         await connected(founder, other)
         founder.peers.send(2, [PING])
         await until(lambda: other.saw(Received(1, (PING,))), "the stream works")
@@ -326,14 +326,14 @@ async def test_members_are_found_despite_wrong_addresses(told: tuple[str, str]) 
         first.peers.refresh()
         for node in others:
             await node.start()
-        await until(lambda: first.peers._streams.keys() == {2, 3}, "both are found")
+        await until(lambda: first.peers._streams.keys() == {2, 3}, "both peers are found")
         first.log.lines.clear()
         await asyncio.sleep(1.0)
         # If both sides dial concurrently, the stream of n1 replaces the other one.
         said = [line.partition(":")[0] for line in first.log.lines]
         once = {f"peer {what} {name}" for what in ("connected", "lost") for name in ("n2", "n3")}
         assert sorted(said) == sorted(once.intersection(said))
-        await until(lambda: first.peers._streams.keys() == {2, 3}, "both stay")
+        await until(lambda: first.peers._streams.keys() == {2, 3}, "both peers stay connected")
 
 
 async def test_unreachable_peer_is_logged_once() -> None:
@@ -390,7 +390,7 @@ async def test_expected_node_retries_until_admitted_and_logs_once(identity: int)
         await newcomer.start()
         await until(
             lambda: sum(isinstance(event, JoinRequested) for event in member.events) >= 3,
-            "it has asked several times",
+            "the node has retried several times",
         )
         assert newcomer.log.lines == [
             "waiting to be let in n1: the cluster of n1 has not admitted n2 yet"
@@ -411,7 +411,7 @@ async def test_old_directory_copy_is_rejected() -> None:
         await copied.start()
         await until(
             lambda: any("n1 is an old copy" in line for line in witness.log.lines),
-            "it is refused",
+            "the copy is rejected",
         )
         assert witness.events.count(PeerConnected(2)) == 1, "the copy is not accepted"
         await until(lambda: bool(copied.expelled), "the copy is notified without dialling")
@@ -584,13 +584,15 @@ async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_p
         first, second, wrong, foreign = nodes
         await connected(first, second)
         first.peers.send(second.myself.identity, [PING])
-        await until(lambda: second.saw(Received(first.myself.identity, (PING,))), "it arrived")
+        await until(
+            lambda: second.saw(Received(first.myself.identity, (PING,))), "the message arrived"
+        )
         for node in (first, second):
             await until(
                 lambda node=node: any(  # type: ignore[misc]
                     "n3 has the certificate of n4" in line for line in node.log.lines
                 ),
-                "n3 is refused",
+                "n3 is rejected",
             )
         await until(
             lambda: any("certificate is of an unknown CA" in line for line in foreign.log.lines),

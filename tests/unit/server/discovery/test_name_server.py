@@ -113,7 +113,7 @@ async def test_malformed_datagram_is_counted_and_ignored() -> None:
 
 async def test_error_in_responder_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> bytes:
-        raise AssertionError("a mistake that nobody has found yet")
+        raise AssertionError("an unexpected bug")
 
     async with name_server() as (server, _):
         monkeypatch.setattr(DnsResponder, "answer", fail)

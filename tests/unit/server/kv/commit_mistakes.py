@@ -189,7 +189,7 @@ def commit_without_asking(patch: Patch) -> None:
 
 
 def drop_after_pre_commit(patch: Patch) -> None:
-    """Let a group abort alone, although the client may have seen a commit."""
+    """Let a pre-committed group abort unilaterally, although the client may have seen a commit."""
     patch.setattr(Phases, "has_pre_committed", lambda *_: False)
 
 
@@ -206,7 +206,7 @@ def pre_commit_what_was_dropped(patch: Patch) -> None:
 
 
 def wait_for_those_who_have_forgotten(patch: Patch) -> None:
-    """Make a pre-committed group query forever a group that has forgotten the transaction."""
+    """Make a pre-committed group wait forever for one that has forgotten the transaction."""
     patch.setattr(InDoubt, "conclusion", lambda *_: None)
 
 

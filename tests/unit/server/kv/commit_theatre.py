@@ -68,7 +68,7 @@ class Message:
 
 @dataclass(slots=True)
 class Client:
-    """One transaction that writes in every group, step by step."""
+    """A simulated client that runs one transaction, which writes in every group."""
 
     number: bytes
     three_phases: bool
@@ -86,7 +86,7 @@ class Client:
     identity: TransactionId = field(init=False)
 
     def __post_init__(self) -> None:
-        """The first group is the primary."""
+        """Use the first group as the primary, which decides the outcome."""
         self.identity = TransactionId(
             number=self.number, primary=GROUPS[0], not_after=self.not_after
         )
@@ -120,7 +120,7 @@ class Client:
 
 
 class Theatre:
-    """One run. ``groups`` may be replaced by broken ones before ``run``."""
+    """One simulation run. A test may replace ``groups`` with faulty ones before ``run``."""
 
     def __init__(self, seed: int, *, three_phases: bool) -> None:
         self.generator = random.Random(seed)
@@ -327,19 +327,19 @@ class Theatre:
     def _check(self) -> None:
         left = list(self._open())
         if left:
-            raise Disagreement(f"never over: {left}")
+            raise Disagreement(f"transactions never finished: {left}")
         committed = 0
         for client in self.clients:
             found = [harness.get(client.key) is not None for harness in self.groups.values()]
             if len(set(found)) > 1:
-                raise Disagreement(f"{client.number!r} is committed in some groups: {found}")
+                raise Disagreement(f"{client.number!r} committed in only some groups: {found}")
             if client.told not in (None, found[0]):
-                raise Disagreement(f"{client.number!r} was told {client.told}, and is {found[0]}")
+                raise Disagreement(f"{client.number!r} reported {client.told}, but is {found[0]}")
             committed += found[0] and client.counts
         for group, harness in self.groups.items():
             expected, found_count = committed + self.counted[group], harness.get(COUNTER) or b"0"
             if int(found_count) != expected:
-                raise Disagreement(f"group {group} counts {found_count!r}, {expected} were counted")
+                raise Disagreement(f"group {group} has count {found_count!r}, expected {expected}")
         claims = [harness.get(CLAIM) for harness in self.groups.values()]
         if sum(claim is not None for claim in claims) > 1:
-            raise Disagreement(f"two claims passed each other: {claims}")
+            raise Disagreement(f"write skew: more than one claim exists: {claims}")

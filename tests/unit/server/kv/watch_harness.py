@@ -60,7 +60,7 @@ class WatchedMachine(Machine):
         return effects
 
     def finish(self) -> int:
-        """Run turns until no work is left and return their number."""
+        """Run the replica manager until it is idle, and return the number of calls."""
         turns = 1
         while self.turn().again:
             turns += 1
@@ -76,7 +76,7 @@ class WatchedMachine(Machine):
         since: int = 0,
         **options: bool,
     ) -> None:
-        """Create a watch in its own turn."""
+        """Create a watch in a separate batch of events."""
         created = WatchCreate(
             watch=number, group=GROUP, key=key, range_end=range_end, from_revision=since, **options
         )

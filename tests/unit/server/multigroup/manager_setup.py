@@ -81,7 +81,7 @@ def encoded(*submissions: wire.Submission) -> bytes:
 
 
 class Machine:
-    """One node. ``free_bytes`` is what its next tick reports."""
+    """One simulated node. Its next tick reports ``free_bytes`` as the free disk space."""
 
     def __init__(self, identity: NodeId, config: Config = CONFIG) -> None:
         self.identity = identity
@@ -129,7 +129,7 @@ class Machine:
     # --- Turns ---
 
     def turn(self, *events: Event) -> Effects:
-        """Run one turn and queue its effects for the test."""
+        """Pass events to the replica manager and queue the resulting effects for the test."""
         effects = self.turn_host(events)
         for target, envelopes in effects.messages.items():
             self.sent.extend((target, envelope) for envelope in envelopes)
@@ -146,7 +146,7 @@ class Machine:
         return effects
 
     def turn_host(self, events: Sequence[Event]) -> Effects:
-        """Run one turn without handling its effects."""
+        """Pass events to the replica manager without handling the resulting effects."""
         self.turns += 1
         return self.manager.turn(self.now, events, float(self.turns))
 
@@ -167,7 +167,7 @@ class Machine:
         return self.turn(Flushed(number))
 
     def settle(self) -> None:
-        """Sync, flush and run turns until the node has no local work left."""
+        """Sync, flush and process events until the node has no local work left."""
         again = False
         while self.writes or self.flushes or again:
             if self.writes:

@@ -34,7 +34,7 @@ def steps(
             return
         configuration = step.configuration
         yield configuration
-    raise AssertionError(f"no end of steps: {configuration}")
+    raise AssertionError(f"reconfiguration does not converge: {configuration}")
 
 
 def identities(configuration: Configuration) -> list[int | None]:

@@ -84,4 +84,4 @@ def test_idle_writer_writes_durability_claim() -> None:
     shell.sync()
     assert shell.appended == [1]
     shell.writer.tick(2.0)
-    assert not shell.syncs, "no new write needs a claim"
+    assert not shell.syncs, "no new write needs a durability claim"

@@ -57,7 +57,7 @@ class DiskNode:
         )
 
     def turn(self, *events: Event) -> None:
-        """Run turns until the node has no work left."""
+        """Run the replica manager until it has no work left."""
         waiting, again = self._perform(self.manager.turn(self.now, events))
         while waiting or again:
             waiting, again = self._perform(self.manager.turn(self.now, waiting))
@@ -108,7 +108,7 @@ class DiskNode:
         self._wal.sync()
 
     def stop(self, *, flush: bool = True) -> None:
-        """Stop with all writes claimed; if `flush` is true, also flush the engine."""
+        """Stop after recording that all writes are durable. If `flush`, also flush the engine."""
         self._wal.claim()
         self._wal.sync()
         if flush:

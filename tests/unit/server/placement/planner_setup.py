@@ -14,7 +14,7 @@ MOVES_MAX = 2
 
 
 class PlannedCluster:
-    """A roster, the actual members of its groups, and a planner."""
+    """The catalog's desired placement, the actual members of each group, and a planner."""
 
     def __init__(self, count: int = 4, partitions: int = PARTITIONS) -> None:
         self.partitions = partitions
@@ -45,7 +45,7 @@ class PlannedCluster:
         return next_changes(self.roster, aims, nodes, connected=connected, moves_max=MOVES_MAX)
 
     def follow(self, group: GroupId) -> bool:
-        """Carry out and report the placement of `group`, unless a new voter is absent."""
+        """Move `group` to its desired nodes and report that, unless a new voter is absent."""
         placement = self.roster.placements[group]
         voters = {seat.identity for seat in placement.seats if seat.voter}
         newcomers = voters - self.voters.get(group, set())
@@ -80,7 +80,7 @@ class PlannedCluster:
             assert sum(map(self.is_moving, self.holders)) <= MOVES_MAX
             for group in self.roster.placements:
                 self.follow(group)
-        raise AssertionError(f"no end: {self.plan()}")
+        raise AssertionError(f"the planner does not converge: {self.plan()}")
 
     def is_moving(self, group: GroupId) -> bool:
         seats = self.roster.placements[group].seats
