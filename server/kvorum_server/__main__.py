@@ -19,6 +19,7 @@ from kvorum_proto.shorten import shorten
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.options import load
+from kvorum_server.storage.errors import StorageError
 
 
 def main() -> None:
@@ -52,10 +53,10 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     """Log `warnings`, run a node until it shuts down, and return its exit code."""
     # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    # These modules need the `server` extra, which `main` has checked by now.
     from kvorum_server.node import limits
     from kvorum_server.node.logs import configure, get_logger
     from kvorum_server.node.node import Node
-    from kvorum_server.storage.errors import StorageError
 
     configure(config)
     for warning in warnings:

@@ -2,14 +2,12 @@
 
 The page is served from ``pages/``, loads no external resources, and renders user data only as text.
 It shows what the viewer is permitted to see. With auth enabled, the viewer logs in and a cookie
-stores the token. The client library is imported only after ``client`` has loaded it in a thread,
-because the import takes longer than a heartbeat.
+stores the token.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from importlib import resources
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -20,9 +18,8 @@ from kvorum_server.http.origins import flaw_in
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient
+from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
+from kvorum_server.gateway.overview import cluster_overview, keys_with
 
 FILES = {
     "/": ("index.html", "text/html"),
@@ -32,7 +29,7 @@ FILES = {
 }
 KEYS_MAX = 1000
 
-Client = Callable[[RemoteCaller], "AbstractAsyncContextManager[AsyncClient]"]
+Client = Callable[[RemoteCaller], AbstractAsyncContextManager[AsyncClient]]
 
 
 class Dashboard:
@@ -117,8 +114,6 @@ class Dashboard:
         caller = caller_of(request)
         identity = self._guard.identity(caller)
         async with self._client(caller) as client:
-            from kvorum_server.gateway.overview import cluster_overview
-
             denial = self._guard.denial(identity, "members")
             answer = await _with_http_errors(cluster_overview(client, denial))
             answer["user"] = "" if identity is None else identity.name
@@ -132,8 +127,6 @@ class Dashboard:
         if not 1 <= limit <= KEYS_MAX:
             raise web.HTTPBadRequest(text=f"limit must be a number from 1 to {KEYS_MAX}\n")
         async with self._client(caller_of(request)) as client:
-            from kvorum_server.gateway.overview import keys_with
-
             prefix = request.query.get("prefix", "")
             return web.json_response(
                 await _with_http_errors(keys_with(client, prefix, limit)), headers=POLICY
@@ -141,8 +134,6 @@ class Dashboard:
 
 
 async def _with_http_errors(answer: Awaitable[dict[str, object]]) -> dict[str, object]:
-    from kvorum import InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
-
     try:
         return await answer
     except InvalidRequest as error:

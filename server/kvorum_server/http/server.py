@@ -11,12 +11,24 @@ from aiohttp.typedefs import Handler
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
 from kvorum_server.clients.logins import LoginRefused, Logins
 from kvorum_server.http.answers import refuse
-from kvorum_server.http.on_demand import CONNECTIONS_MAX
+from kvorum_server.initial_cluster import split_address
+from kvorum_server.storage.errors import StorageError
+from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.transport.call_guard import Refuse
-from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX
+from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
+
+CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
+"""The HTTP connection limit per port, which leaves file descriptors for the log and the state.
+
+Probes count as unauthenticated connections, so they can be evicted.
+"""
+
+NO_ADDRESS = ("0.0.0.0", 0)
+"""The placeholder address of a client that has already disconnected."""
 
 CLOSE_SECONDS = 0.2
 """The time that in-flight responses get to finish at shutdown."""
@@ -30,7 +42,7 @@ _silent.addHandler(logging.NullHandler())
 """A silent logger for aiohttp, which would log client errors with a traceback."""
 
 
-class Refusal(asyncio.Protocol):
+class OverLimitProtocol(asyncio.Protocol):
     """The protocol for a connection above the limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -38,6 +50,28 @@ class Refusal(asyncio.Protocol):
         transport = cast(asyncio.WriteTransport, transport)
         transport.write(FULL)
         transport.close()
+
+
+class ProbePortProtocol(FollowedProtocol):
+    """A connection on the probe port, subject to the limits for unauthenticated connections."""
+
+    def __init__(
+        self, protocol: asyncio.Protocol, unauthenticated: UnauthenticatedConnections
+    ) -> None:
+        super().__init__(protocol)
+        self._unauthenticated = unauthenticated
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the connection and start the wrapped protocol."""
+        transport = cast(asyncio.Transport, transport)
+        self.connection = Connection(
+            transport.get_extra_info("peername") or NO_ADDRESS,
+            strangers=self._unauthenticated,
+            admission=TlsPolicy(),
+            drop=transport.abort,
+        )
+        self.connection.reached(transport)
+        self.begin(transport)
 
 
 class HttpServer:
@@ -65,24 +99,38 @@ class HttpServer:
         self._pages = pages
         self._log = log
         self._runners: list[web.AppRunner] = []
-        self._everything: Callable[[], asyncio.Protocol]
-        self._probes_alone: Callable[[], asyncio.Protocol]
+        self._main_protocol: Callable[[], asyncio.Protocol]
+        self._probe_listener: asyncio.Server | None = None
 
-    async def start(self) -> None:
-        """Set up the applications for both ports."""
-        self._everything = await self._run([*self._probes(), *self._pages])
-        self._probes_alone = await self._run(self._probes())
+    async def start(self, probe_address: str = "") -> None:
+        """Set up the routes of the main port, and listen on `probe_address` unless it is empty.
+
+        Raise StorageError if the address cannot be bound.
+        """
+        self._main_protocol = await self._run([*self._probes(), *self._pages])
+        if not probe_address:
+            return
+        probe_protocol = await self._run(self._probes())
+        unauthenticated = UnauthenticatedConnections(files_max=CONNECTIONS_MAX)
+        try:
+            self._probe_listener = await asyncio.get_running_loop().create_server(
+                lambda: ProbePortProtocol(probe_protocol(), unauthenticated),
+                *split_address(probe_address),
+            )
+        except OSError:
+            raise StorageError(
+                f"cannot listen on {probe_address}: the port is in use or the host is not a local "
+                "address; choose another --http-listen"
+            ) from None
 
     def protocol(self) -> asyncio.Protocol:
         """Return the protocol for a connection accepted by the node's main listener."""
-        return self._everything()
-
-    def probes(self) -> asyncio.Protocol:
-        """Return the protocol for a connection on the probe port."""
-        return self._probes_alone()
+        return self._main_protocol()
 
     async def close(self) -> None:
         """Close all connections."""
+        if self._probe_listener is not None:
+            self._probe_listener.close()
         for runner in self._runners:
             await runner.cleanup()
 
@@ -110,7 +158,7 @@ class HttpServer:
         self._runners.append(runner)
         server = runner.server
         assert server is not None
-        return lambda: server() if len(server.connections) < CONNECTIONS_MAX else Refusal()
+        return lambda: server() if len(server.connections) < CONNECTIONS_MAX else OverLimitProtocol()
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from cryptography import x509
+
 from kvorum_proto.net.certificate_names import format_serial
 from kvorum_proto.net.tls import Tls
 
@@ -22,10 +24,7 @@ class Validity:
 
 
 class Certificates:
-    """Describes the certificate in use, which during a renewal may not be the one on disk.
-
-    Create it before the node serves: the first call takes longer than a heartbeat.
-    """
+    """Describes the certificate in use, which during a renewal may not be the one on disk."""
 
     def __init__(self, tls: Tls | None) -> None:
         self._tls = tls
@@ -48,8 +47,6 @@ class Certificates:
 
 def _parse(chain: bytes, ca: bytes) -> Validity:
     """Raise ValueError for data that is not PEM."""
-    from cryptography import x509  # not imported on nodes without TLS
-
     own, *links = x509.load_pem_x509_certificates(chain)
     above = {one.subject: one for one in links}
     above |= {one.subject: one for one in x509.load_pem_x509_certificates(ca)}

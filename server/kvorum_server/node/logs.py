@@ -8,18 +8,9 @@ its newline, so a killed process leaves no partial line for the next process to 
 import logging
 import sys
 
-from kvorum_server.config import Config
+import structlog
 
-# structlog imports rich for pretty tracebacks, which adds half to its import time. We use plain
-# tracebacks.
-_has_rich = "rich" in sys.modules
-if not _has_rich:
-    sys.modules["rich"] = None  # type: ignore[assignment]  # makes the import fail
-try:
-    import structlog
-finally:
-    if not _has_rich:
-        del sys.modules["rich"]
+from kvorum_server.config import Config
 
 get_logger = structlog.get_logger
 

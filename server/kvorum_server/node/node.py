@@ -18,7 +18,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import Activity
@@ -36,7 +35,12 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.instruments import Instruments
-from kvorum_server.http.on_demand import HttpOnDemand
+from kvorum_server.http.dashboard import Dashboard
+from kvorum_server.http.metrics import Metrics
+from kvorum_server.http.server import HttpServer
+from kvorum_server.discovery.members import view_of
+from kvorum_server.discovery.name_server import NameServer
+from kvorum_server.discovery.search import RETRY_SECONDS, find_cluster, search
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog
@@ -61,11 +65,6 @@ from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.transport.tls_policy import PlainHosts
 from kvorum_server.types import NodeId
 
-if TYPE_CHECKING:
-    from kvorum_server.http.dashboard import Dashboard
-    from kvorum_server.http.metrics import Metrics
-    from kvorum_server.http.server import HttpServer
-
 DIRECTORY_SECONDS = 0.9
 """Minimum interval between data directory checks. An idle node ticks once per second."""
 
@@ -73,14 +72,6 @@ HEALTH_SECONDS = 0.15
 """Minimum interval between readiness checks, which run on the next tick after it."""
 
 HANDOVER_POLL_SECONDS = 0.01
-
-
-def _load_http() -> "tuple[type[Dashboard], type[Metrics], type[HttpServer]]":
-    from kvorum_server.http.dashboard import Dashboard
-    from kvorum_server.http.metrics import Metrics
-    from kvorum_server.http.server import HttpServer
-
-    return Dashboard, Metrics, HttpServer
 
 
 class Node:
@@ -123,8 +114,6 @@ class Node:
                 random_bits=secrets.randbits,
             )
             if manager.bootstrap is None and self.config.discovery_srv:
-                from kvorum_server.discovery.search import find_cluster
-
                 found = await find_cluster(self.config, self._log, self._dialler)
                 if found is None:
                     return 0
@@ -260,40 +249,27 @@ class Node:
         return server
 
     async def _start_dns(self, resources: contextlib.ExitStack) -> None:
-        """Start the DNS server if it is configured. Otherwise it is not imported."""
+        """Start the DNS server if it is configured."""
         self.dns_counts = Counts()
         if self.config.dns_listen:
-            from kvorum_server.discovery.members import view_of
-            from kvorum_server.discovery.name_server import NameServer
-
             name_server = NameServer(
                 self.config, lambda: view_of(self.core.manager), self.dns_counts
             )
             resources.callback(name_server.close)
             await name_server.start()
 
-    def _make_http(self, guard: CallGuard, logins: Logins) -> HttpOnDemand:
-        manager = self.core.manager
-        self._health = Health(manager, lambda: bool(self.core.member.joins))
+    def _make_http(self, guard: CallGuard, logins: Logins) -> HttpServer:
+        self._health = Health(self.core.manager, lambda: bool(self.core.member.joins))
         checks = self._health.checks
-
-        async def load() -> "HttpServer":
-            dashboard_type, metrics_type, server_type = await asyncio.to_thread(_load_http)
-            dashboard = dashboard_type(
-                self.gateway.client, guard=guard, logins=logins, hosts=self._hosts
-            )
-            server = server_type(
-                checks=checks,
-                metrics=metrics_type(self._instruments, lambda: node_status(self), checks).page,
-                pages=dashboard.routes(),
-                log=self._log,
-                refuse=guard.refuse,
-                logins=logins,
-            )
-            await server.start()
-            return server
-
-        return HttpOnDemand(load, self._fail)
+        dashboard = Dashboard(self.gateway.client, guard=guard, logins=logins, hosts=self._hosts)
+        return HttpServer(
+            checks=checks,
+            metrics=Metrics(self._instruments, lambda: node_status(self), checks).page,
+            pages=dashboard.routes(),
+            log=self._log,
+            refuse=guard.refuse,
+            logins=logins,
+        )
 
     def _open_audit_log(self, resources: contextlib.ExitStack) -> Note:
         """Return the function that writes audit records. Raise StorageError on failure."""
@@ -346,14 +322,12 @@ class Node:
             self._log.warning("not compiled", reason=reason)
 
     def _start_search(self) -> "asyncio.Task[None]":
-        search = self._loop.create_task(self._search_again())
-        search.add_done_callback(self._search_ended)
-        return search
+        task = self._loop.create_task(self._search_again())
+        task.add_done_callback(self._search_ended)
+        return task
 
     async def _search_again(self) -> None:
         """Repeat DNS discovery until the cluster exists, because a node may be replaced in DNS."""
-        from kvorum_server.discovery.search import RETRY_SECONDS, search
-
         core = self.core
         while core.manager.bootstrap is None:
             await asyncio.sleep(RETRY_SECONDS)
@@ -364,8 +338,8 @@ class Node:
                 self._log.info("nodes changed in DNS", nodes=found.describe())
                 core.peers.refresh()
 
-    def _search_ended(self, search: "asyncio.Task[None]") -> None:
-        error = None if search.cancelled() else search.exception()
+    def _search_ended(self, task: "asyncio.Task[None]") -> None:
+        error = None if task.cancelled() else task.exception()
         if error is not None:
             self._fail(error)
 

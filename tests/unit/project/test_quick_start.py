@@ -45,12 +45,8 @@ def loaded(program: str) -> set[str]:
             (*SLOW, *OF_ONE_VERB, "kvorum_proto.net.lookup", "difflib"),
         ),
         ("import kvorum", (*SLOW, *RARE_PARTS, "asyncio")),
-        (
-            "import kvorum_server.__main__, kvorum_server.node.node",
-            ("aiohttp", "cryptography", "dns", "kvorum", "prometheus_client", "pygments", "rich"),
-        ),
     ],
-    ids=["help of a verb", "help", "get", "library", "node"],
+    ids=["help of a verb", "help", "get", "library"],
 )
 def test_startup_imports_no_slow_modules(program: str, unwanted: tuple[str, ...]) -> None:
     found = loaded(program)

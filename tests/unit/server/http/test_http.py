@@ -14,7 +14,7 @@ from kvorum import AsyncClient
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
-from kvorum_server.http.on_demand import CONNECTIONS_MAX
+from kvorum_server.http.server import CONNECTIONS_MAX
 from kvorum_server.node.node import Node
 from kvorum_server.storage.errors import StorageError
 from tests.kit.cluster import eventually, free_ports
