@@ -18,9 +18,9 @@ class Attempts:
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):
     ...     attempts.failed("10.0.0.1", 100.0)
-    >>> attempts.pause("10.0.0.1", 100.0), attempts.pause("10.0.0.1", 106.0)
+    >>> attempts.wait_seconds("10.0.0.1", 100.0), attempts.wait_seconds("10.0.0.1", 106.0)
     (6.0, 0.0)
-    >>> attempts.pause("10.0.0.2", 100.0)
+    >>> attempts.wait_seconds("10.0.0.2", 100.0)
     0.0
     """
 
@@ -28,7 +28,7 @@ class Attempts:
         self._expires_at: dict[str, float] = {}
         """The time at which all failures of an address have expired."""
 
-    def pause(self, address: str, now: float) -> float:
+    def wait_seconds(self, address: str, now: float) -> float:
         """Return the seconds that `address` must wait before its next attempt."""
         over = self._expires_at.get(source_of(address), now) - now
         return max(0.0, over - (FAILURES_MAX - 1) * SECONDS_EACH)

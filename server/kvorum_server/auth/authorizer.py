@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Iterable
 
-from kvorum_proto.command_pb2 import PERMISSION_DENIED, Error, Query, Result, Submission
+from kvorum_proto.command_pb2 import Error, Query, Result, Submission
 from kvorum_server.auth.permission_checks import (
-    judge_catalog_command,
-    judge_command,
-    judge_query,
+    authorize_catalog_command,
+    authorize_command,
+    authorize_query,
     may_renew,
 )
 from kvorum_server.auth.permissions import Permissions
@@ -51,7 +51,7 @@ class Authorizer:
         self._group = group
         self._keys_of_lease = keys_of_lease
 
-    def strike_lost_leases(self, submission: Submission) -> bool:
+    def mask_forbidden_leases(self, submission: Submission) -> bool:
         """Replace leases that the user may not renew with 0; return whether any was replaced."""
         leases = submission.lease_keep_alive.leases
         kept = [
@@ -63,7 +63,7 @@ class Authorizer:
         leases[:] = kept
         return True
 
-    def signature(self, submission: Submission) -> int:
+    def user_to_log(self, submission: Submission) -> int:
         """Return the user number to log with a command."""
         # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
@@ -114,19 +114,18 @@ class Authorizer:
             # A user may replace its password, but not add one: that would outlive its certificate.
             if change.name and change.name == self._password_owner and change.HasField("password"):
                 return None
-            reason = judge_catalog_command(self._permissions, submission)
+            error = authorize_catalog_command(self._permissions, submission)
         else:
-            reason = judge_command(self._permissions, submission, self._keys_of_lease)
-        return self._deny(submission, reason) if reason else None
+            error = authorize_command(self._permissions, submission, self._keys_of_lease)
+        if error is not None:
+            self._denied(submission, error)
+        return error
 
     def query(self, query: Query) -> Error | None:
         """Return the error for a query that the user may not run, or None."""
-        reason = judge_query(self._permissions, query, self._keys_of_lease)
-        return self._deny(query, reason) if reason else None
-
-    def _deny(self, asked: Submission | Query, reason: str) -> Error:
-        error = Error(code=PERMISSION_DENIED, message=reason)
-        self._denied(asked, error)
+        error = authorize_query(self._permissions, query, self._keys_of_lease)
+        if error is not None:
+            self._denied(query, error)
         return error
 
 

@@ -1,14 +1,23 @@
 """Permission checks for commands, queries and watches.
 
-Each check returns an empty string if the request is allowed, or a one-line reason otherwise. A
-request type without a case here is denied. Session and lease ownership is checked in apply, where
-the owner is known.
+Each check returns None if the request is allowed, or a PERMISSION_DENIED error otherwise. A request
+type without a case here is denied. The state machine checks the ownership of sessions and leases,
+because only it knows the owner.
 """
 
 from collections.abc import Callable, Iterable
 from itertools import islice
 
-from kvorum_proto.command_pb2 import Operation, Put, Query, Submission, TransactionPart, Txn
+from kvorum_proto.command_pb2 import (
+    PERMISSION_DENIED,
+    Error,
+    Operation,
+    Put,
+    Query,
+    Submission,
+    TransactionPart,
+    Txn,
+)
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
 from kvorum_server.auth.permissions import Capability, Permissions
@@ -22,36 +31,38 @@ RENEWAL_KEYS_CHECKED = 16
 _NODES_ONLY = "only cluster nodes may send this command"
 
 
-def judge_command(permissions: Permissions, submission: Submission, lease_keys: LeaseKeys) -> str:
-    """Return why a partition command is denied, or an empty string."""
+def authorize_command(
+    permissions: Permissions, submission: Submission, lease_keys: LeaseKeys
+) -> Error | None:
+    """Return the error if a partition command is denied, or None."""
     match submission.WhichOneof("command"):
         case "put":
             put = submission.put  # fast path for the most common command
             if not put.sequential and not put.previous and permissions.may_write(put.key):
-                return ""
+                return None
             return _check_put(permissions, put)
         case "prepare":
             return _check_part(permissions, submission.prepare.part)
         case "decide":
             return _check_part(permissions, submission.decide.part)
         case "pre_commit" | "recover":
-            return ""  # only the owner knows the 128-bit random transaction id
+            return None  # only the owner knows the 128-bit random transaction id
         case "session_open" | "session_close":
-            return ""
+            return None
         case "compact":
             return _write(permissions, *EVERYTHING)
         case "hash_state":
-            return judge_capability(permissions, "members")
+            return authorize_capability(permissions, "members")
         case (
             "confirm" | "drop" | "finish" | "forget" | "lease_expire" | "settle" | "skip_revisions"
         ):
-            return _NODES_ONLY
+            return _denied(_NODES_ONLY)
         case arm:
             return _check_operation(permissions, submission, arm, lease_keys)
 
 
-def judge_catalog_command(permissions: Permissions, submission: Submission) -> str:
-    """Return why a catalog (group 0) command is denied, or an empty string."""
+def authorize_catalog_command(permissions: Permissions, submission: Submission) -> Error | None:
+    """Return the error if a catalog (group 0) command is denied, or None."""
     match submission.WhichOneof("command"):
         case (
             "add_member"
@@ -63,7 +74,7 @@ def judge_catalog_command(permissions: Permissions, submission: Submission) -> s
             | "replace_member"
             | "set_member"
         ):
-            return judge_capability(permissions, "members")
+            return authorize_capability(permissions, "members")
         case (
             "add_role"
             | "add_user"
@@ -75,15 +86,15 @@ def judge_catalog_command(permissions: Permissions, submission: Submission) -> s
             | "set_auth"
             | "set_password"
         ):
-            return judge_capability(permissions, "users")
+            return authorize_capability(permissions, "users")
         case "join_member" | "place_group" | "recover_cluster" | "report_group" | "set_token_key":
-            return _NODES_ONLY
+            return _denied(_NODES_ONLY)
         case arm:
             return _not_allowed(arm)
 
 
-def judge_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> str:
-    """Return why a partition or catalog query is denied, or an empty string."""
+def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> Error | None:
+    """Return the error if a partition or catalog query is denied, or None."""
     match query.WhichOneof("query"):
         case "get":
             return _read(permissions, query.get.key)
@@ -97,22 +108,21 @@ def judge_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -
             if query.lease.limit and not _has_all(
                 permissions.may_read, query.lease.lease, lease_keys
             ):
-                return "none of your roles may read all keys of this lease"
-            return ""
+                return _denied("none of your roles may read all keys of this lease")
+            return None
         case "leases" | "members":
-            return judge_capability(permissions, "status")
+            return authorize_capability(permissions, "status")
         case "transactions":
-            return judge_capability(
-                permissions, "members"
-            )  # a transaction id is enough to abort it
+            # A transaction id is enough to abort the transaction.
+            return authorize_capability(permissions, "members")
         case "users":
-            return judge_capability(permissions, "users")
+            return authorize_capability(permissions, "users")
         case arm:
             return _not_allowed(arm)
 
 
-def judge_watch(permissions: Permissions, created: WatchCreate) -> str:
-    """Return why a watch is denied, or an empty string."""
+def authorize_watch(permissions: Permissions, created: WatchCreate) -> Error | None:
+    """Return the error if a watch is denied, or None."""
     return _read(permissions, created.key, created.range_end)
 
 
@@ -134,7 +144,7 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 
 def _check_operation(
     permissions: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
-) -> str:
+) -> Error | None:
     """Check an operation that can be sent alone or inside a txn."""
     match arm:
         case "put":
@@ -142,82 +152,82 @@ def _check_operation(
         case "delete":
             key = step.delete.key
             return _write(permissions, key) or (
-                _read(permissions, key) if step.delete.previous else ""
+                _read(permissions, key) if step.delete.previous else None
             )
         case "delete_range":
             key, end = step.delete_range.key, step.delete_range.range_end
-            missing = _write(permissions, key, end)
-            return missing or (_read(permissions, key, end) if step.delete_range.previous else "")
+            denial = _write(permissions, key, end)
+            return denial or (_read(permissions, key, end) if step.delete_range.previous else None)
         case "increment":  # returns the sum, and its bounds would reveal the value anyway
             return _write(permissions, step.increment.key) or _read(permissions, step.increment.key)
         case "txn":
             return _check_txn(permissions, step.txn, lease_keys)
         case "lease_grant":
-            return "" if permissions.writes else "none of your roles may write anything"
+            return None if permissions.writes else _denied("none of your roles may write anything")
         case "lease_keep_alive":  # may_renew has checked each lease
-            return ""
+            return None
         case "lease_revoke":
             if not permissions.writes:
-                return "none of your roles may write anything"
+                return _denied("none of your roles may write anything")
             if not _has_all(permissions.may_write, step.lease_revoke.lease, lease_keys):
-                return (
+                return _denied(
                     "none of your roles may write all keys of this lease, which would be "
                     "deleted with it"
                 )
-            return ""
+            return None
         case _:
             return _not_allowed(arm)
 
 
-def _check_put(permissions: Permissions, put: Put) -> str:
+def _check_put(permissions: Permissions, put: Put) -> Error | None:
     key = put.key
     if put.sequential:  # the suffix is not known until the put is applied
         first, end = key + b"0" * SEQUENTIAL_DIGITS, key + b"f" * SEQUENTIAL_DIGITS + b"\x00"
         return _write(permissions, first, end) or (
-            _read(permissions, first, end) if put.previous else ""
+            _read(permissions, first, end) if put.previous else None
         )
-    return _write(permissions, key) or (_read(permissions, key) if put.previous else "")
+    return _write(permissions, key) or (_read(permissions, key) if put.previous else None)
 
 
-def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> str:
+def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Error | None:
     """Check the compares and both branches, because either branch may run."""
     for compare in txn.compares:
-        if missing := _read(permissions, compare.key, compare.range_end):
-            return missing
+        if denial := _read(permissions, compare.key, compare.range_end):
+            return denial
     for branch in (txn.success, txn.failure):
         for operation in branch:
             arm = operation.WhichOneof("operation")
             if arm == "range":
-                missing = _read(permissions, operation.range.key, operation.range.range_end)
+                denial = _read(permissions, operation.range.key, operation.range.range_end)
             elif arm == "delete_range" and not operation.delete_range.atomic:
                 # If earlier operations have used up the txn's key budget, this one deletes nothing
                 # and returns the first key in the range, which is a read.
                 key, end = operation.delete_range.key, operation.delete_range.range_end
-                missing = _write(permissions, key, end) or _read(permissions, key, end)
+                denial = _write(permissions, key, end) or _read(permissions, key, end)
             else:
-                missing = _check_operation(permissions, operation, arm, lease_keys)
-            if missing:
-                return missing
-    return ""
+                denial = _check_operation(permissions, operation, arm, lease_keys)
+            if denial:
+                return denial
+    return None
 
 
-def _check_part(permissions: Permissions, part: TransactionPart) -> str:
+def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
     """Check the reads and writes of a transaction in one partition."""
-    if part.everything and (missing := judge_capability(permissions, "backup")):
-        return missing
+    if part.everything and (denial := authorize_capability(permissions, "backup")):
+        return denial
     for read in part.reads:
-        if missing := _read(permissions, read.key):
-            return missing
+        if denial := _read(permissions, read.key):
+            return denial
     for scan in part.scans:
-        if missing := _read(permissions, scan.key, scan.range_end):
-            return missing
+        if denial := _read(permissions, scan.key, scan.range_end):
+            return denial
     for write in part.writes:
         arm = write.WhichOneof("operation")
         if arm not in ("put", "delete", "increment"):
             return _not_allowed(arm)
-        if missing := _check_operation(permissions, write, arm, _no_lease_keys):
-            return missing
-    return ""
+        if denial := _check_operation(permissions, write, arm, _no_lease_keys):
+            return denial
+    return None
 
 
 def _no_lease_keys(_: int) -> Iterable[bytes]:
@@ -232,24 +242,24 @@ def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseK
 # --- Denial messages ---
 
 
-def _read(permissions: Permissions, key: bytes, range_end: bytes = b"") -> str:
-    return "" if permissions.may_read(key, range_end) else _missing("read", key, range_end)
+def _read(permissions: Permissions, key: bytes, range_end: bytes = b"") -> Error | None:
+    return None if permissions.may_read(key, range_end) else _missing("read", key, range_end)
 
 
-def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> str:
-    return "" if permissions.may_write(key, range_end) else _missing("write", key, range_end)
+def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> Error | None:
+    return None if permissions.may_write(key, range_end) else _missing("write", key, range_end)
 
 
-def judge_capability(permissions: Permissions, capability: Capability) -> str:
-    """Return a denial message if the user lacks `capability`, or an empty string."""
+def authorize_capability(permissions: Permissions, capability: Capability) -> Error | None:
+    """Return the error if the user lacks `capability`, or None."""
     if permissions.may(capability):
-        return ""
+        return None
     # Membership changes and backups request the status first, so they fail on this capability.
-    others = " (members and backup include it)" if capability == "status" else ""
-    return f"none of your roles has the capability {capability}{others}"
+    others = " (members and backup include it)" if capability == "status" else None
+    return _denied(f"none of your roles has the capability {capability}{others}")
 
 
-def _missing(right: str, key: bytes, range_end: bytes) -> str:
+def _missing(action: str, key: bytes, range_end: bytes) -> Error:
     key, range_end = subject_of(key, range_end)
     if (key, range_end) == EVERYTHING:
         keys = "all keys"
@@ -259,12 +269,16 @@ def _missing(right: str, key: bytes, range_end: bytes) -> str:
         keys = f"all keys from {_quoted(key)} on"
     else:
         keys = f"all keys from {_quoted(key)} up to {_quoted(range_end)}"
-    return shorten(f"none of your roles may {right} {keys}")
+    return _denied(shorten(f"none of your roles may {action} {keys}"))
 
 
 def _quoted(key: bytes) -> str:
     return repr(key.decode("utf-8", "backslashreplace"))
 
 
-def _not_allowed(arm: str | None) -> str:
-    return f"{arm or 'an unknown request'} is not allowed here"
+def _not_allowed(arm: str | None) -> Error:
+    return _denied(f"{arm or 'an unknown request'} is not allowed here")
+
+
+def _denied(message: str) -> Error:
+    return Error(code=PERMISSION_DENIED, message=message)

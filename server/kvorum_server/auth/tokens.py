@@ -24,7 +24,7 @@ Creating its token requires a node's disk, which gives full access to the cluste
 """
 
 
-class TokenRefused(Exception):
+class InvalidToken(Exception):
     """The token is invalid or has expired."""
 
 
@@ -50,18 +50,18 @@ def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
 
 
 def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
-    """Return the user that `token` identifies. Raise TokenRefused if it is invalid."""
+    """Return the user that `token` identifies. Raise InvalidToken if it is invalid."""
     number, password_version, _ = _verify(accounts, token, log_time)
     if number == RESCUE_NUMBER:
         return RESCUE
     name = accounts.name_of(number)
     if name is None:
-        raise TokenRefused("the user of the token was removed")
+        raise InvalidToken("the user of the token was removed")
     return Identity(number, name, password_version)
 
 
 def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
-    """Return the log time at which a valid token expires. Raise TokenRefused."""
+    """Return the log time at which a valid token expires. Raise InvalidToken."""
     return _verify(accounts, token, log_time)[2]
 
 
@@ -74,10 +74,10 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key
     if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
-        raise TokenRefused("the token is not of this cluster, or its signing key was replaced")
+        raise InvalidToken("the token is not of this cluster, or its signing key was replaced")
     _, number, password_version, end = _CLAIMS.unpack(claims)
     if log_time >= end:
-        raise TokenRefused("the token has expired: log in again")
+        raise InvalidToken("the token has expired: log in again")
     return number, password_version, end
 
 

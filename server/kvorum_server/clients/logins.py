@@ -208,7 +208,7 @@ class Logins:
         return Identity(user.number, user.name, user.password_version)
 
     def _check_delay(self, host: str) -> None:
-        if pause := self._attempts.pause(host, time.monotonic()):
+        if pause := self._attempts.wait_seconds(host, time.monotonic()):
             raise LoginRefused(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
                 f"too many wrong passwords from {host}; try again in {math.ceil(pause)} s",

@@ -12,14 +12,14 @@ from importlib import resources
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
 from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRefused, Logins
+from kvorum_server.gateway.overview import cluster_overview, keys_with
 from kvorum_server.http.answers import POLICY, refuse
 from kvorum_server.http.origins import flaw_in
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
-from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
-from kvorum_server.gateway.overview import cluster_overview, keys_with
 
 FILES = {
     "/": ("index.html", "text/html"),

@@ -11,13 +11,13 @@ from aiohttp.typedefs import Handler
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
 from kvorum_server.clients.logins import LoginRefused, Logins
 from kvorum_server.http.answers import refuse
-from kvorum_server.initial_cluster import split_address
-from kvorum_server.storage.errors import StorageError
-from kvorum_server.transport.connection import Connection, FollowedProtocol
-from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
+from kvorum_server.initial_cluster import split_address
+from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Refuse
+from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
 
@@ -158,7 +158,9 @@ class HttpServer:
         self._runners.append(runner)
         server = runner.server
         assert server is not None
-        return lambda: server() if len(server.connections) < CONNECTIONS_MAX else OverLimitProtocol()
+        return lambda: (
+            server() if len(server.connections) < CONNECTIONS_MAX else OverLimitProtocol()
+        )
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from functools import partial
 
 from kvorum_proto.command_pb2 import (
-    PERMISSION_DENIED,
     UNAUTHENTICATED,
     UNAVAILABLE,
     Error,
@@ -23,12 +22,12 @@ from kvorum_proto.user_claim import claimed_user
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.authorizer import Authorizer
-from kvorum_server.auth.permission_checks import judge_capability, judge_watch
+from kvorum_server.auth.permission_checks import authorize_capability, authorize_watch
 from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.tokens import (
     RESCUE_NUMBER,
     Identity,
-    TokenRefused,
+    InvalidToken,
     make_token,
     read_token,
     token_end,
@@ -141,7 +140,7 @@ class Access:
         if token and claimed is None:
             try:
                 return read_token(accounts, token, self.log_time)
-            except TokenRefused as refusal:
+            except InvalidToken as refusal:
                 return Error(code=UNAUTHENTICATED, message=str(refusal))
         user = accounts.users.get(name)
         if user is not None:
@@ -184,7 +183,7 @@ class Access:
             return None
         try:
             return token_end(accounts, token, self.log_time)
-        except TokenRefused as refusal:
+        except InvalidToken as refusal:
             return Error(code=UNAUTHENTICATED, message=str(refusal))
 
     def roles_of(self, name: str) -> list[Role]:
@@ -290,11 +289,9 @@ class Access:
         rights = self.rights(identity)
         if isinstance(rights, Error):
             return rights
-        reason = judge_watch(rights, created)
-        if not reason:
-            return None
-        error = Error(code=PERMISSION_DENIED, message=reason)
-        self.auditor.denied(connection, identity, created, error)
+        error = authorize_watch(rights, created)
+        if error is not None:
+            self.auditor.denied(connection, identity, created, error)
         return error
 
     def refuse(self, identity: Identity | None, capability: Capability | None) -> Error | None:
@@ -307,6 +304,4 @@ class Access:
         rights = self.rights(identity, as_known=capability in (None, "status"))
         if isinstance(rights, Error):
             return rights
-        if capability and (reason := judge_capability(rights, capability)):
-            return Error(code=PERMISSION_DENIED, message=reason)
-        return None
+        return authorize_capability(rights, capability) if capability else None

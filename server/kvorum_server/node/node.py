@@ -30,17 +30,17 @@ from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
 from kvorum_server.compilation import compilation_warning
 from kvorum_server.config import Config, ConfigError
+from kvorum_server.discovery.members import view_of
+from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.rate_limit import Counts
+from kvorum_server.discovery.search import RETRY_SECONDS, find_cluster, search
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
-from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.dashboard import Dashboard
+from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
 from kvorum_server.http.server import HttpServer
-from kvorum_server.discovery.members import view_of
-from kvorum_server.discovery.name_server import NameServer
-from kvorum_server.discovery.search import RETRY_SECONDS, find_cluster, search
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog

@@ -207,14 +207,14 @@ def _sign(submissions: Iterable[Submission], authorizer: Authorizer | None, leve
     """
     has_changed = False
     for submission in submissions:
-        number = 0 if authorizer is None else authorizer.signature(submission)
+        number = 0 if authorizer is None else authorizer.user_to_log(submission)
         if submission.principal != number:
             submission.principal = number
             has_changed = True
         if authorizer is None:
             continue
         if submission.HasField("lease_keep_alive"):
-            has_changed |= authorizer.strike_lost_leases(submission)
+            has_changed |= authorizer.mask_forbidden_leases(submission)
         has_changed |= authorizer.drop_session(submission)
         if level >= LIMITS_LEVEL:
             has_changed |= authorizer.set_limits(submission)

@@ -13,7 +13,7 @@ import grpc
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error
 from kvorum_proto.shorten import shorten
-from kvorum_server.auth.permission_checks import judge_capability
+from kvorum_server.auth.permission_checks import authorize_capability
 from kvorum_server.auth.permissions import Capability
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.multigroup.access import Access
@@ -112,7 +112,8 @@ class CallGuard:
     def denial(self, identity: Identity | None, capability: Capability) -> str:
         """Return why a user lacks a capability, without an audit line; empty if it has it."""
         permissions = self._access.known_rights(identity)
-        return "" if permissions is None else judge_capability(permissions, capability)
+        error = None if permissions is None else authorize_capability(permissions, capability)
+        return "" if error is None else error.message
 
     def note_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
         """Write an audit line for a call that was rejected for its connection or certificate."""

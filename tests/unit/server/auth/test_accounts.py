@@ -18,7 +18,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.passwords import hash_password, is_password
 from kvorum_server.auth.accounts import AccountTable
-from kvorum_server.auth.tokens import Identity, TokenRefused, make_token, read_token
+from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection
 
 PASSWORD = PasswordHash(salt=b"s" * 16, hash=b"h" * 32, cost=1 << 15, block_size=8, parallelism=1)
@@ -191,7 +191,7 @@ def test_token_identifies_user_until_expiry(guarded: Cluster) -> None:
     identity = Identity(1, "ann", 5)
     token = make_token(guarded.accounts, identity, end=1000)
     assert read_token(guarded.accounts, token, 999) == identity
-    with pytest.raises(TokenRefused, match="expired"):
+    with pytest.raises(InvalidToken, match="expired"):
         read_token(guarded.accounts, token, 1000)
 
 
@@ -199,7 +199,7 @@ def test_token_of_removed_user_is_rejected(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(2, "bob"), end=1000)
     guarded.do(remove_user=RemoveUser(name="bob"))
     guarded.do(add_user=AddUser(name="bob"))
-    with pytest.raises(TokenRefused, match="was removed"):
+    with pytest.raises(InvalidToken, match="was removed"):
         read_token(guarded.accounts, token, 1)
 
 
@@ -207,16 +207,16 @@ def test_disabling_auth_invalidates_tokens(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(1, "ann"), end=1000)
     guarded.do(set_auth=SetAuth(enabled=False))
     guarded.do(set_auth=SetAuth(enabled=True))
-    with pytest.raises(TokenRefused):
+    with pytest.raises(InvalidToken):
         read_token(guarded.accounts, token, 1)
     guarded.do(set_token_key=SetTokenKey(key=b"l" * 32))
-    with pytest.raises(TokenRefused, match="not of this cluster"):
+    with pytest.raises(InvalidToken, match="not of this cluster"):
         read_token(guarded.accounts, token, 1)
 
 
 @pytest.mark.parametrize("token", ["", "x", "é", "A" * 76, "AQ" * 38, "\x00"])
 def test_malformed_token_is_rejected(guarded: Cluster, token: str) -> None:
-    with pytest.raises(TokenRefused):
+    with pytest.raises(InvalidToken):
         read_token(guarded.accounts, token, 1)
 
 
@@ -224,5 +224,5 @@ def test_modified_token_is_rejected(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(1, "ann"), end=1000)
     for place in range(len(token) - 1):  # the last character has unused bits
         other = "A" if token[place] != "A" else "B"
-        with pytest.raises(TokenRefused):
+        with pytest.raises(InvalidToken):
             read_token(guarded.accounts, token[:place] + other + token[place + 1 :], 1)

@@ -10,9 +10,11 @@ from hypothesis import strategies as st
 from kvorum._operations import prefix_end
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum_proto.command_pb2 import (
+    PERMISSION_DENIED,
     Compare,
     Delete,
     DeleteRange,
+    Error,
     Get,
     Grant,
     HashState,
@@ -32,10 +34,10 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.permission_checks import (
-    judge_catalog_command,
-    judge_command,
-    judge_query,
-    judge_watch,
+    authorize_catalog_command,
+    authorize_command,
+    authorize_query,
+    authorize_watch,
 )
 from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
@@ -66,8 +68,15 @@ def lease_keys(lease: int) -> Iterable[bytes]:
     return LEASE_KEYS.get(lease, [])
 
 
+def message_of(error: Error | None) -> str:
+    if error is None:
+        return ""
+    assert error.code == PERMISSION_DENIED
+    return error.message
+
+
 def missing(whose: Permissions, command: Submission) -> str:
-    return judge_command(whose, command, lease_keys)
+    return message_of(authorize_command(whose, command, lease_keys))
 
 
 def txn(*operations: Operation) -> Submission:
@@ -98,8 +107,8 @@ def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
     closed = Permissions.of([Role(grants=[Grant(key=b"b", range_end=b"\xff\xff", read=True)])])
     opened = Permissions.of([Role(grants=[open_grant, Grant(key=b"c", range_end=b"d", read=True)])])
     query = Query(range=Range(key=b"b", range_end=TO_THE_END))
-    assert "from 'b' on" in judge_query(closed, query, lease_keys)
-    assert not judge_query(opened, query, lease_keys)
+    assert "from 'b' on" in message_of(authorize_query(closed, query, lease_keys))
+    assert not authorize_query(opened, query, lease_keys)
     assert opened.may_read(b"\xff\xff\xff")
     assert not opened.may_read(b"a", TO_THE_END)
 
@@ -182,18 +191,20 @@ def test_non_atomic_range_delete_in_txn_requires_read_permission() -> None:
 
 def test_open_ended_watch_requires_permission_for_whole_range() -> None:
     whose = rights(read="a")
-    assert not judge_watch(whose, WatchCreate(key=b"a"))
-    assert judge_watch(whose, WatchCreate(key=b"a", range_end=TO_THE_END))
-    assert judge_watch(whose, WatchCreate(key=b"a", range_end=b"b"))
+    assert not authorize_watch(whose, WatchCreate(key=b"a"))
+    assert authorize_watch(whose, WatchCreate(key=b"a", range_end=TO_THE_END))
+    assert authorize_watch(whose, WatchCreate(key=b"a", range_end=b"b"))
 
 
 def test_lease_query_does_not_reveal_unreadable_keys() -> None:
     whose = rights(read="a")
-    assert not judge_query(whose, Query(lease=LeaseQuery(lease=1, limit=9)), lease_keys)
-    refusal = judge_query(whose, Query(lease=LeaseQuery(lease=2, limit=9)), lease_keys)
+    assert not authorize_query(whose, Query(lease=LeaseQuery(lease=1, limit=9)), lease_keys)
+    refusal = message_of(
+        authorize_query(whose, Query(lease=LeaseQuery(lease=2, limit=9)), lease_keys)
+    )
     assert refusal
     assert "secret" not in refusal
-    assert not judge_query(whose, Query(lease=LeaseQuery(lease=2)), lease_keys)
+    assert not authorize_query(whose, Query(lease=LeaseQuery(lease=2)), lease_keys)
 
 
 def test_lease_revoke_requires_write_permission_for_all_its_keys() -> None:
@@ -215,11 +226,11 @@ def test_members_and_maintenance_need_their_capability() -> None:
     hashing = Submission(hash_state=HashState())
     everything = Submission(prepare=Prepare(part=TransactionPart(everything=True)))
     writer = Permissions(ALL.reads, ALL.writes, frozenset())
-    assert "members" in judge_catalog_command(writer, add)
+    assert "members" in message_of(authorize_catalog_command(writer, add))
     assert "members" in missing(writer, hashing)
     assert "backup" in missing(writer, everything)
     assert "all keys" in missing(rights("a", "a", "members", "backup"), compact)
-    assert not judge_catalog_command(rights("", "", "members"), add)
+    assert not authorize_catalog_command(rights("", "", "members"), add)
     assert not missing(writer, compact)
     assert not missing(ALL, hashing)
     assert not missing(ALL, everything)
@@ -250,7 +261,7 @@ def test_each_command_has_permission_rule(arm: str) -> None:
 
     def authorize(whose: Permissions) -> str:
         if arm in CATALOG_COMMANDS:
-            return judge_catalog_command(whose, submission)
+            return message_of(authorize_catalog_command(whose, submission))
         return missing(whose, submission)
 
     assert "is not allowed here" not in authorize(ALL), (
@@ -272,10 +283,10 @@ def test_each_txn_operation_has_permission_rule(arm: str) -> None:
 def test_each_query_has_permission_rule(arm: str) -> None:
     query = Query()
     getattr(query, arm).SetInParent()
-    assert not judge_query(ALL, query, lease_keys), (
+    assert not authorize_query(ALL, query, lease_keys), (
         "add a rule for this query to auth/permission_checks.py"
     )
-    assert bool(judge_query(NOTHING, query, lease_keys)) == (arm not in FOR_ALL_KNOWN)
+    assert bool(authorize_query(NOTHING, query, lease_keys)) == (arm not in FOR_ALL_KNOWN)
 
 
 def test_empty_or_misrouted_request_is_rejected() -> None:
@@ -286,9 +297,9 @@ def test_empty_or_misrouted_request_is_rejected() -> None:
     assert missing(ALL, add)
     assert missing(ALL, txn(Operation()))
     assert missing(ALL, Submission(prepare=Prepare(part=part)))
-    assert judge_catalog_command(ALL, Submission())
-    assert judge_catalog_command(ALL, Submission(put=Put(key=b"a")))
-    assert judge_query(ALL, Query(), lease_keys)
+    assert authorize_catalog_command(ALL, Submission())
+    assert authorize_catalog_command(ALL, Submission(put=Put(key=b"a")))
+    assert authorize_query(ALL, Query(), lease_keys)
 
 
 # --- Against a model ---
@@ -440,13 +451,13 @@ def test_query_and_watch_authorization_matches_model(
     key, end = keys
     scans = TransactionPart()
     scans.scans.add(key=key, range_end=end)
-    assert (not judge_query(whose, Query(range=Range(key=key, range_end=end)), lease_keys)) == (
+    assert (not authorize_query(whose, Query(range=Range(key=key, range_end=end)), lease_keys)) == (
         allowed
     )
-    assert (not judge_query(whose, Query(validate=Validate(part=scans)), lease_keys)) == allowed
-    assert (not judge_watch(whose, WatchCreate(key=key, range_end=end))) == allowed
+    assert (not authorize_query(whose, Query(validate=Validate(part=scans)), lease_keys)) == allowed
+    assert (not authorize_watch(whose, WatchCreate(key=key, range_end=end))) == allowed
     if not end:
-        assert (not judge_query(whose, Query(get=Get(key=key)), lease_keys)) == allowed
+        assert (not authorize_query(whose, Query(get=Get(key=key)), lease_keys)) == allowed
 
 
 @given(st.lists(grants, max_size=4), plain_keys)

@@ -107,12 +107,12 @@ def test_tracked_addresses_are_limited() -> None:
     for number in range(10_001):
         for _ in range(FAILURES_MAX):
             attempts.failed(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 0.0)
-    assert attempts.pause("10.0.39.16", 0.0), "the newest address is kept"
+    assert attempts.wait_seconds("10.0.39.16", 0.0), "the newest address is kept"
 
 
 def test_command_is_signed_with_its_user() -> None:
     judge = Authorizer(Permissions.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
-    assert judge.signature(wire.Submission(put=wire.Put(key=b"a"))) == 7
+    assert judge.user_to_log(wire.Submission(put=wire.Put(key=b"a"))) == 7
 
 
 async def test_token_key_removed_during_login_is_retryable() -> None:
