@@ -255,7 +255,7 @@ def authorize_capability(permissions: Permissions, capability: Capability) -> Er
     if permissions.may(capability):
         return None
     # Membership changes and backups request the status first, so they fail on this capability.
-    others = " (members and backup include it)" if capability == "status" else None
+    others = " (members and backup include it)" if capability == "status" else ""
     return _denied(f"none of your roles has the capability {capability}{others}")
 
 

@@ -227,7 +227,7 @@ def test_members_and_maintenance_need_their_capability() -> None:
     everything = Submission(prepare=Prepare(part=TransactionPart(everything=True)))
     writer = Permissions(ALL.reads, ALL.writes, frozenset())
     assert "members" in message_of(authorize_catalog_command(writer, add))
-    assert "members" in missing(writer, hashing)
+    assert missing(writer, hashing) == "none of your roles has the capability members"
     assert "backup" in missing(writer, everything)
     assert "all keys" in missing(rights("a", "a", "members", "backup"), compact)
     assert not authorize_catalog_command(rights("", "", "members"), add)
