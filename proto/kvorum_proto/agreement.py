@@ -6,30 +6,30 @@ validate them identically. ``docs/reference/consensus.md`` explains how to choos
 
 PROTOCOLS = ("raft", "paxos")
 PROTOCOL_DEFAULT = "raft"
-CHOOSING_PROTOCOLS = frozenset({"paxos"})
+FLEXIBLE_QUORUM_PROTOCOLS = frozenset({"paxos"})
 """The protocols that support a configurable write quorum."""
 
 
-def flaw_in_write_quorum(write_quorum: int, *, replicas: int, protocol: str) -> str:
-    """Return why `write_quorum` is invalid, or "" if it is valid. 0 means a majority.
+def write_quorum_problem(write_quorum: int, *, replicas: int, protocol: str) -> str | None:
+    """Return why `write_quorum` is invalid, or None if it is valid. 0 means a majority.
 
     The write quorum is the number of a partition's replicas that must store a write durably before
     it is acknowledged. Only Multi-Paxos supports values other than a majority; its election quorum
     then has to intersect every write quorum.
 
-    >>> flaw_in_write_quorum(2, replicas=5, protocol="paxos")
-    ''
-    >>> flaw_in_write_quorum(2, replicas=5, protocol="raft")
+    >>> write_quorum_problem(2, replicas=5, protocol="paxos") is None
+    True
+    >>> write_quorum_problem(2, replicas=5, protocol="raft")
     'a write quorum of 2 needs --consensus paxos: under raft it is always more than half'
     """
     if not write_quorum:
-        return ""
-    asked = f"a write quorum of {write_quorum}"
-    if protocol not in CHOOSING_PROTOCOLS:
-        others = " or ".join(sorted(CHOOSING_PROTOCOLS))
-        return f"{asked} needs --consensus {others}: under {protocol} it is always more than half"
+        return None
+    subject = f"a write quorum of {write_quorum}"
+    if protocol not in FLEXIBLE_QUORUM_PROTOCOLS:
+        others = " or ".join(sorted(FLEXIBLE_QUORUM_PROTOCOLS))
+        return f"{subject} needs --consensus {others}: under {protocol} it is always more than half"
     if write_quorum > replicas:
-        return f"{asked} is more than the {replicas} replicas of a partition"
+        return f"{subject} is more than the {replicas} replicas of a partition"
     if write_quorum == 1 < replicas:
-        return f"{asked} would lose acknowledged writes with any one node; ask for at least 2"
-    return ""
+        return f"{subject} would lose acknowledged writes with any one node; ask for at least 2"
+    return None

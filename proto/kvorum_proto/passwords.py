@@ -26,7 +26,7 @@ def hash_password(password: str) -> PasswordHash:
     return made
 
 
-def is_password(password: str, known: PasswordHash) -> bool:
+def verify_password(password: str, known: PasswordHash) -> bool:
     """Return whether `password` matches the hash `known`."""
     return hmac.compare_digest(_derive(password, known), known.hash)
 

@@ -21,8 +21,8 @@ MODULES = (
 )
 
 
-def flaw_in_installation() -> str:
-    """Return an error message if the server extra is missing, otherwise ""."""
+def installation_problem() -> str | None:
+    """Return an error message if the server extra is missing, otherwise None."""
     if all(map(importlib.util.find_spec, MODULES)):
-        return ""
+        return None
     return "the server is not installed: pip install 'kvorum[server]'"

@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Coroutine, Sequence
 
-from kvorum_proto.server_extra import flaw_in_installation
+from kvorum_proto.server_extra import installation_problem
 from kvorum_proto.shorten import shorten
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
@@ -45,7 +45,7 @@ def main() -> None:
 
 def _require_extra() -> None:
     """Exit with an error if only the client and the CLI are installed."""
-    if problem := flaw_in_installation():
+    if problem := installation_problem():
         sys.exit(_report_error(problem, 1))
 
 

@@ -35,7 +35,7 @@ from kvorum_proto.wire.backup_file import (
     BackupWriter,
     ItemsBlock,
     encode_item,
-    read_through,
+    verify_backup,
 )
 from tests.integration.test_cli import up
 from tests.kit.cluster import (
@@ -123,7 +123,7 @@ async def test_backup_under_load_equals_the_state_at_its_revision(
         assert items_in(file.getvalue()) == await items_at(kv, revision)
         assert summary.items == len(items_in(file.getvalue())) == seen[-1][0]
         assert summary.size_bytes == len(file.getvalue())
-        contents = read_through(io.BytesIO(file.getvalue()), "test")
+        contents = verify_backup(io.BytesIO(file.getvalue()), "test")
         assert contents.checksum == summary.checksum
         assert contents.header.cluster_id == summary.cluster_id
         assert contents.header.created_ms > 1_700_000_000_000

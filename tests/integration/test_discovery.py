@@ -11,7 +11,7 @@ import pytest
 from dns.asyncresolver import Resolver
 
 from kvorum import AsyncClient, KvorumError, Unavailable
-from kvorum._io.environment import ask_dns
+from kvorum._io.environment import resolve_name
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
 from kvorum_proto.net.lookup import look_up
 from tests.integration.dns_server import SERVICE, DnsServer
@@ -75,18 +75,18 @@ async def test_srv_lookup_returns_ports_priorities_and_weights(names: DnsServer)
     ],
 )
 async def test_failed_lookup_reports_the_reason(
-    names: DnsServer, kind: Literal["dns", "srv"], name: str, trouble: str
+    names: DnsServer, kind: Literal["dns", "srv"], name: str, error_text: str
 ) -> None:
     names.rows["host.test", "A"] = ["10.0.0.1"]
     names.rows["text.test", "TXT"] = ['"no address"']
     names.rows["closed.test", "SRV"] = ["0 0 0 ."]
-    assert await ask(names, kind, name, 7400) == Answer(trouble=trouble)
+    assert await ask(names, kind, name, 7400) == Answer(error_text=error_text)
 
 
 async def test_unreachable_name_server_is_reported() -> None:
     answer = await look_up(DnsName("srv", SERVICE, 0, NOBODY))
-    assert answer.trouble.startswith("cannot be looked up: ")
-    assert "\n" not in answer.trouble
+    assert answer.error_text.startswith("cannot be looked up: ")
+    assert "\n" not in answer.error_text
 
 
 async def test_lookup_falls_back_to_the_system_resolver(
@@ -96,7 +96,7 @@ async def test_lookup_falls_back_to_the_system_resolver(
         resolver.nameservers, resolver.port = ["127.0.0.1"], names.port
 
     monkeypatch.setattr(Resolver, "read_resolv_conf", ask_ours)
-    answer = await ask_dns(DnsName("dns", "localhost", 7400))
+    answer = await resolve_name(DnsName("dns", "localhost", 7400))
     assert names.asked["localhost", "A"]
     assert "127.0.0.1:7400" in {record.address for record in answer.records}
 

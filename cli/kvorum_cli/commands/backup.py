@@ -164,7 +164,7 @@ def inspect(file: Path) -> None:
 
 def _read(file: Path) -> BackupContents:
     """Verify the whole file and return its summary. Raise Stop on failure."""
-    from kvorum_proto.wire.backup_file import BackupError, read_through
+    from kvorum_proto.wire.backup_file import BackupError, verify_backup
 
     try:
         with file.open("rb") as opened, _progress_bar("reading") as show:
@@ -172,7 +172,7 @@ def _read(file: Path) -> BackupContents:
             def progress(reader: BackupReader) -> None:
                 show("", reader.offset, reader.size_bytes)
 
-            return read_through(opened, str(file), progress)
+            return verify_backup(opened, str(file), progress)
     except BackupError as error:
         raise Stop(Exit.REFUSED, str(error)) from None
     except OSError as error:

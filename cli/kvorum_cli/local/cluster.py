@@ -31,9 +31,9 @@ from typing import TYPE_CHECKING, Literal
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.agreement import PROTOCOL_DEFAULT, flaw_in_write_quorum
+from kvorum_proto.agreement import PROTOCOL_DEFAULT, write_quorum_problem
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
-from kvorum_proto.server_extra import flaw_in_installation
+from kvorum_proto.server_extra import installation_problem
 from kvorum_proto.user_files import private_opener
 
 if TYPE_CHECKING:
@@ -146,7 +146,7 @@ class Wanted:
         replicas = self.replicas or min(REPLICAS_DEFAULT, nodes)
         protocol = self.consensus or PROTOCOL_DEFAULT
         write_quorum = self.write_quorum or 0
-        problem = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
+        problem = write_quorum_problem(write_quorum, replicas=replicas, protocol=protocol)
         if problem:
             raise Stop(Exit.USAGE, problem)
         return Manifest(
@@ -603,7 +603,7 @@ def command_lines() -> dict[int, str]:
 
 def require_server() -> None:
     """Raise Stop if the server extra is not installed."""
-    if problem := flaw_in_installation():
+    if problem := installation_problem():
         raise Stop(Exit.REFUSED, problem)
 
 

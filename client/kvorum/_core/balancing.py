@@ -66,17 +66,17 @@ class Balancer:
             route.is_probing = False
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
-    def _divide_among(self, takers: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Yield `takers` by load, then in round-robin order. `links` defines that order."""
-        turns = {link: (links.index(link) - route.cursor) % len(links) for link in takers}
-        loads = {link: len(link.in_flight) if self._by_load else 0 for link in takers}
-        takers = sorted(takers, key=lambda link: (loads[link], turns[link]))
+    def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
+        """Yield `targets` by load, then in round-robin order. `links` defines that order."""
+        positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
+        loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
+        targets = sorted(targets, key=lambda link: (loads[link], positions[link]))
         # The first nodes may get one extra request; the next division starts after them.
-        route.cursor = links.index(takers[len(route.queries) % len(takers)])
-        for position, link in enumerate(takers):
+        route.cursor = links.index(targets[len(route.queries) % len(targets)])
+        for position, link in enumerate(targets):
             if not route.has_work():
                 return
-            rest = [loads[other] for other in takers[position:]]
+            rest = [loads[other] for other in targets[position:]]
             route.share = fair_share(len(route.queries), rest)
             yield link
 
@@ -84,8 +84,8 @@ class Balancer:
         """Mark the silent carriers of slow `calls` as suspect, and requeue those calls."""
         for call in calls:
             for link in call.carriers:
-                if not link.suspect and now - link.heard_at > SILENCE_SECONDS + link.round_trip:
-                    link.doubt(now)
+                if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:
+                    link.mark_suspect(now)
                     if call.route.target is link:
                         call.route.search(now)
             if all(link.suspect for link in call.carriers):
@@ -93,18 +93,18 @@ class Balancer:
 
 
 def _is_good(route: Route, link: Link) -> bool:
-    refusal = route.refusals.get(link)
-    return link.health.is_good and not link.suspect and (refusal is None or refusal.is_good)
+    rejection = route.rejections.get(link)
+    return link.health.is_good and not link.suspect and (rejection is None or rejection.is_good)
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
     """Start a probe of `link` if one is due, and return whether it was."""
-    refusal = route.refusals.get(link)
-    doubts = [one for one in (link.health, refusal) if one is not None and not one.is_good]
-    if not doubts or not all(doubt.may_be_probed(now) for doubt in doubts):
+    rejection = route.rejections.get(link)
+    ejections = [one for one in (link.health, rejection) if one is not None and not one.is_good]
+    if not ejections or not all(health.may_be_probed(now) for health in ejections):
         return False
-    for doubt in doubts:
-        doubt.probe(now)
+    for health in ejections:
+        health.probe(now)
     return True
 
 

@@ -76,7 +76,7 @@ class Call:
         "decode",
         "promise",
         "queued",
-        "refusal",
+        "rejection",
         "request",
         "route",
         "sent_at",
@@ -104,7 +104,7 @@ class Call:
         self.sent_at = 0.0
         self.queued = False
         self.attempts = 0
-        self.refusal: wire.Error | None = None
+        self.rejection: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
         """Remove `link` from the carriers after it has responded or broken."""
@@ -268,9 +268,9 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
             f"{name} was sent and not answered within {seconds}; it may or may not be applied "
             f"({circumstances})"
         )
-    refusal = call.refusal
-    if refusal is not None:
-        error = from_wire(refusal)
+    rejection = call.rejection
+    if rejection is not None:
+        error = from_wire(rejection)
         # No node that holds the group was reachable, which is not the caller's error.
         kind = Unavailable if isinstance(error, WrongGroup) else type(error)
         return kind(
@@ -283,7 +283,7 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
     return Unavailable(f"no endpoint could serve {name} within {seconds}: {circumstances}")
 
 
-def answer_lost(call: Request, reason: str) -> KvorumError:
+def response_lost(call: Request, reason: str) -> KvorumError:
     """Return the error for a write that was sent and whose response will never arrive."""
     return UnknownOutcome(
         f"{call.request} was sent and its answer is lost ({reason}); it may or may not be applied"

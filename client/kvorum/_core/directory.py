@@ -100,16 +100,15 @@ class Directory:
         return idle
 
     @staticmethod
-    def another_at(link: Link, hello: ServerHello) -> str:
+    def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
         """Return a reason to close the stream if a different member responded at this address.
 
         This happens with outdated DNS records or after a member has moved. Keeping the stream would
         hide the member that the address belongs to.
         """
-        is_right = hello.address in ("", link.address) or link.address not in hello.addresses
-        return (
-            "" if is_right else f"currently leads to {hello.name}, which is not the expected node"
-        )
+        if hello.address in ("", link.address) or link.address not in hello.addresses:
+            return None
+        return f"currently leads to {hello.name}, which is not the expected node"
 
     def leader_of(self, group: int) -> str:
         """Return the known or preferred leader of `group`, or an empty string."""
@@ -174,7 +173,7 @@ class Directory:
             for link in links:
                 is_responsive = link.state is LinkState.READY and not link.suspect
                 if is_responsive and self.may_hold(route.group, link.address):
-                    route.aim(link, now, trusted=True)
+                    route.set_target(link, now, trusted=True)
                     return link
         is_lost = route.steps >= LOST_STEPS
 
@@ -182,7 +181,7 @@ class Directory:
             """Sort recently silent nodes last, because trying one costs a probe timeout."""
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
-            return link.doubtful(now), has_no_replica
+            return link.is_avoided(now), has_no_replica
 
         order = [(route.cursor + step) % len(links) for step in range(len(links))]
         for position in sorted(order, key=cost):
@@ -191,7 +190,7 @@ class Directory:
             if opening or link.state is LinkState.READY or link.dialable(now):
                 route.cursor = position + 1
                 route.steps += 1
-                route.aim(link, now, trusted=False)
+                route.set_target(link, now, trusted=False)
                 return link
         retry_times = [link.retry_at for link in links if link.state is LinkState.IDLE]
         route.search_at = max(min(retry_times, default=0.0), now + SEARCH_SECONDS)
@@ -204,7 +203,7 @@ class Directory:
             others = [one for one in self.holders_of(route.group) if one != link.address]
             self._holders[route.group] = tuple(others)
         if route.is_spread:
-            route.refusals.setdefault(link, NodeHealth()).eject(now)
+            route.rejections.setdefault(link, NodeHealth()).eject(now)
             if route.target is None:
                 return
         if route.target is not None and route.target is not link:
@@ -227,7 +226,7 @@ class Directory:
         usable = leader.state in (LinkState.READY, LinkState.OPENING) or leader.dialable(now)
         if leader.suspect or not usable:
             return False
-        route.aim(leader, now, trusted=True)
+        route.set_target(leader, now, trusted=True)
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
@@ -237,5 +236,5 @@ class Directory:
         for other in links[after:] + links[: after - 1]:
             usable = other.state is LinkState.READY or other.dialable(now)
             if usable and self.may_hold(route.group, other.address):
-                route.aim(other, now, trusted=True)
+                route.set_target(other, now, trusted=True)
                 return

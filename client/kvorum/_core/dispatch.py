@@ -16,9 +16,9 @@ from kvorum._core.balancing import Balancer, Balancing
 from kvorum._core.call import (
     CommandCall,
     Request,
-    answer_lost,
     failure_at_deadline,
     opened_session,
+    response_lost,
     session_opening,
     too_large,
 )
@@ -134,7 +134,7 @@ class Dispatcher:
         """Queue a call. Raises `Busy` if too many are pending, and `WrongCluster`."""
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
-        self.pending.check_room()
+        self.pending.check_capacity()
         # A node closes the stream on an oversized frame, which would delay all other calls.
         if (size := call.size()) > REQUEST_BYTES_MAX:
             call.promise.set_exception(too_large(call.request, size))
@@ -162,8 +162,8 @@ class Dispatcher:
 
     # --- Events ---
 
-    def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """Handle a node's hello; return a reason to close the stream, or an empty string."""
+    def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
+        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
         if self.cluster_id and hello.cluster_id != self.cluster_id:
@@ -183,7 +183,7 @@ class Dispatcher:
         if self.table is None:
             return "is not part of a complete cluster yet"
         named = self.directory.learn(hello)
-        if another := self.directory.another_at(link, hello):
+        if another := self.directory.identity_mismatch(link, hello):
             return another  # its hello has supplied all addresses, including its own
         link.become_ready(now)
         for call in self.contact.queries:
@@ -194,12 +194,12 @@ class Dispatcher:
                 self.directory.suggest(route, named.get(route.group, ""), now)
             if route.target is None and route.has_work():
                 route.search_at = now
-        return ""
+        return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
         """Handle a stream that ended or failed to open."""
         if not link.unwanted:
-            self.directory.names.doubt(now)
+            self.directory.names.refresh_soon(now)
         lost = link.become_idle(reason, now, self._jitter())
         self._drop_target(link, now)
         to_resend: list[Request] = []
@@ -210,19 +210,19 @@ class Dispatcher:
             if isinstance(call, CommandCall):
                 call.uncertain = True
                 if not call.repeatable:
-                    self.pending.fail(call, answer_lost(call, f"no session, {link.describe()}"))
+                    self.pending.fail(call, response_lost(call, f"no session, {link.describe()}"))
                     continue
             to_resend.append(call)
         requeue(to_resend)
 
-    def unknown(self, reason: str) -> None:
+    def unauthenticated(self, reason: str) -> None:
         """Fail all calls after a node rejected the credentials, unless another accepted them."""
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
     def received(self, link: Link, frame: ServerFrame, now: float) -> None:
         """Handle a frame. Raises `ProtocolViolation` if a response does not match its request."""
-        link.suspect, link.heard_at = False, now
+        link.suspect, link.received_at = False, now
         if frame.HasField("hello"):
             self.directory.learn(frame.hello)
         in_flight = link.in_flight
@@ -250,7 +250,7 @@ class Dispatcher:
                 if arm != "error":
                     raise ProtocolViolation(f"answered {call.arm} with {arm}")
                 call.drop_carrier(link)
-                if self._refused(call, link, result.error, now):
+                if self._handle_rejection(call, link, result.error, now):
                     to_resend.append(call)
             if numbers and call is not None and call.carriers == (link,):
                 link.round_trip = min(link.round_trip, now - call.sent_at)
@@ -324,16 +324,16 @@ class Dispatcher:
             for link in self._balancer.to_dial(route, now):
                 self._dial(link, now)
             yield from self._balancer.divide(route, now)
-        while route.has_work() and (target := self._aim(route, now)) is not None:
+        while route.has_work() and (target := self._ready_target(route, now)) is not None:
             yield target
 
-    def _aim(self, route: Route, now: float) -> Link | None:
+    def _ready_target(self, route: Route, now: float) -> Link | None:
         """Return the ready link for `route`, or None while connecting or backing off."""
         target = route.target
         if target is None:
             if now < route.search_at:
                 return None
-            hint = "" if route.any_replica or route.aimed_at else self.leader_of(route.group)
+            hint = "" if route.any_replica or route.targeted_at else self.leader_of(route.group)
             target = self.directory.find_target(route, hint, now)
             if target is None:
                 return None
@@ -357,7 +357,7 @@ class Dispatcher:
             if session is None or not session.usable(now):
                 self._open_session(route, call)
                 return False
-            if not session.has_room():
+            if not session.has_capacity():
                 return False
             call.encode_with(session)
         return True
@@ -379,7 +379,7 @@ class Dispatcher:
 
     # --- Rejections ---
 
-    def _refused(self, call: Request, link: Link, error: wire.Error, now: float) -> bool:
+    def _handle_rejection(self, call: Request, link: Link, error: wire.Error, now: float) -> bool:
         """Handle a rejection; return whether to resend the call immediately."""
         route = call.route
         if route.target is link:
@@ -413,7 +413,7 @@ class Dispatcher:
             ):
                 # Sessions do not store these errors, so another copy may have been applied, for
                 # example before the user lost the permission.
-                self.pending.fail(call, answer_lost(call, error.message))
+                self.pending.fail(call, response_lost(call, error.message))
             case wire.UNAUTHENTICATED:
                 # Auth was enabled or the password changed. A new stream logs in again.
                 link.unwanted = True
@@ -434,7 +434,7 @@ class Dispatcher:
         if call.promise.done():
             return False
         if call.maybe_applied:
-            self.pending.fail(call, answer_lost(call, "its session has expired"))
+            self.pending.fail(call, response_lost(call, "its session has expired"))
             return False
         call.leave_session()
         return True
@@ -446,12 +446,12 @@ class Dispatcher:
         """
         if call.promise.done():
             return False
-        call.refusal = error
+        call.rejection = error
         if isinstance(call, CommandCall) and error.code == wire.UNCERTAIN:
             call.uncertain = True
             if not call.repeatable:
                 reason = f"no session, {link.address} lost the leadership"
-                self.pending.fail(call, answer_lost(call, reason))
+                self.pending.fail(call, response_lost(call, reason))
                 return False
         return all(carrier.suspect for carrier in call.carriers)
 
@@ -471,7 +471,7 @@ class Dispatcher:
         if (has_overdue or (probe_lost and route.has_work())) and route.silent(
             now, _silence_max(route)
         ):
-            target.doubt(now)
+            target.mark_suspect(now)
             route.search(now)
             route.requeue(
                 [
@@ -483,7 +483,7 @@ class Dispatcher:
 
     def _drop_target(self, link: Link, now: float) -> None:
         for route in self._routes.values():
-            route.refusals.pop(link, None)
+            route.rejections.pop(link, None)
             if route.target is link:
                 route.search(now)
 

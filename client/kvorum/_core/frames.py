@@ -125,5 +125,5 @@ def _carry(call: Request, link: Link, now: float) -> int:
     link.in_flight[number] = call
     call.carriers = (*call.carriers, link) if call.carriers else (link,)
     call.sent_at = now
-    call.refusal = None
+    call.rejection = None
     return number

@@ -21,7 +21,7 @@ DEAD_STREAM_SECONDS = 3.0
 """A suspect stream is replaced after this much silence. It may be broken without any error, for
 example by a forked process.
 """
-DOUBT_SECONDS = 1.0
+AVOID_SUSPECT_SECONDS = 1.0
 """How long a search prefers other endpoints to one that was silent."""
 
 
@@ -52,10 +52,10 @@ class Link:
         "congested",
         "failures",
         "health",
-        "heard_at",
         "in_flight",
         "last_id",
         "reason",
+        "received_at",
         "retry_at",
         "round_trip",
         "state",
@@ -69,7 +69,7 @@ class Link:
         self.changed_at = 0.0
         self.retry_at = 0.0
         self.failures = 0
-        self.heard_at = 0.0
+        self.received_at = 0.0
         self.round_trip = 0.0
         """An upper bound of the network round trip in seconds: the fastest response on this stream.
         It is added to every silence timeout.
@@ -91,14 +91,14 @@ class Link:
         """Return whether a stream may be opened now."""
         return self.state is LinkState.IDLE and self.retry_at <= now
 
-    def doubt(self, now: float) -> None:
+    def mark_suspect(self, now: float) -> None:
         """Mark the link as suspect, because its responses are overdue."""
         assert self.state is LinkState.READY, f"{self!r} is not ready"
         self.suspect = True
-        self.avoided_until = now + DOUBT_SECONDS
+        self.avoided_until = now + AVOID_SUSPECT_SECONDS
         self.health.eject(now)
 
-    def doubtful(self, now: float) -> bool:
+    def is_avoided(self, now: float) -> bool:
         """Return whether to prefer other links. This expires, because a response may be lost."""
         return self.suspect and now < self.avoided_until
 
@@ -110,7 +110,7 @@ class Link:
         """
         return (
             self.suspect
-            and now - self.heard_at > DEAD_STREAM_SECONDS
+            and now - self.received_at > DEAD_STREAM_SECONDS
             and all(call.repeatable or call.promise.done() for call in self.in_flight.values())
         )
 
@@ -125,7 +125,7 @@ class Link:
         assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY
         self.round_trip = min(now - self.changed_at, ROUND_TRIP_SECONDS_MAX)
-        self.changed_at = self.heard_at = now
+        self.changed_at = self.received_at = now
         self.failures = 0
         self.suspect = False
         self.reason = ""

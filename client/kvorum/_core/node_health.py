@@ -3,13 +3,13 @@
 A node that fails is ejected: it gets no such requests for a period that doubles with each failure,
 up to `EJECTION_SECONDS_MAX`. It then gets one probe. A response restores the node, and no response
 counts as another failure. The period is reset after the node has been healthy for
-`FORGIVEN_SECONDS`.
+`EJECTION_RESET_SECONDS`.
 
 This does not apply to requests that only a leader can serve.
 """
 
 EJECTION_SECONDS_MIN, EJECTION_SECONDS_MAX = 0.25, 10.0
-FORGIVEN_SECONDS = 30.0
+EJECTION_RESET_SECONDS = 30.0
 
 
 class NodeHealth:
@@ -34,7 +34,7 @@ class NodeHealth:
         """
         if now < self._until:
             return
-        if self.is_good and now - self._restored_at > FORGIVEN_SECONDS:
+        if self.is_good and now - self._restored_at > EJECTION_RESET_SECONDS:
             self._ejections = 0
         pause = EJECTION_SECONDS_MIN * 2.0 ** min(self._ejections, 10)
         self.is_good = False

@@ -1,6 +1,6 @@
 """Track a client's unfinished calls and settle them."""
 
-from kvorum._core.call import CommandCall, Request, answer_lost
+from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.session import ClientSession
 from kvorum._errors import Busy, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 
@@ -18,7 +18,7 @@ class PendingCalls:
     def __init__(self) -> None:
         self.calls: dict[Request, None] = {}
 
-    def check_room(self, calls: int = 1) -> None:
+    def check_capacity(self, calls: int = 1) -> None:
         """Raise `Busy` if `calls` more calls would exceed the limit.
 
         Checking before a request is built keeps mass rejections cheap.
@@ -65,7 +65,7 @@ class PendingCalls:
         """Fail all calls with `error`, or `UnknownOutcome` for writes that may be applied."""
         for call in list(self.calls):
             if isinstance(call, CommandCall) and call.maybe_applied:
-                self.fail(call, answer_lost(call, reason))
+                self.fail(call, response_lost(call, reason))
             else:
                 self.fail(call, error)
         assert not self.calls, "a closed client has no calls"

@@ -25,15 +25,15 @@ ZERO_WEIGHT = 0.01
 class _NameState:
     """The cached state of one name."""
 
-    __slots__ = ("asked_at", "due_at", "failures", "is_in_flight", "records", "trouble")
+    __slots__ = ("due_at", "error_text", "failures", "is_in_flight", "records", "started_at")
 
     def __init__(self) -> None:
         self.records: tuple[Record, ...] = ()
-        self.asked_at = self.due_at = float("-inf")
+        self.started_at = self.due_at = float("-inf")
         self.is_in_flight = False
         """Whether a lookup is in flight."""
         self.failures = 0
-        self.trouble = "was not looked up"
+        self.error_text = "was not looked up"
 
 
 class Resolution:
@@ -51,7 +51,7 @@ class Resolution:
         due = []
         for name, known in self._names.items():
             if known.due_at <= now and not known.is_in_flight:
-                known.is_in_flight, known.asked_at = True, now
+                known.is_in_flight, known.started_at = True, now
                 due.append(name)
         return due
 
@@ -65,22 +65,22 @@ class Resolution:
         known = self._names[name]
         assert known.is_in_flight, f"no lookup of {name} is in flight"
         known.is_in_flight = False
-        known.trouble = answer.trouble
+        known.error_text = answer.error_text
         if answer.records:
             nearest = sorted(answer.records, key=lambda record: record.priority)[:ADDRESSES_MAX]
             known.records = in_order(nearest, self._jitter)
             known.failures = 0
             known.due_at = now + min(max(answer.ttl, TTL_SECONDS_MIN), TTL_SECONDS_MAX)
         else:
-            assert answer.trouble, "a lookup has records or an error"
+            assert answer.error_text, "a lookup has records or an error"
             pause = REFRESH_SECONDS_MIN * 2.0 ** min(known.failures, 10)
             known.failures += 1
             known.due_at = now + min(pause, RETRY_SECONDS_MAX)
 
-    def doubt(self, now: float) -> None:
+    def refresh_soon(self, now: float) -> None:
         """Schedule an early refresh after an endpoint has failed."""
         for known in self._names.values():
-            known.due_at = min(known.due_at, max(now, known.asked_at + REFRESH_SECONDS_MIN))
+            known.due_at = min(known.due_at, max(now, known.started_at + REFRESH_SECONDS_MIN))
 
     def priorities(self) -> dict[str, int]:
         """Return the priority of every resolved address, in the order in which to try them."""
@@ -92,7 +92,9 @@ class Resolution:
 
     def describe(self) -> list[str]:
         """Describe each name whose lookup has failed."""
-        return [f"{name} {known.trouble}" for name, known in self._names.items() if known.trouble]
+        return [
+            f"{name} {known.error_text}" for name, known in self._names.items() if known.error_text
+        ]
 
 
 def in_order(records: Sequence[Record], jitter: Callable[[], float]) -> tuple[Record, ...]:

@@ -25,7 +25,7 @@ class RetryQueue:
         """Schedule a retry for a rejected call, unless the call is already settled."""
         if call.promise.done():
             return
-        call.refusal = error
+        call.rejection = error
         wanted = error.retry_after_ms / 1000 * (1 + self._jitter())
         pause = max(wanted, backoff(call.attempts, self._jitter()))
         call.attempts += 1

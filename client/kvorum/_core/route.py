@@ -31,8 +31,6 @@ class Route:
     """The queues and the target of one group. Times are in seconds."""
 
     __slots__ = (
-        "aimed_at",
-        "answered_at",
         "any_replica",
         "commands",
         "cursor",
@@ -45,12 +43,14 @@ class Route:
         "probe_sent_at",
         "queries",
         "redirects",
-        "refusals",
+        "rejections",
+        "responded_at",
         "search_at",
         "session",
         "share",
         "steps",
         "target",
+        "targeted_at",
         "trusted",
         "urgent",
     )
@@ -66,8 +66,8 @@ class Route:
         self.target: Link | None = None
         self.trusted = False
         self.probe_sent_at = 0.0
-        self.aimed_at = 0.0
-        self.answered_at = 0.0
+        self.targeted_at = 0.0
+        self.responded_at = 0.0
         self.search_at = 0.0
         self.redirects = 0
         self.cursor = 0
@@ -76,7 +76,7 @@ class Route:
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False
-        self.refusals: dict[Link, NodeHealth] = {}
+        self.rejections: dict[Link, NodeHealth] = {}
         """For a spread route: the health of the nodes that rejected requests for this group."""
         self.share = ALL_WAITING
         """The number of requests to send to the next node."""
@@ -97,11 +97,11 @@ class Route:
             return self.queries
         return self.urgent if call.urgent else self.commands
 
-    def aim(self, link: Link, now: float, *, trusted: bool) -> None:
+    def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
         """Make `link` the target."""
         self.target = link
         self.trusted = trusted or self.any_replica
-        self.aimed_at = now
+        self.targeted_at = now
         self.probe_sent_at = 0.0
         self.log_time_received_at = NEVER
 
@@ -118,23 +118,23 @@ class Route:
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
-        self.refusals.clear()
+        self.rejections.clear()
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
         """Record that `link` has responded for the group."""
         if self.is_spread:
             link.health.restore(now)
-            if link in self.refusals:
-                self.refusals[link].restore(now)
+            if link in self.rejections:
+                self.rejections[link].restore(now)
             self.steps = 0
         elif link is self.target:
             self.trusted = True
-            self.answered_at = now
+            self.responded_at = now
             self.redirects = self.steps = 0
         elif self.target is None or not self.trusted:
-            self.aim(link, now, trusted=True)
-            self.answered_at = now
+            self.set_target(link, now, trusted=True)
+            self.responded_at = now
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
@@ -159,7 +159,7 @@ class Route:
 
     def silent(self, now: float, wait_timeout: float) -> bool:
         """Return whether the target has not responded for `wait_timeout` seconds."""
-        return now - max(self.aimed_at, self.answered_at) > wait_timeout
+        return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
 
 def requeue(calls: list[Request]) -> None:

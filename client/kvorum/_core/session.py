@@ -63,7 +63,7 @@ class ClientSession:
         """
         return not self.expired and now - self.used_at < self._idle / 2
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether the window allows another sequence. Other commands wait in the route."""
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window
@@ -71,7 +71,7 @@ class ClientSession:
 
     def take(self) -> int:
         """Allocate the next sequence. It is pending until `finish`."""
-        assert self.has_room(), "the window is full"
+        assert self.has_capacity(), "the window is full"
         sequence = self._next
         self._next = sequence + 1
         self._waiting.add(sequence)

@@ -3,7 +3,7 @@
 A watch consists of one feed for each group that holds keys of its range. A feed's position is a
 revision and the number of events received for that revision. Any node can resume a feed: the client
 requests all events from that revision and skips those that it already has. Progress notifications
-(marks) advance an idle feed, so that compaction does not overtake it.
+advance an idle feed, so that compaction does not overtake it.
 
 `watch_registry` assigns feeds to streams.
 """
@@ -86,12 +86,12 @@ class Feed:
         "carrier",
         "create",
         "group",
-        "heard_at",
         "number",
         "read",
         "read_revision",
         "reader",
         "received",
+        "received_at",
         "revision",
         "seen",
         "skip",
@@ -116,7 +116,7 @@ class Feed:
         self.number = 0
         self.skip = 0
         """The number of events of `revision` that the stream will send again."""
-        self.heard_at = now
+        self.received_at = now
         """When a node that serves this feed last sent a frame."""
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
@@ -148,24 +148,24 @@ class NodeFeeds:
     """The feeds that one node serves, and the pending messages to that node."""
 
     __slots__ = (
-        "asked_at",
         "cancelled",
         "created",
         "feeds",
-        "heard_at",
         "link",
         "listeners",
-        "marks",
-        "questions",
+        "probed_at",
+        "progress",
+        "progress_requests",
         "rank",
-        "refused_until",
+        "received_at",
+        "rejected_until",
     )
 
     def __init__(self, link: Link, rank: float) -> None:
         self.link = link
         self.rank = rank
         """A random tie-breaker between nodes, so that clients choose different ones."""
-        self.refused_until: dict[int, float] = {}
+        self.rejected_until: dict[int, float] = {}
         """The groups that the node rejected, and when each may be retried."""
         self.begin(0.0)
 
@@ -174,14 +174,14 @@ class NodeFeeds:
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
         self.cancelled: list[int] = []
-        self.questions: set[int] = set()
+        self.progress_requests: set[int] = set()
         """The groups for which to request a progress notification."""
         self.listeners: list[tuple[int, Promise]] = []
         """The waiters for a group's next progress notification or the end of the stream."""
-        self.marks: dict[int, WatchProgress] = {}
+        self.progress: dict[int, WatchProgress] = {}
         """The latest progress notification of each group."""
-        self.heard_at = now
-        self.asked_at = now
+        self.received_at = now
+        self.probed_at = now
 
     def put(self, feed: Feed) -> None:
         """Assign `feed` to this node, starting at the feed's position."""
@@ -194,34 +194,34 @@ class NodeFeeds:
     def release(self, feed: Feed) -> None:
         """Remove `feed` from this node, keeping its position."""
         assert feed.carrier is self, "the feed is elsewhere"
-        self.settle(feed)
+        self.apply_progress(feed)
         feed.carrier = None
         del self.feeds[feed.number]
         if self.created.pop(feed.number, None) is None:
             self.cancelled.append(feed.number)
 
-    def settle(self, feed: Feed) -> None:
+    def apply_progress(self, feed: Feed) -> None:
         """Advance `feed` to the latest progress notification.
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost
         however many feeds exist.
         """
-        mark = self.marks.get(feed.group)
-        if mark is not None and feed.number <= mark.newest_watch:
-            feed.heard_at = self.heard_at
-            feed.advance(mark.revision)
+        notification = self.progress.get(feed.group)
+        if notification is not None and feed.number <= notification.newest_watch:
+            feed.received_at = self.received_at
+            feed.advance(notification.revision)
 
-    def mark(self, mark: WatchProgress) -> None:
+    def record_progress(self, notification: WatchProgress) -> None:
         """Record a progress notification. A new watch at an old revision can lower it."""
-        last = self.marks.get(mark.group)
-        if last is not None and mark.revision < last.revision:
+        last = self.progress.get(notification.group)
+        if last is not None and notification.revision < last.revision:
             for feed in self.feeds.values():
-                self.settle(feed)
-        self.marks[mark.group] = mark
-        self.answer(mark.group)
+                self.apply_progress(feed)
+        self.progress[notification.group] = notification
+        self.wake_listeners(notification.group)
 
-    def answer(self, group: int | None = None) -> None:
+    def wake_listeners(self, group: int | None = None) -> None:
         """Wake the waiters for `group`, or all waiters if it is None (the stream has ended)."""
         listeners, self.listeners = self.listeners, []
         for wanted, promise in listeners:
@@ -232,10 +232,10 @@ class NodeFeeds:
 
     def next_frame(self) -> bytes | None:
         """Return one frame of the pending messages, or None if there are none."""
-        if not (self.created or self.cancelled or self.questions):
+        if not (self.created or self.cancelled or self.progress_requests):
             return None
-        frame = WatchFrame(cancelled=self.cancelled, progress=sorted(self.questions))
-        self.cancelled, self.questions = [], set()
+        frame = WatchFrame(cancelled=self.cancelled, progress=sorted(self.progress_requests))
+        self.cancelled, self.progress_requests = [], set()
         size = 0
         for number in list(self.created)[:FRAME_REQUESTS_MAX]:
             feed = self.created.pop(number)

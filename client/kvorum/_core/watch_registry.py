@@ -139,17 +139,17 @@ class WatchRegistry:
         """Move `feed` away from its node, which lags behind the others."""
         stream = feed.carrier
         if stream is not None:
-            stream.refused_until[feed.group] = now + AVOID_SECONDS * self._jitter()
+            stream.rejected_until[feed.group] = now + AVOID_SECONDS * self._jitter()
             stream.release(feed)
             self._wait(feed)
 
-    def ask(self, feed: Feed, promise: Promise) -> None:
+    def request_progress(self, feed: Feed, promise: Promise) -> None:
         """Request a progress notification; settle `promise` when it arrives or never can."""
         stream = feed.carrier
         if stream is None:
             promise.set_result(None)
         else:
-            stream.questions.add(feed.group)
+            stream.progress_requests.add(feed.group)
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
@@ -157,22 +157,22 @@ class WatchRegistry:
 
         The last event delivered counts as processed only when the next one is requested.
         """
-        self._settle(reader)
+        self._apply_progress(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
         for feed in reader.feeds:
             if feed.read < feed.received or feed is reader.last_feed:
                 places[feed.group] = feed.read_revision
         return places
 
-    def heard_at(self, reader: Reader) -> float:
+    def received_at(self, reader: Reader) -> float:
         """Return the time of the last frame for the feed that has been silent longest."""
-        self._settle(reader)
-        return min(feed.heard_at for feed in reader.feeds)
+        self._apply_progress(reader)
+        return min(feed.received_at for feed in reader.feeds)
 
-    def _settle(self, reader: Reader) -> None:
+    def _apply_progress(self, reader: Reader) -> None:
         for feed in reader.feeds:
             if feed.carrier is not None:
-                feed.carrier.settle(feed)
+                feed.carrier.apply_progress(feed)
 
     # --- Shell interface ---
 
@@ -205,8 +205,8 @@ class WatchRegistry:
 
     # --- Events ---
 
-    def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """Handle a node's hello; return a reason to close the stream, or an empty string."""
+    def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
+        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
         ours = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
@@ -216,21 +216,21 @@ class WatchRegistry:
                 self.abandon(WrongCluster(f"check the endpoints: {link.describe()}"))
             return link.reason
         self._dispatcher.directory.learn(hello)
-        if another := self._dispatcher.directory.another_at(link, hello):
+        if another := self._dispatcher.directory.identity_mismatch(link, hello):
             return another
         link.become_ready(now)
         self._streams[link.address].begin(now)
-        return ""
+        return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
         """Handle a stream that ended or failed to open, and reassign its feeds."""
         if not link.unwanted:
-            self._dispatcher.directory.names.doubt(now)
+            self._dispatcher.directory.names.refresh_soon(now)
         link.become_idle(reason, now, self._jitter())
         self._move(self._streams[link.address])
-        self._streams[link.address].answer()
+        self._streams[link.address].wake_listeners()
 
-    def unknown(self, reason: str) -> None:
+    def unauthenticated(self, reason: str) -> None:
         """End all watches after a node rejected the credentials, unless another accepted them."""
         if not any(one.link.state is LinkState.READY for one in self._streams.values()):
             self.abandon(Unauthenticated(reason))
@@ -238,7 +238,7 @@ class WatchRegistry:
     def received(self, link: Link, frame: WatchedFrame, now: float) -> None:
         """Handle a frame. Raises `ProtocolViolation` if it is invalid."""
         stream = self._streams[link.address]
-        stream.heard_at = now
+        stream.received_at = now
         if frame.HasField("hello"):  # a watch-only client learns of new nodes only here
             self._dispatcher.directory.learn(frame.hello)
         for events in frame.events:
@@ -254,8 +254,8 @@ class WatchRegistry:
             feed = stream.feeds.get(ended.watch)
             if feed is not None:
                 self._ended(stream, feed, ended, now)
-        for mark in frame.progress:
-            stream.mark(mark)
+        for notification in frame.progress:
+            stream.record_progress(notification)
 
     def tick(self, now: float) -> None:
         """Probe idle streams, and close those that are unresponsive or unused."""
@@ -263,9 +263,9 @@ class WatchRegistry:
             link = stream.link
             if link.state is not LinkState.READY or link.unwanted or now < _due_at(stream):
                 continue
-            if stream.feeds and stream.asked_at <= stream.heard_at:
-                stream.questions.add(next(iter(stream.feeds.values())).group)
-                stream.asked_at = now
+            if stream.feeds and stream.probed_at <= stream.received_at:
+                stream.progress_requests.add(next(iter(stream.feeds.values())).group)
+                stream.probed_at = now
             else:
                 link.unwanted = True
                 self._move(stream)
@@ -288,7 +288,7 @@ class WatchRegistry:
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
         """Handle a feed that its node has ended: reassign it, or end the watch."""
         if ended.error.code == wire.UNAUTHENTICATED:
-            # A new stream logs in again; if that fails, `unknown` ends the watches.
+            # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
             stream.link.unwanted = True
             self._move(stream)
             return
@@ -296,7 +296,7 @@ class WatchRegistry:
             self.end(feed.reader, from_wire(ended.error))
             return
         pause = max(AVOID_SECONDS * self._jitter(), ended.error.retry_after_ms / 1000)
-        stream.refused_until[feed.group] = now + pause
+        stream.rejected_until[feed.group] = now + pause
         stream.release(feed)
         self._wait(feed)
 
@@ -332,8 +332,8 @@ class WatchRegistry:
                     stream.link.become_opening(now)
                     self._to_open.append(stream.link)
                     break
-                room = self._feeds_per_stream - len(stream.feeds) % self._feeds_per_stream
-                for feed in list(islice(feeds, room)):
+                capacity = self._feeds_per_stream - len(stream.feeds) % self._feeds_per_stream
+                for feed in list(islice(feeds, capacity)):
                     del feeds[feed]
                     stream.put(feed)
 
@@ -347,7 +347,7 @@ class WatchRegistry:
             return (
                 (open_or_opening or link.dialable(now))
                 and not link.unwanted
-                and stream.refused_until.get(group, 0.0) <= now
+                and stream.rejected_until.get(group, 0.0) <= now
             )
 
         def cost(stream: NodeFeeds) -> tuple[bool, bool, int, bool, float]:
@@ -385,5 +385,5 @@ def _should_avoid(link: Link, now: float) -> bool:
 def _due_at(stream: NodeFeeds) -> float:
     """Return when an idle stream must be probed or closed."""
     if not stream.feeds:
-        return stream.heard_at + IDLE_STREAM_SECONDS
-    return max(stream.heard_at, stream.asked_at) + QUIET_SECONDS
+        return stream.received_at + IDLE_STREAM_SECONDS
+    return max(stream.received_at, stream.probed_at) + QUIET_SECONDS

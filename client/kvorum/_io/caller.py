@@ -255,7 +255,7 @@ class Caller:
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
             step = subjects[first : first + STEP_CALLS_MAX]
-            self.dispatcher.pending.check_room(len(step))
+            self.dispatcher.pending.check_capacity(len(step))
             calls = [start(subject) for subject in step]
             results += await self.finish_all(calls, has_written=first > 0)
         return results

@@ -20,17 +20,17 @@ from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import (
     EXPIRED,
     NOT_VALID_YET,
-    SPEAKS_NO_TLS,
+    TLS_NOT_SUPPORTED,
+    TLS_REQUIRED,
     UNKNOWN_CA,
-    WANTS_TLS,
     WRONG_HOST,
 )
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
 from kvorum_proto.wire.stream import Stream as Connection
 
 REMEDIES = {
-    WANTS_TLS: "name its CA in KVORUM_TLS_CA",
-    SPEAKS_NO_TLS: "start it with a certificate, or unset KVORUM_TLS_CA",
+    TLS_REQUIRED: "name its CA in KVORUM_TLS_CA",
+    TLS_NOT_SUPPORTED: "start it with a certificate, or unset KVORUM_TLS_CA",
     UNKNOWN_CA: "KVORUM_TLS_CA must name the CA of this cluster",
     WRONG_HOST: "use a name that it lists, or create one with 'kvorum cert node NAME --host HOST'",
     EXPIRED: "'kvorum cert node NAME --force' creates a new one",

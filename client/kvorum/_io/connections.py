@@ -116,7 +116,7 @@ class Connections:
         """Finish the due DNS lookups and return all addresses; raise `Unavailable` if none."""
         self.pump()
         if self._lookups is not None:
-            await self._lookups.settle()
+            await self._lookups.finish()
         addresses = self._dispatcher.addresses()
         if not addresses:
             raise Unavailable(f"no endpoint is known: {self._dispatcher.describe()}")

@@ -70,7 +70,7 @@ class Connector:
             return await self._open(address, method)
         token = await self._login.token(address, self._open)
         stream = await self._open(address, method, token)
-        return LoggedIn(stream, partial(self._login.refused, token))
+        return LoggedIn(stream, partial(self._login.discard_token, token))
 
     async def _open(self, address: str, method: str, token: str = "") -> Dialled:
         *others, last = self.names_of(address)
@@ -96,14 +96,14 @@ class Connector:
                 raise _OtherHost(WRONG_HOST) from None
             raise
 
-    async def look_up(self, name: DnsName, ask: LookUp) -> Answer:
+    async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
         """Resolve `name`, and record the host names to verify for its addresses.
 
         Certificates may not list IP addresses. The name that the user configured is always
         accepted, without its SRV labels. Names from DNS responses are accepted only with a private
         CA, because a public CA would sign an attacker's name too.
         """
-        answer = await ask(name)
+        answer = await resolve(name)
         written = ".".join(part for part in name.name.split(".") if part and part[0] != "_")
         has_own_ca = self._tls is not None and bool(self._tls.files.ca)
         for record in answer.records if self._tls is not None else ():

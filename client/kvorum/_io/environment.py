@@ -20,7 +20,7 @@ from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import dial
 
 
-async def ask_dns(name: DnsName) -> Answer:
+async def resolve_name(name: DnsName) -> Answer:
     """Resolve `name` with the system's DNS servers, or the server that it specifies."""
     from kvorum_proto.net.lookup import look_up  # dnspython is slow to import
 
@@ -34,7 +34,7 @@ class Environment:
     connect: Connect = Stream
     dial: Dial = dial
     """Opens streams for calls to single nodes."""
-    look_up: LookUp = ask_dns
+    look_up: LookUp = resolve_name
     randomness: random.Random = field(default_factory=random.SystemRandom)
     """Unique ids come from this generator, so it must not repeat its numbers in forked processes.
     """
@@ -55,5 +55,5 @@ class Environment:
             connect=partial(Stream, dial=connector),
             dial=connector,
             login=login,
-            look_up=partial(connector.look_up, ask=self.look_up),
+            look_up=partial(connector.look_up, resolve=self.look_up),
         )

@@ -38,7 +38,7 @@ AUTH_DISABLED = "FAILED_PRECONDITION"
 UNIMPLEMENTED = "UNIMPLEMENTED"
 """The status of a call to a node whose release does not have the method."""
 LOGIN_SECONDS_MAX = 5.0
-ELSEWHERE_SECONDS_MAX = 0.5
+OTHER_LOGIN_SECONDS_MAX = 0.5
 """How long a connection waits for logins at other nodes: a few password checks."""
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
@@ -68,7 +68,7 @@ class Login:
 
     async def token(self, address: str, dial: DialPlain) -> str:
         """Return the token or the claim for a connection to `address`. Raise StreamBroken."""
-        wait_until = asyncio.get_running_loop().time() + ELSEWHERE_SECONDS_MAX
+        wait_until = asyncio.get_running_loop().time() + OTHER_LOGIN_SECONDS_MAX
         while boot_time() >= self._renew_at:
             try:
                 if (claim := await self._await_login(address, dial, wait_until)) is not None:
@@ -148,7 +148,7 @@ class Login:
                 if self.password == request.password:
                     raise
 
-    def refused(self, token: str) -> bool:
+    def discard_token(self, token: str) -> bool:
         """Discard a token that a node rejected; return whether a login can replace it.
 
         The login decides whether the rejection is final: nodes learn of a new password or signing
@@ -163,8 +163,8 @@ class Login:
 
 def _is_about_password(error: BaseException) -> bool:
     """Return whether the password was rejected. TLS errors have the same status."""
-    is_refusal = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
-    return is_refusal and WRONG_PASSWORD in str(error)
+    is_rejection = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
+    return is_rejection and WRONG_PASSWORD in str(error)
 
 
 def _retrieve(task: "asyncio.Task[str | None]") -> None:
@@ -184,11 +184,11 @@ async def _call(address: str, dial: DialPlain, method: str, request: Message, ki
 
 
 class LoggedIn:
-    """A stream that was opened with a token; `refused` is `Login.refused` for that token."""
+    """A stream that was opened with a token. `discard_token` invalidates that token."""
 
-    def __init__(self, stream: Dialled, refused: Callable[[], bool]) -> None:
+    def __init__(self, stream: Dialled, discard_token: Callable[[], bool]) -> None:
         self._stream = stream
-        self._refused = refused
+        self._discard_token = discard_token
         self.write = stream.write
         self.close = stream.close
 
@@ -198,7 +198,7 @@ class LoggedIn:
             return await self._stream.read()
         except StreamBroken as broken:
             is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
-            if is_about_token and self._refused():
+            if is_about_token and self._discard_token():
                 raise StreamBroken(str(broken)) from None
             raise
 

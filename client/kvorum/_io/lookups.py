@@ -30,19 +30,19 @@ class Lookups:
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):
-            task = self._loop.create_task(self._follow(name), name=f"kvorum lookup of {name}")
+            task = self._loop.create_task(self._resolve(name), name=f"kvorum lookup of {name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _follow(self, name: DnsName) -> None:
-        answer = Answer(trouble="lookup was interrupted")
+    async def _resolve(self, name: DnsName) -> None:
+        answer = Answer(error_text="lookup was interrupted")
         try:
             answer = await self._look_up(name)
         finally:
             self._directory.looked_up(name, answer, self._loop.time())
             self._on_answer()
 
-    async def settle(self) -> None:
+    async def finish(self) -> None:
         """Start the due lookups and wait for all lookups to finish."""
         self.begin()
         if self._tasks:

@@ -72,8 +72,8 @@ class Core(Protocol[Frame_contra]):
         """Handle a period in which the event loop was stalled."""
         ...
 
-    def opened(self, link: Link, hello: ServerHello, now: float) -> str:
-        """Handle a node's hello; return a reason to close the stream, or an empty string."""
+    def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
+        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
         ...
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
@@ -84,7 +84,7 @@ class Core(Protocol[Frame_contra]):
         """Handle a stream that ended or failed to open."""
         ...
 
-    def unknown(self, reason: str) -> None:
+    def unauthenticated(self, reason: str) -> None:
         """Handle a node's rejection of the client's credentials."""
         ...
 
@@ -127,7 +127,7 @@ class FrameQueue:
         self._size -= len(frame)
         return frame
 
-    def relieved(self) -> bool:
+    def clear_congestion(self) -> bool:
         """Clear the link's congestion if the queue has drained; return whether that happened."""
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
@@ -270,8 +270,8 @@ class Pump(Generic[Frame]):
                 first = self._frame.FromString(await stream.read())
             if not first.HasField("hello"):
                 raise ProtocolViolation("did not begin with a hello")
-            reason = self._core.opened(link, first.hello, self.loop.time())
-            if reason:
+            if problem := self._core.opened(link, first.hello, self.loop.time()):
+                reason = problem
                 return
             connection = stream.connection if isinstance(stream, Stream) else None
             outbox = self._outboxes[link] = FrameQueue(link, connection)
@@ -295,7 +295,7 @@ class Pump(Generic[Frame]):
                 if link.state in (LinkState.OPENING, LinkState.READY):
                     self._core.broken(link, reason, self.loop.time())
                 if is_unauthenticated:
-                    self._core.unknown(reason)
+                    self._core.unauthenticated(reason)
                 self.flush_soon()
                 if writer is not None:
                     writer.cancel()
@@ -311,5 +311,5 @@ class Pump(Generic[Frame]):
         with contextlib.suppress(StreamBroken):
             while True:
                 await stream.write(await outbox.get())
-                if outbox.relieved():
+                if outbox.clear_congestion():
                     self.flush_soon()

@@ -102,7 +102,7 @@ class KeyValue:
             result = await kv.put("color", "blue", previous=True)
             assert result.previous.value == b"red"
         """
-        self._caller.dispatcher.pending.check_room()
+        self._caller.dispatcher.pending.check_capacity()
         batch = CommandBatch()
         message = batch.submissions.add().put
         message.key = as_key(key)
@@ -168,7 +168,7 @@ class KeyValue:
             await kv.put("color", "red")
             assert (await kv.delete("color")).deleted
         """
-        self._caller.dispatcher.pending.check_room()
+        self._caller.dispatcher.pending.check_capacity()
         batch = CommandBatch()
         message = batch.submissions.add().delete
         message.key = as_key(key)
@@ -313,7 +313,7 @@ class KeyValue:
             assert await kv.increment("visits") == 1
             assert await kv.increment("visits", by=10) == 11
         """
-        self._caller.dispatcher.pending.check_room()
+        self._caller.dispatcher.pending.check_capacity()
         batch = CommandBatch()
         message = batch.submissions.add().increment
         write_increment(message, Increment(key, by, minimum, maximum))
@@ -413,7 +413,7 @@ class KeyValue:
             assert (await kv.get("color")).value == b"blue"
             assert (await kv.get("color", revision=first.revision)).value == b"red"
         """
-        self._caller.dispatcher.pending.check_room()
+        self._caller.dispatcher.pending.check_capacity()
         query = Query()
         message = query.get
         message.key = name = as_key(key)

@@ -235,7 +235,7 @@ class _Broadcast:
         self, groups: Collection[int], command: Submission, decoder: Decoder[T], seconds: float
     ) -> tuple[dict[int, T], list[BaseException]]:
         caller = self._caller
-        caller.dispatcher.pending.check_room(len(groups))
+        caller.dispatcher.pending.check_capacity(len(groups))
         start = caller.start_urgent if decoder is LEASE_KEEP_ALIVE else caller.start_command
         routes = map(caller.dispatcher.route, groups)
         calls = [start(to, CommandBatch(submissions=[command]), decoder, seconds) for to in routes]

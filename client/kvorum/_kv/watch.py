@@ -348,7 +348,7 @@ class Watch:
         reader, pump = await self._begin()
         for feed in reader.feeds:
             progress = pump.loop.create_future()
-            self._connections.watches.ask(feed, progress)
+            self._connections.watches.request_progress(feed, progress)
             pump.flush_soon()
             await progress
 
@@ -361,7 +361,7 @@ class Watch:
         """
         if self._reader is None or self._pump is None:
             return 0.0
-        return self._pump.loop.time() - self._connections.watches.heard_at(self._reader)
+        return self._pump.loop.time() - self._connections.watches.received_at(self._reader)
 
 
 class BlockingWatch(BlockingContext[Watch]):

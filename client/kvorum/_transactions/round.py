@@ -7,7 +7,7 @@ This module knows which messages are not idempotent and need a session.
 import asyncio
 from collections.abc import Mapping
 
-from kvorum._core.call import CommandCall, Request, answer_lost
+from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.results import DECIDED, PREPARED, RECOVERED
 from kvorum._errors import InvalidRequest, KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller, Pending
@@ -84,7 +84,7 @@ def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
     message = call.batch.submissions[0]
     if isinstance(failure, TransactionAborted) and message.HasField("decide"):
         # An earlier copy may have been in time, and its record may have been deleted since.
-        return answer_lost(call, str(failure))
+        return response_lost(call, str(failure))
     if isinstance(failure, Locked) and message.HasField("prepare"):
         return MaybePrepared(str(failure))
     return failure

@@ -60,12 +60,12 @@ class Record:
 class Answer:
     """The result of a lookup: records that are valid for `ttl` seconds, or an error.
 
-    `trouble` is a clause that follows the name in messages. It is stable while the cause persists.
+    `error_text` follows the name in error messages. It is stable while the cause persists.
     """
 
     records: tuple[Record, ...] = ()
     ttl: float = 0.0
-    trouble: str = ""
+    error_text: str = ""
 
 
 def parse_endpoint(text: str) -> Endpoint:

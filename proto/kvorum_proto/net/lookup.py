@@ -44,7 +44,7 @@ async def look_up(name: DnsName) -> Answer:
             return await _services(resolver, name)
         hosts, ttl = await _hosts(resolver, name.name, is_system=not name.server)
     except (DNSException, OSError) as error:
-        return Answer(trouble=_clause(error, name))
+        return Answer(error_text=_clause(error, name))
     return Answer(tuple(Record(_join(host, name.port)) for host in hosts), ttl)
 
 
@@ -67,7 +67,7 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
     services = [cast(dns.rdtypes.IN.SRV.SRV, service) for service in found]
     services = [service for service in services if service.target != root]
     if not services:
-        return Answer(trouble="names no host")
+        return Answer(error_text="names no host")
     looked_up = await asyncio.gather(*(_host(resolver, one.target, found) for one in services))
     records = [
         Record(_join(host, one.port), one.priority, one.weight, _text(one.target))
@@ -75,7 +75,7 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
         for host in hosts
     ]
     if not records:
-        return Answer(trouble="names only hosts that no DNS server answers for")
+        return Answer(error_text="names only hosts that no DNS server answers for")
     ttls = [ttl for _, ttl in looked_up]
     return Answer(tuple(records), min(found.chaining_result.minimum_ttl, *ttls))
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kvorum_proto.net.certificate_names import NODE_SUFFIX
 
-LOOK_SECONDS = 1.0
+RELOAD_CHECK_SECONDS = 1.0
 """The minimum interval between checks for changed files."""
 
 LOAD_ATTEMPTS = 3
@@ -26,8 +26,8 @@ ANY_NODE = "*" + NODE_SUFFIX
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNKNOWN_PROTOCOL")
 """The OpenSSL errors which mean that the peer did not respond with TLS."""
 
-WANTS_TLS = "it wants TLS"
-SPEAKS_NO_TLS = "it speaks no TLS"
+TLS_REQUIRED = "it wants TLS"
+TLS_NOT_SUPPORTED = "it speaks no TLS"
 UNKNOWN_CA = "the certificate is of an unknown CA"
 NOT_VALID_YET = "the certificate is not valid yet"
 EXPIRED = "the certificate has expired"
@@ -152,7 +152,7 @@ class Tls:
 
     def _reload_if_changed(self) -> None:
         now = time.monotonic()
-        if now - self._checked_at < LOOK_SECONDS:
+        if now - self._checked_at < RELOAD_CHECK_SECONDS:
             return
         self._checked_at = now
         try:
@@ -195,7 +195,7 @@ def reason_of(error: ssl.SSLError) -> str:
         return known or f"the certificate is not valid: {error.verify_message}"
     text = str(error)
     if any(reason in text for reason in NO_TLS):
-        return SPEAKS_NO_TLS
+        return TLS_NOT_SUPPORTED
     if "ALERT_CERTIFICATE_EXPIRED" in text:
         return "our certificate was refused: it has expired"
     if "ALERT_UNKNOWN_CA" in text or "ALERT_DECRYPT_ERROR" in text:

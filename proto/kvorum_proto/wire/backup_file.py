@@ -88,7 +88,7 @@ class NewerBackup(BackupError):
         )
 
 
-class DamagedBackup(BackupError):
+class CorruptBackup(BackupError):
     """The file is a corrupt or truncated backup."""
 
     def __init__(self, name: str, offset: int, reason: str) -> None:
@@ -129,10 +129,10 @@ class LeasesBlock:
     payload: bytes
 
     def leases(self) -> list[BackupLease]:
-        """Return the leases in ID order. Raise DamagedBackup if the payload is malformed."""
+        """Return the leases in ID order. Raise CorruptBackup if the payload is malformed."""
         layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
         if len(self.payload) != self.count * layout.size:
-            raise DamagedBackup(self.name, self.offset, "bytes that are no lease")
+            raise CorruptBackup(self.name, self.offset, "bytes that are no lease")
         return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
 
 
@@ -146,21 +146,21 @@ class ItemsBlock:
     payload: bytes
 
     def items(self) -> Iterator[BackupItem]:
-        """Yield the items in key order. Raise DamagedBackup if the payload is malformed."""
+        """Yield the items in key order. Raise CorruptBackup if the payload is malformed."""
         payload, offset = self.payload, 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
-                raise DamagedBackup(self.name, self.offset + offset, "an item is cut off")
+                raise CorruptBackup(self.name, self.offset + offset, "an item is cut off")
             key_bytes, value_bytes, *numbers = ITEM_HEAD.unpack_from(payload, offset)
             key_start = offset + ITEM_HEAD.size
             value_start = key_start + key_bytes
             end = value_start + value_bytes
             if end > len(payload):
-                raise DamagedBackup(self.name, self.offset + offset, "an item is cut off")
+                raise CorruptBackup(self.name, self.offset + offset, "an item is cut off")
             yield BackupItem(payload[key_start:value_start], payload[value_start:end], *numbers)
             offset = end
         if offset != len(payload):
-            raise DamagedBackup(self.name, self.offset + offset, "bytes that are no item")
+            raise CorruptBackup(self.name, self.offset + offset, "bytes that are no item")
 
 
 def encode_item(
@@ -222,7 +222,7 @@ class BackupWriter:
     >>> checksum = writer.finish()
     >>> file.seek(0)
     0
-    >>> read_through(file, "a.kvb").checksum == checksum
+    >>> verify_backup(file, "a.kvb").checksum == checksum
     True
     """
 
@@ -278,7 +278,7 @@ class BackupWriter:
 class BackupReader:
     """Reads a backup sequentially, verifying each block's digest before returning the block.
 
-    Raises NotABackup, NewerBackup or DamagedBackup. `name` identifies the file in their messages.
+    Raises NotABackup, NewerBackup or CorruptBackup. `name` identifies the file in their messages.
     """
 
     def __init__(self, file: BinaryIO, name: str) -> None:
@@ -312,7 +312,7 @@ class BackupReader:
                 case BlockKind.GROUP:
                     group = self._parsed(BackupGroup, payload, start)
                     if self._counts and group.group <= self._counts[-1].group:
-                        raise self._damaged(start, f"group {group.group} is out of order")
+                        raise self._corrupt(start, f"group {group.group} is out of order")
                     self._counts.append(BackupCount(group=group.group))
                     yield group
                 case BlockKind.LEASES if self._counts and not self._counts[-1].items:
@@ -325,19 +325,19 @@ class BackupReader:
                 case BlockKind.TRAILER:
                     return self._end(start, self._parsed(BackupTrailer, payload, start))
                 case _:
-                    raise self._damaged(start, f"a block of kind {kind} is out of place")
+                    raise self._corrupt(start, f"a block of kind {kind} is out of place")
 
     def _read_preamble(self) -> bytes:
         preamble = self._file.read(PREAMBLE.size)
         if not preamble.startswith(MAGIC):
             raise NotABackup(self.name)
         if len(preamble) < PREAMBLE.size:
-            raise self._damaged(len(preamble), "the file ends here")
+            raise self._corrupt(len(preamble), "the file ends here")
         _, found = PREAMBLE.unpack(preamble)
         if found > FORMAT:
             raise NewerBackup(self.name, found)
         if found < 1:
-            raise self._damaged(len(MAGIC), f"there was never a format {found}")
+            raise self._corrupt(len(MAGIC), f"there was never a format {found}")
         self._offset = len(preamble)
         return checksum_of(preamble)
 
@@ -345,7 +345,7 @@ class BackupReader:
         start = self._offset
         kind, _, payload = self._read_block()
         if kind != BlockKind.HEADER:
-            raise self._damaged(start, f"expected the header, found a block of kind {kind}")
+            raise self._corrupt(start, f"expected the header, found a block of kind {kind}")
         return self._parsed(BackupHeader, payload, start)
 
     def _read_block(self) -> tuple[int, int, bytes]:
@@ -353,37 +353,37 @@ class BackupReader:
         start = self._offset
         left = self.size_bytes - start
         if left == 0:
-            raise self._damaged(start, "the file ends here, before its trailer")
+            raise self._corrupt(start, "the file ends here, before its trailer")
         head = self._file.read(BLOCK_HEAD.size)
         if len(head) < BLOCK_HEAD.size:
-            raise self._damaged(start, "the file ends within the block that begins here")
+            raise self._corrupt(start, "the file ends within the block that begins here")
         kind, count, length = BLOCK_HEAD.unpack(head)
         if left < BLOCK_HEAD.size + length + DIGEST_BYTES:
-            raise self._damaged(start, "the file ends within the block that begins here")
+            raise self._corrupt(start, "the file ends within the block that begins here")
         payload = self._file.read(length)
         digest = self._file.read(DIGEST_BYTES)
         expected = _chain(self._digest, head, payload)
         if digest != expected:
-            raise self._damaged(start, "the block that begins here does not have its checksum")
+            raise self._corrupt(start, "the block that begins here does not have its checksum")
         self._digest = digest
         self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
         return kind, count, payload
 
     def _end(self, start: int, trailer: BackupTrailer) -> None:
         if list(trailer.counts) != self._counts:
-            raise self._damaged(start, "the trailer counts other items than there are")
+            raise self._corrupt(start, "the trailer counts other items than there are")
         if self._offset != self.size_bytes:
             more = self.size_bytes - self._offset
-            raise self._damaged(self._offset, f"{more} bytes follow the end")
+            raise self._corrupt(self._offset, f"{more} bytes follow the end")
 
     def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
         try:
             return kind.FromString(payload)
         except DecodeError:
-            raise self._damaged(start, f"no {kind.__name__} in its block") from None
+            raise self._corrupt(start, f"no {kind.__name__} in its block") from None
 
-    def _damaged(self, offset: int, reason: str) -> DamagedBackup:
-        return DamagedBackup(self.name, offset, reason)
+    def _corrupt(self, offset: int, reason: str) -> CorruptBackup:
+        return CorruptBackup(self.name, offset, reason)
 
 
 @dataclass(frozen=True, slots=True)
@@ -401,12 +401,12 @@ class BackupContents:
         return sum(count.items for _, count in self.groups)
 
 
-def read_through(
+def verify_backup(
     file: BinaryIO, name: str, progress: Callable[[BackupReader], None] | None = None
 ) -> BackupContents:
     """Verify a whole file and return its summary, calling `progress` after each block.
 
-    Raise NotABackup, NewerBackup or DamagedBackup if it is invalid.
+    Raise NotABackup, NewerBackup or CorruptBackup if it is invalid.
     """
     reader = BackupReader(file, name)
     groups = []

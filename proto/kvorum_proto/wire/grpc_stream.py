@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 
 from kvorum_proto.net.certificate_names import Names, node_host
-from kvorum_proto.net.tls import ANY_NODE, WANTS_TLS, Tls
+from kvorum_proto.net.tls import ANY_NODE, TLS_REQUIRED, Tls
 from kvorum_proto.wire.stream import (
     CONNECT_SECONDS_MAX,
     LEAVE_SECONDS_MAX,
@@ -144,7 +144,7 @@ async def _explain(address: str, tls: Tls | None, server_name: str) -> None:
     if tls is not None:
         await names_at(address, tls, server_name)
     elif await speaks_tls(address):
-        raise StreamBroken(WANTS_TLS)
+        raise StreamBroken(TLS_REQUIRED)
 
 
 def _channel(

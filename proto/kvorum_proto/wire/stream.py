@@ -28,7 +28,7 @@ from typing import Any, TypeVar, cast
 
 from kvorum_proto.net.certificate_names import Names, names_in
 from kvorum_proto.net.endpoints import is_literal
-from kvorum_proto.net.tls import ANY_NODE, SPEAKS_NO_TLS, WANTS_TLS, Tls, reason_of
+from kvorum_proto.net.tls import ANY_NODE, TLS_NOT_SUPPORTED, TLS_REQUIRED, Tls, reason_of
 
 MESSAGE_BYTES_MAX = 8 << 20
 """The maximum size of a frame to or from a client."""
@@ -58,7 +58,7 @@ ROUND_TRIP = struct.Struct("=68xI")
 
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
 """TCP keepalive settings: idle seconds, probe interval and probe count."""
-UNTAKEN_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
+UNACKNOWLEDGED_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
 """Values for TCP_USER_TIMEOUT: how long sent data may remain unacknowledged.
 
 Linux also applies the limit to idle connections, regardless of the probe count. Only accepted
@@ -77,12 +77,12 @@ class StreamBroken(Exception):
         self.status = status
 
 
-class SpeaksNoTls(StreamBroken):
+class TlsNotSupported(StreamBroken):
     """The peer responded, but not with TLS."""
 
 
 class Stream(asyncio.Protocol):
-    """One side of a stream. `answer` is the preamble that the dialling side expects.
+    """One side of a stream. `preamble` is the preamble that the dialling side expects.
 
     One task may read while another writes. Writes block only when more than UNSENT_BYTES_MAX are
     buffered, and reading from the socket pauses above UNREAD_BYTES_MAX. The kernel detects a dead
@@ -94,21 +94,21 @@ class Stream(asyncio.Protocol):
         self,
         *,
         frame_bytes_max: int = MESSAGE_BYTES_MAX,
-        answer: bytes = b"",
-        untaken_ms_max: int = UNTAKEN_MS_MAX,
+        preamble: bytes = b"",
+        unacknowledged_ms_max: int = UNACKNOWLEDGED_MS_MAX,
     ) -> None:
         loop = asyncio.get_running_loop()
         self._loop = loop
         self._frame_bytes_max = frame_bytes_max
-        self._answer = answer
-        self._untaken_ms_max = untaken_ms_max
+        self._preamble = preamble
+        self._unacknowledged_ms_max = unacknowledged_ms_max
         self._transport: asyncio.Transport
         self._received = bytearray()
         self._frames: deque[bytes] = deque()
         self._unread_bytes = 0
         self._is_paused = False
         self._reader: asyncio.Future[None] | None = None
-        self._take: Callable[[bytes], None] | None = None
+        self._callback: Callable[[bytes], None] | None = None
         """The callback for incoming frames. If None, they are queued for ``read``."""
         self._failure: BaseException | None = None
         """The exception that the callback raised."""
@@ -168,21 +168,21 @@ class Stream(asyncio.Protocol):
             self._transport.resume_reading()
         return frame
 
-    def deliver_to(self, take: Callable[[bytes], None] | None) -> None:
-        """Pass each frame to `take` in the loop iteration in which it arrives; None disables this.
+    def deliver_to(self, callback: Callable[[bytes], None] | None) -> None:
+        """Pass each frame to `callback` as soon as it arrives; None disables this.
 
-        Meanwhile, ``read`` waits for the end of the stream. If `take` raises an exception, delivery
-        stops and ``read`` raises it.
+        Meanwhile, ``read`` waits for the end of the stream. If `callback` raises an exception,
+        delivery stops and ``read`` raises it.
         """
-        self._take = take
+        self._callback = callback
         if self._frames:
             self._deliver()
 
     def _deliver(self) -> None:
-        while self._frames and self._take is not None and self._failure is None:
+        while self._frames and self._callback is not None and self._failure is None:
             frame = self._pop_frame()
             try:
-                self._take(frame)
+                self._callback(frame)
             except BaseException as error:  # noqa: BLE001 - re-raised by read
                 self._failure = error
                 self._frames.clear()
@@ -237,7 +237,7 @@ class Stream(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
         connection: socket.socket = transport.get_extra_info("socket")
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": self._untaken_ms_max}.items():
+        for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": self._unacknowledged_ms_max}.items():
             if hasattr(socket, name):
                 connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
@@ -245,7 +245,7 @@ class Stream(asyncio.Protocol):
         """Split the received bytes into frames."""
         received = self._received
         received += data
-        if self._answer and not self._is_answered():
+        if self._preamble and not self._consume_preamble():
             return
         if self._is_discarding:
             self._discard_received()
@@ -256,7 +256,7 @@ class Stream(asyncio.Protocol):
             length = head & ~END
             if length > self._frame_bytes_max:
                 del received[:begin]
-                self._refuse(f"a frame has {length:,} bytes; at most {self._frame_bytes_max:,}")
+                self._reject(f"a frame has {length:,} bytes; at most {self._frame_bytes_max:,}")
                 return
             end = begin + HEAD.size + length
             if len(received) < end:
@@ -270,9 +270,9 @@ class Stream(asyncio.Protocol):
                 self._frames.append(payload)
                 self._unread_bytes += length
         del received[:begin]
-        if self._take is not None:
+        if self._callback is not None:
             self._deliver()
-        if begin and (self._take is None or self._has_ended):
+        if begin and (self._callback is None or self._has_ended):
             _wake(self._reader)
         if received and self._has_ended:
             self._hang_up()
@@ -303,17 +303,17 @@ class Stream(asyncio.Protocol):
         if not self._transport.is_closing():
             self._transport.close()
 
-    def _is_answered(self) -> bool:
+    def _consume_preamble(self) -> bool:
         """Consume the node's preamble and return whether it is complete. Abort if it is wrong."""
-        answer, received = self._answer, self._received
+        preamble, received = self._preamble, self._received
         if received.startswith(TLS_RECORDS):
-            self._break(WANTS_TLS)
-        elif not answer.startswith(received[: len(answer)]):
+            self._break(TLS_REQUIRED)
+        elif not preamble.startswith(received[: len(preamble)]):
             self._break("what answers is no node of kvorum")
-        elif len(received) >= len(answer):
-            self._answer = b""
-            del received[: len(answer)]
-        return not self._answer
+        elif len(received) >= len(preamble):
+            self._preamble = b""
+            del received[: len(preamble)]
+        return not self._preamble
 
     def _handle_end(self, text: bytes) -> None:
         self._has_ended = True
@@ -321,7 +321,7 @@ class Stream(asyncio.Protocol):
         if status:
             self._broken = reason, status
 
-    def _refuse(self, reason: str) -> None:
+    def _reject(self, reason: str) -> None:
         """Stop reading, and report `reason` to both the peer and the local reader."""
         self._broken = self._broken or (reason, "")
         self.end("RESOURCE_EXHAUSTED", reason)
@@ -403,7 +403,7 @@ async def dial(
     """
     transport, stream = await _connect(
         address,
-        lambda: Stream(frame_bytes_max=frame_bytes_max, answer=ANSWER),
+        lambda: Stream(frame_bytes_max=frame_bytes_max, preamble=ANSWER),
         tls,
         server_name,
     )
@@ -453,7 +453,7 @@ async def _connect(
             transport, protocol = await _reach(host, int(port), make, security)
     except OSError as error:
         clause = _clause(error)
-        raise (SpeaksNoTls if clause == SPEAKS_NO_TLS else StreamBroken)(clause) from None
+        raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
     if server_name == ANY_NODE and not names_in(transport.get_extra_info("peercert")).node:
         transport.abort()
         raise StreamBroken("the certificate is not that of a node")

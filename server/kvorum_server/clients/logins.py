@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.command_pb2 import Error, PasswordHash, User
-from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, is_password
+from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
 from kvorum_proto.wire.stream import WRONG_PASSWORD
@@ -256,7 +256,7 @@ class Logins:
             self._dummy_hash = await asyncio.to_thread(hash_password, secrets.token_hex())
         has_one = user is not None and user.HasField("password")
         known = user.password if user is not None and has_one else self._dummy_hash
-        return await asyncio.to_thread(is_password, password, known) and has_one
+        return await asyncio.to_thread(verify_password, password, known) and has_one
 
 
 def _check_encrypted(caller: RemoteCaller) -> None:

@@ -131,8 +131,8 @@ async def find_nodes(text: str) -> dict[str, str]:
     """
     service = discovery_name(text)
     answer = await look_up(service)
-    if answer.trouble:
-        raise NotYet(f"{text} {answer.trouble}")
+    if answer.error_text:
+        raise NotYet(f"{text} {answer.error_text}")
     addresses: dict[str, str] = {}
     for record in answer.records:
         name = record.target.partition(".")[0]

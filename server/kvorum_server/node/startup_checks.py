@@ -12,7 +12,7 @@ Every failure is a one-line ConfigError with a remedy. Checks that need another 
 
 from collections.abc import Mapping
 
-from kvorum_proto.agreement import flaw_in_write_quorum
+from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
@@ -31,7 +31,7 @@ def check_first_start(config: Config, initial_cluster: InitialCluster | None) ->
     if config.name not in initial_cluster.addresses:
         raise ConfigError(f"name is {config.name!r}, which initial_cluster does not name")
     replicas = min(config.replicas, len(initial_cluster.members))
-    problem = flaw_in_write_quorum(config.write_quorum, replicas=replicas, protocol=config.protocol)
+    problem = write_quorum_problem(config.write_quorum, replicas=replicas, protocol=config.protocol)
     if problem:
         raise ConfigError(problem)
 

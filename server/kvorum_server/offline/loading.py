@@ -17,7 +17,7 @@ from kvorum_proto.wire.backup_file import (
     BackupItem,
     BackupLease,
     BackupReader,
-    DamagedBackup,
+    CorruptBackup,
     ItemsBlock,
     LeasesBlock,
 )
@@ -205,8 +205,8 @@ class Loading:
                 engine.write({MetaRow.key(place.space): meta.encode()})
                 engine.write(restored_leases(place.space, meta, self._leases[group].values()))
 
-    def _damaged(self, reason: str) -> DamagedBackup:
-        return DamagedBackup(self._reader.name, self._reader.offset, reason)
+    def _damaged(self, reason: str) -> CorruptBackup:
+        return CorruptBackup(self._reader.name, self._reader.offset, reason)
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:

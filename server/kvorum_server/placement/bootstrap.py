@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from kvorum_proto.agreement import flaw_in_write_quorum
+from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -71,7 +71,7 @@ def make_bootstrap(
             f"replicas is {replicas}, but initial_cluster names {len(members)} nodes; "
             f"name more nodes or set --replicas {len(members)}"
         )
-    problem = flaw_in_write_quorum(write_quorum, replicas=replicas, protocol=protocol)
+    problem = write_quorum_problem(write_quorum, replicas=replicas, protocol=protocol)
     if problem:
         raise ConfigError(problem)
     return Bootstrap(
@@ -155,8 +155,8 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     ]
 
 
-def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str:
-    """Return why a bootstrap record from another source is invalid, or an empty string.
+def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str | None:
+    """Return why a bootstrap record from another source is invalid, or None if it is valid.
 
     >>> flaw_in(Bootstrap(partitions=1, replicas=2), ["raft"])
     'it names 0 nodes for 2 replicas of 1 partitions'
@@ -171,7 +171,7 @@ def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str:
         )
     if bootstrap.protocol not in protocols:
         return f"its consensus protocol is {bootstrap.protocol!r}, which is not supported"
-    return flaw_in_write_quorum(
+    return write_quorum_problem(
         bootstrap.write_quorum, replicas=bootstrap.replicas, protocol=bootstrap.protocol
     )
 

@@ -13,7 +13,7 @@ from kvorum_proto.wire.stream import (
     HEAD,
     MESSAGE_BYTES_MAX,
     SLOW_READER_MS_MAX,
-    UNTAKEN_MS_MAX,
+    UNACKNOWLEDGED_MS_MAX,
     Stream,
 )
 from kvorum_server.transport.call_guard import Refuse, status_of
@@ -96,7 +96,7 @@ class FrameServer:
             connection.heard()
         stream = Stream(
             frame_bytes_max=self._frame_bytes_max if is_whole else MESSAGE_BYTES_MAX,
-            untaken_ms_max=UNTAKEN_MS_MAX if is_node else SLOW_READER_MS_MAX,
+            unacknowledged_ms_max=UNACKNOWLEDGED_MS_MAX if is_node else SLOW_READER_MS_MAX,
         )
         transport.set_protocol(stream)
         stream.connection_made(transport)

@@ -8,7 +8,7 @@ from typing import TypeAlias
 from kvorum_proto.net.certificate_names import Names, names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_proto.wire import grpc_stream, stream
-from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, SpeaksNoTls, Stream, StreamBroken
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, Stream, StreamBroken, TlsNotSupported
 from kvorum_server.config import Config, ConfigError
 
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
@@ -54,7 +54,7 @@ class NodeDialler:
                     server_name=ANY_NODE,
                     token=token,
                 )
-            except SpeaksNoTls:
+            except TlsNotSupported:
                 if not self.may_be_plain:
                     raise
             else:

@@ -24,7 +24,7 @@ def test_validity_is_that_of_certificate_and_ca(tmp_path: Path) -> None:
 def test_validity_during_half_finished_renewal_is_that_of_certificate_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
+    monkeypatch.setattr("kvorum_proto.net.tls.RELOAD_CHECK_SECONDS", 0.0)
     make_ca(tmp_path)
     old = make_node(tmp_path, "n1", days=10)
     old_key, reported = old.files.key.read_bytes(), certificates(old, old.files.ca)

@@ -50,7 +50,7 @@ class QueueStream:
         elif self._method == "KV/Watch":
             self._node.watched(self, WatchFrame.FromString(frame))
         else:
-            self._node.questions += 1
+            self._node.progress_requests += 1
             if not self._node.is_mute:
                 self.to_client.put_nowait(self._node.answer(ClientFrame.FromString(frame)))
 
@@ -84,7 +84,7 @@ class Node:
         )
         self.revision = REVISION
         self.items: list[wire.Item] = []
-        self.questions = 0
+        self.progress_requests = 0
         self.is_mute = False
         """If true, queries get no response."""
         self.login_error = ""

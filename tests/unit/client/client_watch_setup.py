@@ -141,7 +141,7 @@ class Setup:
     def ask(self, reader: Reader) -> Outcome:
         """Request a progress notification for the reader's first feed."""
         outcome = Outcome()
-        self.watches.ask(reader.feeds[0], outcome)
+        self.watches.request_progress(reader.feeds[0], outcome)
         return outcome
 
     # --- The nodes ---
@@ -153,10 +153,10 @@ class Setup:
             node.applied = len(self.history)
 
     def open(self, address: str, cluster: bytes = b"c") -> str:
-        """Complete a connection attempt with the node's hello."""
+        """Complete a connection attempt with the node's hello; return any reason to close it."""
         link = self.nodes[address].link
         assert link is not None, "the node was not dialed"
-        return self.watches.opened(link, ServerHello(cluster_id=cluster), self.now)
+        return self.watches.opened(link, ServerHello(cluster_id=cluster), self.now) or ""
 
     def dialled(self) -> list[str]:
         """Return the addresses of the nodes with a pending connection attempt."""

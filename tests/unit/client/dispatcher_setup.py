@@ -158,8 +158,8 @@ class Setup:
         return requests
 
     def open(self, address: str, cluster: bytes = b"c") -> str:
-        """Complete a connection attempt with the node's hello."""
-        return self.dispatcher.opened(self.links[address], self.hello(cluster), self.now)
+        """Complete a connection attempt with the node's hello; return any reason to close it."""
+        return self.dispatcher.opened(self.links[address], self.hello(cluster), self.now) or ""
 
     def connect(self) -> list[Request]:
         """Connect and return the first requests; with sessions, writes start with SessionOpen."""

@@ -69,7 +69,7 @@ def test_read_at_deadline_never_has_unknown_outcome() -> None:
 
 def test_last_rejection_determines_deadline_error() -> None:
     call = get()
-    call.refusal = wire.Error(code=wire.BUSY, message="too much to do")
+    call.rejection = wire.Error(code=wire.BUSY, message="too much to do")
     error = failure_at_deadline(call, "n1:1 connected", True)
     assert type(error) is Busy
     assert "too much to do" in str(error)

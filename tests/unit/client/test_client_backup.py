@@ -12,7 +12,7 @@ from kvorum._cluster.backup import _Backup
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, WRONG_GROUP, Error
-from kvorum_proto.wire.backup_file import checksum_of, encode_item, encode_lease, read_through
+from kvorum_proto.wire.backup_file import checksum_of, encode_item, encode_lease, verify_backup
 from kvorum_server.transport.context import ServicerContext
 from tests.unit.server.transport.listener_setup import listening
 
@@ -75,7 +75,7 @@ async def test_received_chunks_are_written_as_backup_file() -> None:
     seen: list[tuple[int, int]] = []
     node = RogueNode(encoded(START, LEASES_PART, PART, END))
     data = await save(node, lambda items, size_bytes: seen.append((items, size_bytes)))
-    contents = read_through(io.BytesIO(data), "test")
+    contents = verify_backup(io.BytesIO(data), "test")
     ((_, count),) = contents.groups
     assert (count.leases, count.items) == (1, 1)
     assert contents.header.created_ms

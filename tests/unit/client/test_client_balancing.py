@@ -7,9 +7,9 @@ import pytest
 from kvorum._core.balancing import Balancing, fair_share
 from kvorum._core.link import SILENCE_SECONDS
 from kvorum._core.node_health import (
+    EJECTION_RESET_SECONDS,
     EJECTION_SECONDS_MAX,
     EJECTION_SECONDS_MIN,
-    FORGIVEN_SECONDS,
     NodeHealth,
 )
 from kvorum._core.retry_queue import RetryQueue
@@ -171,7 +171,7 @@ def test_rejecting_replica_is_skipped_for_its_group(code: wire.ErrorCode) -> Non
     assert outcome.done()
     assert request.address not in read_one_by_one(setup, 10)
     other = setup.dispatcher.route(7, any_replica=True)
-    assert not other.refusals, "it may serve other groups"
+    assert not other.rejections, "it may serve other groups"
 
 
 def test_reads_continue_when_all_nodes_are_ejected() -> None:
@@ -199,8 +199,8 @@ def test_ejection_time_doubles_and_eventually_resets() -> None:
         assert standing.is_good
     assert pauses[:3] == [EJECTION_SECONDS_MIN, 2 * EJECTION_SECONDS_MIN, 4 * EJECTION_SECONDS_MIN]
     assert pauses[-1] == EJECTION_SECONDS_MAX
-    standing.eject(now + FORGIVEN_SECONDS + 1)
-    assert standing.may_be_probed(now + FORGIVEN_SECONDS + 1 + EJECTION_SECONDS_MIN)
+    standing.eject(now + EJECTION_RESET_SECONDS + 1)
+    assert standing.may_be_probed(now + EJECTION_RESET_SECONDS + 1 + EJECTION_SECONDS_MIN)
 
 
 def test_retry_queue_yields_due_calls_and_skips_completed_ones() -> None:

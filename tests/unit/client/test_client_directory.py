@@ -4,7 +4,7 @@ import pytest
 
 from kvorum._core.directory import PROBE_SECONDS, SEARCH_SECONDS, Directory
 from kvorum._core.endpoints import DEFAULT_ENDPOINTS, parse_endpoints
-from kvorum._core.link import DOUBT_SECONDS, Link
+from kvorum._core.link import AVOID_SUSPECT_SECONDS, Link
 from kvorum._core.route import REDIRECTS_MAX, Route
 from kvorum._errors import InvalidRequest
 from kvorum_proto.command_pb2 import NOT_LEADER, Error
@@ -59,21 +59,21 @@ def test_different_member_at_dialed_address_is_detected(
 ) -> None:
     """Earlier releases do not report their address, and any node may be behind a proxy."""
     hello = ServerHello(name="n2", address=answering, addresses=("a:1", "b:1"))
-    assert bool(Directory.another_at(Link(dialled), hello)) is is_another
+    assert bool(Directory.identity_mismatch(Link(dialled), hello)) is is_another
 
 
 def test_search_tries_silent_endpoints_last() -> None:
     made, route = directory("a:1", "b:1", "c:1"), Route(1, any_replica=False)
-    made.link("a:1").doubt(0.9)
+    made.link("a:1").mark_suspect(0.9)
     assert searched(made, route, 3) == ["b:1", "c:1", "b:1"]
     for address in ("b:1", "c:1"):
-        made.link(address).doubt(0.9)
+        made.link(address).mark_suspect(0.9)
     assert searched(made, route, 3) == ["c:1", "a:1", "b:1"], "all endpoints are silent"
 
 
 def test_silent_endpoint_is_eventually_retried() -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    made.link("a:1").doubt(1.0 - DOUBT_SECONDS)
+    made.link("a:1").mark_suspect(1.0 - AVOID_SUSPECT_SECONDS)
     assert searched(made, route, 2) == ["a:1", "b:1"], "its response may have been lost"
 
 
@@ -93,7 +93,7 @@ def test_stale_reads_prefer_open_stream() -> None:
 @pytest.mark.parametrize("state", ["suspect", "resting"])
 def test_leader_hint_to_unhealthy_endpoint_is_ignored(state: str) -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    route.aim(made.link("a:1"), 1.0, trusted=True)
+    route.set_target(made.link("a:1"), 1.0, trusted=True)
     if state == "suspect":
         made.link("b:1").suspect = True
     else:
@@ -106,7 +106,7 @@ def test_leader_hint_to_unhealthy_endpoint_is_ignored(state: str) -> None:
 
 def test_redirect_from_other_node_does_not_change_target() -> None:
     made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    route.aim(made.link("a:1"), 1.0, trusted=True)
+    route.set_target(made.link("a:1"), 1.0, trusted=True)
     made.redirect(route, made.link("b:1"), Error(code=NOT_LEADER, leader="c:1"), 1.0)
     assert route.target is made.link("a:1")
     assert REDIRECTS_MAX > 0

@@ -12,7 +12,7 @@ from kvorum._io import login as module
 from kvorum._io.channel import UNAUTHENTICATED
 from kvorum._io.login import LoggedIn, Login, login_of
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
-from kvorum_proto.net.tls import WANTS_TLS
+from kvorum_proto.net.tls import TLS_REQUIRED
 from kvorum_proto.user_claim import claim_of
 from kvorum_proto.wire.stream import StreamBroken
 
@@ -57,7 +57,7 @@ class Served:
 async def connect(node: Node, login: Login) -> bytes | None:
     token = await login.token("n1:7400", node.dial)
     stream = await node.dial("n1:7400", "KV/Session", token)
-    return await LoggedIn(stream, partial(login.refused, token)).read()
+    return await LoggedIn(stream, partial(login.discard_token, token)).read()
 
 
 async def test_all_connections_share_a_login() -> None:
@@ -122,7 +122,7 @@ class Nodes(Node):
         if address == "dead":
             raise StreamBroken("refused the connection")
         if address == "strict":
-            raise StreamBroken(WANTS_TLS, UNAUTHENTICATED)
+            raise StreamBroken(TLS_REQUIRED, UNAUTHENTICATED)
         if address == "disabled":
             raise StreamBroken("no login is needed", "FAILED_PRECONDITION")
         if address == "old":
@@ -151,7 +151,7 @@ async def test_wrong_password_is_sent_to_only_one_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("first", "reason"), [("dead", "refused the connection"), ("strict", WANTS_TLS)]
+    ("first", "reason"), [("dead", "refused the connection"), ("strict", TLS_REQUIRED)]
 )
 async def test_failing_node_affects_only_its_own_connections(first: str, reason: str) -> None:
     nodes, login = Nodes(), Login("ann", "correct horse")
@@ -174,7 +174,7 @@ async def test_claim_is_sent_only_to_nodes_that_accept_one() -> None:
 async def test_token_rejected_on_several_streams_is_retried_on_all() -> None:
     node, login = Node(), Login("ann", "correct horse")
     await connect(node, login)
-    assert [login.refused("t1") for _ in range(3)] == [True] * 3
+    assert [login.discard_token("t1") for _ in range(3)] == [True] * 3
 
 
 async def test_rejected_password_is_read_again_from_its_file(tmp_path: Path) -> None:

@@ -179,7 +179,7 @@ async def test_client_close_during_reload_raises_in_waiter() -> None:
         node.is_mute = True
         node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
         waiting = asyncio.ensure_future(view.wait_for(12))
-        await until(lambda: node.questions > 1)
+        await until(lambda: node.progress_requests > 1)
         await kv.close()
         with pytest.raises(ClientClosed):
             await waiting

@@ -235,14 +235,14 @@ def test_silent_node_is_probed_then_abandoned() -> None:
     setup.write(event(5))
     setup.converse(["n2:1"])
     assert revisions(setup.read(reader)) == [5]
-    assert setup.now - setup.watches.heard_at(reader) < QUIET_SECONDS
+    assert setup.now - setup.watches.received_at(reader) < QUIET_SECONDS
 
 
 def test_last_contact_time_stops_when_nodes_are_silent() -> None:
     setup = Setup()
     reader = started(setup)
     setup.pass_time(20.0, answering=[])
-    assert 15.0 < setup.now - setup.watches.heard_at(reader) <= 20.0
+    assert 15.0 < setup.now - setup.watches.received_at(reader) <= 20.0
 
 
 def test_hanging_connection_attempt_fails_over_quickly() -> None:
@@ -260,7 +260,7 @@ def test_rejection_does_not_count_as_contact() -> None:
         node.is_busy = True
     reader = setup.watch()
     setup.pass_time(20.0)
-    assert setup.now - setup.watches.heard_at(reader) >= 20.0
+    assert setup.now - setup.watches.received_at(reader) >= 20.0
     assert setup.watches.places(reader) == {1: 2}, "a rejected watch makes no progress"
 
 
@@ -341,7 +341,7 @@ def test_node_that_skips_events_is_detected() -> None:
     reader = started(setup)
     setup.write(event(5), event(5, "b"))
     setup.converse()
-    setup.watches._streams["n1:1"].marks.clear()
+    setup.watches._streams["n1:1"].progress.clear()
     setup.break_stream("n1:1")
     setup.history.clear()
     setup.write(event(6))

@@ -500,5 +500,5 @@ def test_address_reaching_other_member_is_redialed() -> None:
     setup.dialled.clear()
     setup.pass_time(2.0)
     assert "n1:1" in setup.dialled
-    assert setup.dispatcher.opened(link, setup.hello(address="n1:1"), setup.now) == ""
+    assert setup.dispatcher.opened(link, setup.hello(address="n1:1"), setup.now) is None
     assert outcome.error is None

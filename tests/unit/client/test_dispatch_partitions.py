@@ -108,7 +108,7 @@ def test_requests_to_groups_of_one_node_share_a_frame() -> None:
         query = wire.Query()
         query.get.key = b"k"
         route = setup.dispatcher.route(group)
-        route.aim(setup.links["n1:1"], setup.now, trusted=True)
+        route.set_target(setup.links["n1:1"], setup.now, trusted=True)
         setup.dispatcher.submit(QueryCall(route, query, GET, Outcome(), setup.now + 5, 5))
     ((link, data),) = setup.dispatcher.flush(setup.now)
     assert link.address == "n1:1"

@@ -14,7 +14,7 @@ from kvorum_proto.kv_pb2 import ClientFrame
 def trusted_route(link: Link) -> Route:
     """Return a route that sends all calls to `link`."""
     route = Route(1, any_replica=False)
-    route.aim(link, 1.0, trusted=True)
+    route.set_target(link, 1.0, trusted=True)
     return route
 
 

@@ -29,7 +29,7 @@ class Dns:
         if self.is_slow:
             await asyncio.get_running_loop().create_future()
         if not self.addresses:
-            return Answer(trouble="does not exist")
+            return Answer(error_text="does not exist")
         return Answer(tuple(map(Record, self.addresses)), 30.0)
 
 
@@ -99,7 +99,7 @@ async def test_stopped_client_performs_no_lookups() -> None:
         directory = kv._caller.dispatcher.directory
         lookups = Lookups(directory, dns.look_up, lambda: None)
         assert lookups.stop() == []
-        await lookups.settle()
+        await lookups.finish()
         assert not dns.asked
 
 

@@ -391,8 +391,8 @@ async def test_a_link_is_congested_until_its_frames_are_written() -> None:
     outbox = FrameQueue(link)
     outbox.put(b"x" * (OUTBOX_BYTES_MAX + 1))
     assert link.congested
-    assert not outbox.relieved()
+    assert not outbox.clear_congestion()
     assert len(await outbox.get()) == OUTBOX_BYTES_MAX + 1
-    assert outbox.relieved()
+    assert outbox.clear_congestion()
     assert not link.congested
     assert OUTBOX_BYTES_MAX < MESSAGE_BYTES_MAX

@@ -20,7 +20,7 @@ from kvorum_proto.kv_pb2 import PartitionTable, ServerHello
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
 
 NAME = DnsName("srv", "_kvorum._tcp.kvorum.test")
-DOWN = Answer(trouble="cannot be looked up")
+DOWN = Answer(error_text="cannot be looked up")
 
 
 def answer(*addresses: str, ttl: float = 30.0) -> Answer:
@@ -75,9 +75,9 @@ def test_endpoint_failure_triggers_rate_limited_refresh() -> None:
     setup = Setup()
     setup.ask(answer("n1:1"))
     setup.now += 10
-    setup.names.doubt(setup.now)
+    setup.names.refresh_soon(setup.now)
     setup.ask(answer("n1:1"))
-    setup.names.doubt(setup.now)
+    setup.names.refresh_soon(setup.now)
     assert setup.quiet_for() == REFRESH_SECONDS_MIN
 
 
@@ -98,7 +98,7 @@ def test_last_result_is_kept_while_lookups_fail() -> None:
 def test_unresolved_name_reports_reason() -> None:
     setup = Setup()
     assert setup.names.describe() == [f"{NAME} was not looked up"]
-    setup.ask(Answer(trouble="does not exist"))
+    setup.ask(Answer(error_text="does not exist"))
     assert setup.names.describe() == [f"{NAME} does not exist"]
     assert setup.addresses == []
 

@@ -18,8 +18,8 @@ def test_acknowledged_below_is_lowest_pending_sequence(steps: list[str | int]) -
     for step in steps:
         if step == "take":
             low = min(waiting, default=taken + 1)
-            assert ours.has_room() == (taken + 1 - low < 4)
-            if ours.has_room():
+            assert ours.has_capacity() == (taken + 1 - low < 4)
+            if ours.has_capacity():
                 taken += 1
                 assert ours.take() == taken
                 waiting.append(taken)
@@ -31,11 +31,11 @@ def test_acknowledged_below_is_lowest_pending_sequence(steps: list[str | int]) -
 def test_full_window_opens_only_when_oldest_call_finishes() -> None:
     ours = session(window=2)
     first, second = ours.take(), ours.take()
-    assert not ours.has_room()
+    assert not ours.has_capacity()
     ours.finish(second)
-    assert not ours.has_room()
+    assert not ours.has_capacity()
     ours.finish(first)
-    assert ours.has_room()
+    assert ours.has_capacity()
 
 
 def test_session_is_usable_for_half_idle_time_after_last_confirmed_send() -> None:

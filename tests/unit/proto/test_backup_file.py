@@ -21,7 +21,7 @@ from kvorum_proto.wire.backup_file import (
     BackupReader,
     BackupWriter,
     BlockKind,
-    DamagedBackup,
+    CorruptBackup,
     ItemsBlock,
     LeasesBlock,
     NewerBackup,
@@ -29,7 +29,7 @@ from kvorum_proto.wire.backup_file import (
     checksum_of,
     encode_item,
     encode_lease,
-    read_through,
+    verify_backup,
 )
 
 HEADER = BackupHeader(
@@ -207,7 +207,7 @@ def test_format_1_file_is_readable() -> None:
 def test_read_through_returns_summary_and_reports_progress() -> None:
     data = written()
     seen: list[int] = []
-    contents = read_through(io.BytesIO(data), "a.kvb", lambda reader: seen.append(reader.offset))
+    contents = verify_backup(io.BytesIO(data), "a.kvb", lambda reader: seen.append(reader.offset))
     assert contents.header == HEADER
     assert [group for group, _ in contents.groups] == list(GROUPS)
     assert contents.items == 3
@@ -227,7 +227,7 @@ def test_flipped_bit_is_reported_at_its_block() -> None:
             begin = max(start for start in starts if start <= offset)
             assert error.offset in {begin, offset, len(MAGIC)}, f"byte {offset}: {error}"
             if offset >= PREAMBLE.size:
-                assert isinstance(error, DamagedBackup)
+                assert isinstance(error, CorruptBackup)
                 assert f"a.kvb is damaged at byte {begin}: " in str(error)
 
 
@@ -239,7 +239,7 @@ def test_truncated_file_is_rejected() -> None:
         if size < len(MAGIC):
             assert isinstance(error, NotABackup)
         else:
-            assert isinstance(error, DamagedBackup)
+            assert isinstance(error, CorruptBackup)
             whole = [start for start in starts if start <= size]
             assert error.offset == (whole[-1] if whole else size)
         if size in starts:
@@ -284,7 +284,7 @@ def test_newer_format_error_suggests_upgrade() -> None:
     assert isinstance(error, NewerBackup)
     assert f"format {FORMAT + 1}" in str(error)
     assert "upgrade" in str(error)
-    assert isinstance(refused(PREAMBLE.pack(MAGIC, 0)), DamagedBackup)
+    assert isinstance(refused(PREAMBLE.pack(MAGIC, 0)), CorruptBackup)
 
 
 PLAIN = PREAMBLE.pack(MAGIC, FORMAT)
@@ -317,7 +317,7 @@ def test_inconsistent_file_with_valid_checksums_is_rejected(
     before: bytes, kind: int, payload: bytes, reason: str
 ) -> None:
     error = refused(before + block(before, kind, 0, payload))
-    assert isinstance(error, DamagedBackup)
+    assert isinstance(error, CorruptBackup)
     assert error.offset == len(before)
     assert reason in str(error)
 
@@ -332,13 +332,13 @@ def test_inconsistent_file_with_valid_checksums_is_rejected(
     ],
 )
 def test_malformed_items_are_reported_with_offset(count: int, payload: bytes, offset: int) -> None:
-    with pytest.raises(DamagedBackup) as raised:
+    with pytest.raises(CorruptBackup) as raised:
         list(ItemsBlock("a.kvb", 100, count, payload).items())
     assert raised.value.offset == 100 + offset
 
 
 def test_malformed_leases_are_rejected() -> None:
-    with pytest.raises(DamagedBackup, match="bytes that are no lease"):
+    with pytest.raises(CorruptBackup, match="bytes that are no lease"):
         LeasesBlock("a.kvb", 100, 2, encode_lease(*LEASES[0])).leases()
 
 

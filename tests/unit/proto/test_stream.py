@@ -81,7 +81,7 @@ def test_frames_arrive_whole_and_in_order() -> None:
 async def test_frames_are_reassembled_from_any_fragmentation(
     frames: list[bytes], piece: int
 ) -> None:
-    stream = Stream(answer=ANSWER)
+    stream = Stream(preamble=ANSWER)
     data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames)
     for begin in range(0, len(data), piece):
         stream.data_received(data[begin : begin + piece])

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     SetTokenKey,
     Submission,
 )
-from kvorum_proto.passwords import hash_password, is_password
+from kvorum_proto.passwords import hash_password, verify_password
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection
@@ -171,8 +171,8 @@ def test_invalid_scrypt_cost_is_rejected(cluster: Cluster, cost: int) -> None:
 
 def test_password_is_normalized_and_salted() -> None:
     known = hash_password("caf\u00e9")
-    assert is_password("cafe\u0301", known)  # decomposed Unicode form
-    assert not is_password("cafe", known)
+    assert verify_password("cafe\u0301", known)  # decomposed Unicode form
+    assert not verify_password("cafe", known)
     assert hash_password("caf\u00e9") != known
 
 

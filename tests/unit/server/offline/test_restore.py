@@ -17,7 +17,7 @@ from kvorum_proto.wire.backup_file import (
     BackupItem,
     BackupLease,
     BackupWriter,
-    DamagedBackup,
+    CorruptBackup,
     ItemsBlock,
     encode_item,
     encode_lease,
@@ -270,7 +270,7 @@ def test_corrupt_file_leaves_nothing_behind(tmp_path: Path) -> None:
         damaged = bytearray(data)
         damaged[offset] ^= 1
         (tmp_path / "a.kvb").write_bytes(bytes(damaged))
-        with pytest.raises(DamagedBackup, match=r"a\.kvb is damaged at byte \d+"):
+        with pytest.raises(CorruptBackup, match=r"a\.kvb is damaged at byte \d+"):
             restore(wanted(tmp_path), quiet)
         assert left_in(tmp_path) == []
 
@@ -311,7 +311,7 @@ def test_inconsistent_backup_leaves_nothing_behind(
     tmp_path: Path, options: dict[str, object], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
-    with pytest.raises(DamagedBackup, match=reason):
+    with pytest.raises(CorruptBackup, match=reason):
         restore(wanted(tmp_path), quiet)
     assert left_in(tmp_path) == []
 
@@ -375,7 +375,7 @@ def test_invalid_leases_are_rejected(
     tmp_path: Path, leases: list[BackupLease], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", [ITEMS[0]._replace(lease=5)], leases=leases)
-    with pytest.raises(DamagedBackup, match=reason):
+    with pytest.raises(CorruptBackup, match=reason):
         restore(wanted(tmp_path), quiet)
     assert left_in(tmp_path) == []
 

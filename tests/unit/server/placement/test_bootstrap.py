@@ -88,7 +88,7 @@ def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: st
     made = founded(3)
     for name, value in change.items():
         setattr(made, name, value)
-    assert reason in flaw_in(made, ["raft"])
+    assert reason in (flaw_in(made, ["raft"]) or "")
     assert bool(flaw_in(made, ["raft"])) == bool(reason)
     made.members[1].identity = made.members[0].identity
     assert flaw_in(made, ["raft"]) == "two of its nodes have the same identity"
@@ -126,7 +126,7 @@ def test_a_single_replica_is_a_write_quorum() -> None:
 def test_protocol_choices_match_implemented_protocols() -> None:
     assert set(agreement.PROTOCOLS) == set(PROTOCOLS)
     assert agreement.PROTOCOL_DEFAULT in PROTOCOLS
-    assert set(PROTOCOLS) >= agreement.CHOOSING_PROTOCOLS
+    assert set(PROTOCOLS) >= agreement.FLEXIBLE_QUORUM_PROTOCOLS
 
 
 def test_option_overridden_by_cluster_is_reported() -> None:

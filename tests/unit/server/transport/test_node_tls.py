@@ -45,7 +45,7 @@ def test_a_node_checks_its_own_files(tmp_path: Path) -> None:
 def test_invalid_renewed_certificate_is_not_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(module, "RELOAD_CHECK_SECONDS", 0.0)
     ours, warnings = Authority(tmp_path), list[str]()
     files = ours.node("n1")
     config = Config(tls_ca=files.ca, tls_certificate=files.certificate, tls_key=files.key)

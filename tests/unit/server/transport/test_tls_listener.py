@@ -18,7 +18,7 @@ from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
 from kvorum_proto.wire import grpc_stream, stream
-from kvorum_proto.wire.stream import SpeaksNoTls, StreamBroken
+from kvorum_proto.wire.stream import StreamBroken, TlsNotSupported
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
@@ -173,7 +173,7 @@ async def test_internal_grpc_server_rejects_direct_connections(authority: Author
 async def test_renewed_certificates_are_loaded_without_closing_streams(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
+    monkeypatch.setattr("kvorum_proto.net.tls.RELOAD_CHECK_SECONDS", 0.0)
 
     async def tell(_: object, call: ServicerContext) -> None:
         seen.append(call.caller)
@@ -204,7 +204,7 @@ async def test_renewed_certificates_are_loaded_without_closing_streams(
 async def test_dialling_during_half_finished_renewal_uses_previous_files(
     transport: str, fault: str, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvorum_proto.net.tls.LOOK_SECONDS", 0.0)
+    monkeypatch.setattr("kvorum_proto.net.tls.RELOAD_CHECK_SECONDS", 0.0)
     files, warnings = authority.node("n2"), list[str]()
     tls = Tls(files, warnings.append)
     authority.node("n2")
@@ -257,5 +257,5 @@ async def test_each_plaintext_host_is_reported_once(authority: Authority) -> Non
 async def test_tls_client_detects_plaintext_node(authority: Authority) -> None:
     async with listening({}) as address:
         for dial in (stream.dial, grpc_stream.dial):
-            with pytest.raises(SpeaksNoTls):
+            with pytest.raises(TlsNotSupported):
                 await dial(address, STATUS, tls=Tls(TlsFiles(ca=authority.ca)))
