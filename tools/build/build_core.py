@@ -29,6 +29,7 @@ MODULES = (
     *(
         "multigroup/membership",
         "multigroup/replica_registry",
+        "multigroup/tick_skipper",
         "multigroup/watch_manager",
         "multigroup/writes",
     ),

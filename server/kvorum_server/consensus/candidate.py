@@ -50,10 +50,6 @@ class Candidate:
             core.become_follower(core.term, None, "may not campaign again")
         return True
 
-    def may_rest(self, ticks: int) -> bool:
-        """Return False: a candidate may have work at any tick."""
-        return False
-
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
         """Handle a message of the current term, or a pre-vote granted for the next term."""
         core = self.core

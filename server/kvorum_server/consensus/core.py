@@ -162,22 +162,18 @@ class ConsensusCore:
         self.elapsed += 1
         return self.state.tick()
 
-    def may_rest(self, ticks: int) -> bool:
-        """Return whether no timer, except for heartbeats, fires in the next `ticks` ticks."""
-        return self.state.may_rest(ticks)
-
     @property
-    def beat_ticks(self) -> int:
+    def heartbeat_interval(self) -> int:
         """The heartbeat interval in ticks, or 0 if this replica is not the leader."""
-        return self.state.beat_ticks if isinstance(self.state, Leader) else 0
+        return self.state.heartbeat_interval if isinstance(self.state, Leader) else 0
 
     @property
     def times_out_at(self) -> int:
         """The tick at which the election timeout expires, unless a leader's message resets it."""
         return self.ticks + self.timeout - self.elapsed
 
-    def rest_until(self, ticks: int) -> None:
-        """Skip to the total tick count `ticks`. No timer may fire in the skipped ticks."""
+    def advance_to(self, ticks: int) -> None:
+        """Advance the tick count to `ticks`. No timer may be due in the ticks in between."""
         self.elapsed += ticks - self.ticks
         self.ticks = ticks
 

@@ -61,10 +61,6 @@ class Follower:
         core.campaign(connection_lost=core.leader in core.disconnected)
         return True
 
-    def may_rest(self, ticks: int) -> bool:
-        """Return whether the election timeout is more than `ticks` ticks away."""
-        return self.core.elapsed + ticks < self.core.timeout
-
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
         """Handle a message of the current term."""
         core = self.core

@@ -78,7 +78,7 @@ class Leader:
         if self.transferee is None and core.rebuilding and not self._finds_successor():
             core.step_down("has no state and found no successor")
             return True
-        every = self.beat_ticks
+        every = self.heartbeat_interval
         was_paused = core.now_ms - self._beaten_at > (every + 1) * core.config.tick_ms
         if core.ticks % every == 0 or was_paused:
             self._beaten_at = core.now_ms
@@ -98,19 +98,23 @@ class Leader:
                     self._send_commit(replica, commit)
         return has_news
 
-    def may_rest(self, ticks: int) -> bool:
-        """Return whether all followers know the commit index and no transfer or read is pending."""
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether the next tick may have work other than periodic heartbeats.
+
+        That work is a leadership transfer, a read round, or sending the commit index to a follower.
+        """
         core = self.core
         if self.transferee is not None or core.rebuilding or self._unasked:
-            return False
+            return True
         commit = core.commit
-        return all(
-            progress.sent_commit >= min(commit, progress.matched)
+        return any(
+            progress.sent_commit < min(commit, progress.matched)
             for progress in self.followers.values()
         )
 
     @property
-    def beat_ticks(self) -> int:
+    def heartbeat_interval(self) -> int:
         """The heartbeat interval in ticks.
 
         It doubles in an idle group, because heartbeats are most of an idle node's work.

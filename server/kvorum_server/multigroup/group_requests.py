@@ -238,8 +238,8 @@ class GroupRequests:
         return own
 
     @property
-    def are_under_way(self) -> bool:
-        """Whether any call or retry timer is pending, so that ticks must not be skipped."""
+    def has_pending(self) -> bool:
+        """Whether any call or retry timer is pending."""
         return bool(self._calls or self._deferred_requests)
 
     @property

@@ -139,10 +139,10 @@ class MembershipManager:
         return replicas
 
     @property
-    def rest_ticks(self) -> int:
-        """The number of upcoming ticks that need no check."""
+    def ticks_until_check(self) -> int:
+        """The number of ticks until the membership of any group is checked again."""
         is_settled = self._settled.issuperset(self._replicas.by_group)
-        return max(0, self._next_check_at() - self._ticks - 1) if is_settled else 0
+        return self._next_check_at() - self._ticks if is_settled else 1
 
     def _next_check_at(self) -> int:
         """Return the tick of the next check of all groups, which coincides with a heartbeat."""
@@ -152,8 +152,8 @@ class MembershipManager:
         every = QUIET_REPORT_TICKS if is_quiet else REPORT_TICKS
         return (self._checked_at // every + 1) * every
 
-    def rest(self, ticks: int) -> None:
-        """Skip `ticks` ticks."""
+    def advance(self, ticks: int) -> None:
+        """Count `ticks` ticks in which no check was due."""
         self._ticks += ticks
         self._balancing.tick(ticks)
 

@@ -43,6 +43,7 @@ from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
 from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
+from kvorum_server.multigroup.tick_skipper import TickSkipper
 from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.multigroup.writes import Writes
 from kvorum_server.placement.bootstrap import initial_configurations
@@ -78,8 +79,8 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 class ReplicaManager:
     """All replicas of a node.
 
-    Only ``turn``, ``absorb``, ``rest`` and ``moved_to`` change its state. The other public methods
-    and properties are read-only.
+    Only ``turn``, ``absorb``, ``skip_ticks`` and ``moved_to`` change its state. The other public
+    methods and properties are read-only.
     """
 
     def __init__(
@@ -100,8 +101,6 @@ class ReplicaManager:
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._last_collected: GroupId = 0
         self._engine_is_behind = False
-        self._is_idle = False
-        """Whether all replicas could skip ticks at the last check."""
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
         self._replicas = ReplicaRegistry(
@@ -140,6 +139,13 @@ class ReplicaManager:
         self._watching = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
         self._checkpoints = Checkpoints(config, self.replicas)
+        self._skipper = TickSkipper(
+            config=config,
+            replicas=self._replicas,
+            membership=self._membership,
+            group_requests=self._calls,
+            writes=self._writes,
+        )
         if recovered.bootstrap is not None:
             self._recover(recovered)
 
@@ -227,7 +233,7 @@ class ReplicaManager:
             replica.comparison.take_view(self._overlay.engine, replica.space)
             if replica.requests.readers.waiting:
                 replica.requests.readers.serve(replica, outbox)
-            if replica.transfers.are_under_way:
+            if replica.transfers.in_progress:
                 self._transfer_rows(replica, outbox)
         self._watching.serve(now, outbox)
         self._calls.answer(outbox)
@@ -255,7 +261,7 @@ class ReplicaManager:
         replica = self.replicas.get(envelope.group)
         if replica is None or replica.replica != envelope.target_replica:
             return False
-        replica.consensus.rest_until(self._replicas.ticks)
+        replica.consensus.advance_to(self._replicas.ticks)
         if not replica.absorbs(peer, envelope):
             return False
         self._activate_if_due(replica)
@@ -283,7 +289,7 @@ class ReplicaManager:
             self._activate(replica)
         else:
             # The next tick may have to send the commit index to a follower.
-            self._is_idle = self._is_idle and replica.consensus.may_rest(1)
+            self._skipper.check_consensus(replica)
 
     @property
     def has_work(self) -> bool:
@@ -291,41 +297,19 @@ class ReplicaManager:
         return bool(self._active) or self._watching.has_work or self._calls.has_work
 
     @property
-    def rest_ticks(self) -> int:
-        """The number of upcoming ticks without work, which the shell may skip by calling ``rest``.
-
-        Ticks in which this node sends heartbeats are never skipped. A node that leads no group is
-        normally woken by a heartbeat before its idle period ends, and starts another. That period
-        is bounded by every group's election timeout, so that the heartbeats of one group cannot
-        delay an election in another.
-        """
-        if self.bootstrap is None or self.stopping or self.disk_full or not self._is_idle:
+    def skippable_ticks(self) -> int:
+        """The number of upcoming ticks that may be reported later, with ``skip_ticks``."""
+        if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
-        if self._active or self._writes or self._calls.are_under_way:
-            return 0
-        beats = [replica.consensus.beat_ticks for replica in self.replicas.values()]
-        every = min(filter(None, beats), default=0)
-        if every:
-            rest = every - 1 - self._replicas.ticks % every
-        else:
-            rest = 2 * self.config.heartbeat_ticks + 1
-            for replica in self.replicas.values():
-                rest = min(rest, replica.consensus.times_out_at - self._replicas.ticks - 1)
-        return max(0, min(rest, self._membership.rest_ticks))
+        return self._skipper.skippable_ticks
 
-    def rest(self, ticks: int) -> None:
-        """Skip `ticks` ticks without work. Call only between turns."""
-        self._replicas.ticks += ticks
-        self._membership.rest(ticks)
+    def skip_ticks(self, ticks: int) -> None:
+        """Count `ticks` ticks that the node slept through. Call only between turns."""
+        self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
         """Keep only the replicas with remaining work active for the next turn."""
-        ticks = 2 * self.config.heartbeat_ticks + 2
-        self._is_idle = (
-            self._is_idle
-            and not self._writes
-            and all(replica.may_rest(ticks) for replica in self._active.values())
-        )
+        self._skipper.check_after_turn(self._active.values())
         busy = [
             replica
             for replica in self._active.values()
@@ -367,7 +351,7 @@ class ReplicaManager:
         return replica
 
     def _wake(self, replica: Replica) -> None:
-        replica.consensus.rest_until(self._replicas.ticks)
+        replica.consensus.advance_to(self._replicas.ticks)
         replica.at(self._now)
 
     def _activate_all(self) -> list[Replica]:
@@ -547,23 +531,23 @@ class ReplicaManager:
         self._calls.tick()
         sending = sum(replica.transfers.is_sending for replica in self.replicas.values())
         ticks = self._replicas.ticks
-        self._is_idle = True
+        self._skipper.reset()
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
             replica.consensus.watched = self._watching.is_watched(replica.group)
             replica.free_bytes, replica.resume_bytes = free_bytes, resume
-            replica.consensus.rest_until(ticks - 1)
+            replica.consensus.advance_to(ticks - 1)
             if replica.tick(self._now, self.disk_full, self.peers, outbox):
                 self._activate(replica)
-            elif self._is_idle:
-                self._is_idle = replica.may_rest(2 * self.config.heartbeat_ticks + 2)
+            else:
+                self._skipper.check(replica)
             if replica.is_leader:
                 self._calls.run_deferred_requests(replica, outbox)
             if self.disk_full:
                 leave_full_disk(self._activate(replica), self.peers)
         if self._collect_garbage():
-            self._is_idle = False
+            self._skipper.stay_awake()
         self._checkpoints.watch(disk_full=self.disk_full)
         if self.stopping:
             self._hand_over()

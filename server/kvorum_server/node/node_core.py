@@ -184,15 +184,15 @@ class NodeCore:
             self._inbox.append(left)
         if left is not None or self.manager.has_work:
             self._turn_soon()
-        elif self.tick_clock.is_resting and not self.manager.rest_ticks:
-            self.tick_clock.rest(0)
+        elif self.tick_clock.is_skipping and not self.manager.skippable_ticks:
+            self.tick_clock.skip(0)
             self._wake_when_due()
 
     def _absorb(self, event: Event) -> Event | None:
         """Process `event` outside a turn if possible, and return the part that needs a turn."""
         now = self._driver.clock()
         try:
-            self._count_rested(now)
+            self._count_skipped_ticks(now)
             return self.manager.absorb(event, now)
         except Exception as error:  # noqa: BLE001 - the next turn raises it, so it stops the node, not just the stream
             self._failure = error
@@ -214,10 +214,10 @@ class NodeCore:
         if self._failure is not None:
             raise self._failure
         self._turn_is_due = False
-        self._count_rested(now)
+        self._count_skipped_ticks(now)
         events, self._inbox = self._inbox, []
         effects = self.manager.turn(int(now * 1000), events, now, waited)
-        self.tick_clock.rest(0 if self._is_busy(effects) else self._rest_ticks())
+        self.tick_clock.skip(self._skippable_ticks(effects))
         self._wake_when_due()
         return effects
 
@@ -262,25 +262,23 @@ class NodeCore:
 
     # --- Ticks ---
 
-    def _is_busy(self, effects: Effects) -> bool:
-        """Return whether the node has pending work that prevents skipping the next tick."""
-        return (
-            bool(effects.transitions)
+    def _skippable_ticks(self, effects: Effects) -> int:
+        """Return how many ticks the node may sleep through after a turn with `effects`."""
+        if (
+            effects.transitions
             or self._flush is not None
             or self.sessions.engine_is_behind
             or self.sessions.in_flight > 0
             or not self.log_writer.is_quiet
-        )
+        ):
+            return 0
+        return min(self.manager.skippable_ticks, -self._ticks % SECOND_TICKS)
 
-    def _rest_ticks(self) -> int:
-        """Return how many upcoming ticks both the core and the ReplicaManager can skip."""
-        return min(self.manager.rest_ticks, -self._ticks % SECOND_TICKS)
-
-    def _count_rested(self, now: float) -> None:
+    def _count_skipped_ticks(self, now: float) -> None:
         """Report skipped ticks to the ReplicaManager. This must precede any other event."""
-        if rested := self.tick_clock.rested(now):
-            self._ticks += rested
-            self.manager.rest(rested)
+        if skipped := self.tick_clock.take_skipped(now):
+            self._ticks += skipped
+            self.manager.skip_ticks(skipped)
 
     def _wake_when_due(self) -> None:
         at = self.tick_clock.wakes_at
@@ -290,7 +288,7 @@ class NodeCore:
 
     def tick(self, now: float) -> None:
         """Handle a tick that was not skipped. A tick that detects a stall is not counted."""
-        self._count_rested(now)
+        self._count_skipped_ticks(now)
         counts = self.tick_clock.tick(now)
         self._run_periodic_checks(now)
         if counts:

@@ -11,7 +11,7 @@ running. Time is therefore counted in ticks during which the node ran:
 - Two consecutive ticks are never both discarded, because a node that is always late is still alive
   and may be the only one.
 
-Ticks without any work may be skipped (``rest``); the node wakes up for the first tick after them.
+Ticks without any work may be skipped (``skip``); the node wakes up for the first tick after them.
 Skipped ticks count normally, unless the wake-up detects a stall.
 
 A stalled leader needs no special handling: it serves no read without a new heartbeat round, and it
@@ -38,7 +38,7 @@ class TickClock:
         self._tick_seconds = tick_seconds
         self._stall_seconds = stall_seconds
         self._lags: deque[tuple[float, float]] = deque()
-        self._resting = 0
+        self._skipping = 0
         self.next_at = now
         """The time of the first tick that has not been counted yet."""
         self.lag_seconds = 0.0
@@ -46,33 +46,33 @@ class TickClock:
         self.has_stalled = False
         """Whether the last tick detected a stall."""
 
-    def rest(self, ticks: int) -> None:
+    def skip(self, ticks: int) -> None:
         """Skip the next `ticks` ticks, starting at ``next_at``."""
-        self._resting = ticks
+        self._skipping = ticks
 
     @property
-    def is_resting(self) -> bool:
+    def is_skipping(self) -> bool:
         """Whether there may be skipped ticks that have not been counted yet."""
-        return self._resting > 0
+        return self._skipping > 0
 
     @property
     def wakes_at(self) -> float:
         """The time of the next tick that is not skipped."""
-        return self.next_at + self._resting * self._tick_seconds
+        return self.next_at + self._skipping * self._tick_seconds
 
-    def rested(self, now: float) -> int:
+    def take_skipped(self, now: float) -> int:
         """Return the number of skipped ticks that have elapsed since the last call."""
         late = now - self.next_at
-        if not self._resting or late < 0 or now - self.wakes_at >= self._stall_seconds:
+        if not self._skipping or late < 0 or now - self.wakes_at >= self._stall_seconds:
             return 0
-        passed = min(self._resting, int(late / self._tick_seconds) + 1)
-        self._resting -= passed
+        passed = min(self._skipping, int(late / self._tick_seconds) + 1)
+        self._skipping -= passed
         self.next_at += passed * self._tick_seconds
         return passed
 
     def tick(self, now: float) -> bool:
         """Record a tick, update ``next_at``, and return whether the tick counts."""
-        self._resting = 0
+        self._skipping = 0
         lag = self.lag_seconds = now - self.next_at
         self._lags.append((now, lag))
         while self._lags[0][0] < now - LAG_WINDOW_SECONDS:

@@ -130,20 +130,6 @@ class Replica:
         self._now = now
         self.consensus.at(now)
 
-    def may_rest(self, ticks: int) -> bool:
-        """Return whether this replica can skip `ticks` ticks without missing any work.
-
-        Heartbeats are not considered, because all leaders of a node send them in the same tick.
-        """
-        if self.consensus.rebuilding or self.transfers.are_under_way or self._committed:
-            return False
-        if not (self.consensus.may_rest(ticks) and self.comparison.may_rest):
-            return False
-        if not self.is_leader:
-            return True
-        status = self.machine.status()
-        return not (status.leases or status.transactions or self.requests.await_ticks)
-
     def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
         """Handle a tick. Return whether this replica has more work in this turn."""
         self.disk_full = self.consensus.disk_full = disk_full
@@ -159,7 +145,7 @@ class Replica:
         self.requests.readers.retry_blocked()
         self.comparison.tick(self, peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
-        return is_due or not is_idle or self.transfers.are_under_way
+        return is_due or not is_idle or self.transfers.in_progress
 
     @property
     def log_time(self) -> int:
@@ -319,11 +305,7 @@ class Replica:
         This is a fast path, because most incoming messages only update timestamps.
         """
         consensus = self.consensus
-        if (
-            consensus.has_more_than_messages()
-            or self.has_due_backlog
-            or self.transfers.are_under_way
-        ):
+        if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
             return False
         if consensus.output.messages:
             for target, message in consensus.take_messages():

@@ -217,7 +217,7 @@ class Requests:
         self._postponed.clear()
 
     @property
-    def await_ticks(self) -> bool:
+    def needs_ticks(self) -> bool:
         """Whether any work is waiting for the next tick."""
         return bool(self.conclusions or self._postponed or self.readers.has_blocked)
 

@@ -349,7 +349,7 @@ class SnapshotTransfers:
         return spaces
 
     @property
-    def are_under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether any transfer or cleanup is pending."""
         return bool(
             self._senders

@@ -191,10 +191,10 @@ class StateCheck:
         self._propose_when_due(replica)
 
     @property
-    def may_rest(self) -> bool:
-        """Whether ticks can be skipped: no round is in progress and no resends are left."""
-        is_reported = self._own is None or self._own_ticks >= RESENDS * RESEND_TICKS
-        return is_reported and self._hasher is None and self._proposed_ticks == 0
+    def needs_ticks(self) -> bool:
+        """Whether a check is proposed or running, or this replica's hash may have to be resent."""
+        is_reporting = self._own is not None and self._own_ticks < RESENDS * RESEND_TICKS
+        return is_reporting or self._hasher is not None or self._proposed_ticks > 0
 
     def _report(
         self,

@@ -561,7 +561,7 @@ def test_idle_leader_wakes_to_send_commit_index() -> None:
     leader.tick()
     leader.sent = []
     assert leader.manager.absorb(second, 0.0) is None
-    assert leader.manager.rest_ticks == 0
+    assert leader.manager.skippable_ticks == 0
     leader.tick()
     assert followers[1].identity in {target for target, _ in leader.sent}
 

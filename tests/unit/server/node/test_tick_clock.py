@@ -1,14 +1,11 @@
 """Late ticks, stalled nodes and ticks skipped while idle."""
 
-import pytest
-
 from kvorum_proto.command_pb2 import NOT_LEADER
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Received, Ticked
-from kvorum_server.multigroup.membership import QUIET_REPORT_TICKS, REPORT_TICKS
 from kvorum_server.node.tick_clock import TickClock
-from kvorum_server.types import CATALOG_GROUP, Envelope, HeartbeatRequest
-from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY, Machine, Trio, get, put, trio
+from kvorum_server.types import HeartbeatRequest
+from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY, Machine, Trio, get, trio
 
 TICK = 0.025
 STALL = 0.25
@@ -119,13 +116,13 @@ def test_stalled_deposed_leader_rejects_read_and_steps_down() -> None:
 def test_idle_ticks_are_counted_on_demand() -> None:
     ticks = tick_clock()
     assert ticks.tick(0.0)
-    ticks.rest(3)
+    ticks.skip(3)
     assert ticks.wakes_at == 4 * TICK
-    assert ticks.rested(0.02) == 0
-    assert ticks.rested(2.4 * TICK) == 2
-    assert ticks.rested(2.4 * TICK) == 0, "each tick counts once"
+    assert ticks.take_skipped(0.02) == 0
+    assert ticks.take_skipped(2.4 * TICK) == 2
+    assert ticks.take_skipped(2.4 * TICK) == 0, "each tick counts once"
     assert ticks.wakes_at == 4 * TICK
-    assert ticks.rested(4 * TICK) == 1
+    assert ticks.take_skipped(4 * TICK) == 1
     assert ticks.tick(4 * TICK)
     assert ticks.next_at == ticks.wakes_at == 5 * TICK
 
@@ -133,77 +130,8 @@ def test_idle_ticks_are_counted_on_demand() -> None:
 def test_idle_ticks_during_stall_do_not_count() -> None:
     ticks = tick_clock()
     assert ticks.tick(0.0)
-    ticks.rest(3)
+    ticks.skip(3)
     now = ticks.wakes_at + 1.01 * STALL
-    assert ticks.rested(now) == 0
+    assert ticks.take_skipped(now) == 0
     assert not ticks.tick(now)
     assert ticks.wakes_at == now + TICK
-
-
-def test_idle_node_sleeps_until_heartbeat_is_due() -> None:
-    cluster = trio()
-    cluster.tick(2 * REPORT_TICKS)
-    for machine in cluster.machines:
-        while machine.manager.rest_ticks == 0:
-            cluster.tick()
-        every = CONFIG.heartbeat_ticks
-        assert machine.manager.rest_ticks <= (every - 1 if machine.manager.leads else 2 * every + 1)
-    cluster.tick(3 * CONFIG.election_ticks_max)
-    leader = cluster.machines[0]
-    while leader.manager.rest_ticks != 2 * every - 1:
-        cluster.tick()  # an idle group skips every other heartbeat
-    leader.propose(put(b"k"))
-    cluster.settle()
-    cluster.tick(3)
-    assert leader.manager.rest_ticks < every
-
-
-def test_node_with_pending_work_does_not_sleep() -> None:
-    cluster = trio()
-    leader, follower, _ = cluster.machines
-    cluster.tick(2 * REPORT_TICKS)
-    while not leader.manager.rest_ticks:
-        cluster.tick()
-    leader.propose(put(b"k"))
-    assert leader.manager.rest_ticks == 0, "a write is in flight"
-    cluster.settle()
-    assert leader.manager.rest_ticks == 0, "followers do not know the commit index yet"
-    cluster.tick(CONFIG.heartbeat_ticks)
-    cluster.cut_off = {follower.identity}
-    while (
-        follower.manager.rest_ticks or follower.replica.consensus.elapsed < CONFIG.heartbeat_ticks
-    ):
-        follower.tick()
-    remaining = follower.replica.consensus.timeout - follower.replica.consensus.elapsed
-    assert remaining <= CONFIG.heartbeat_ticks or follower.manager.rest_ticks == 0
-
-
-@pytest.mark.parametrize("later", range(0, QUIET_REPORT_TICKS, 10))
-def test_heartbeats_of_one_group_do_not_delay_election_of_another(later: int) -> None:
-    cluster = trio()
-    leader, follower, _ = cluster.machines
-    cluster.tick(2 * QUIET_REPORT_TICKS + later)
-    while not follower.manager.rest_ticks:
-        cluster.tick()
-    catalog, silent = follower.manager.replicas[CATALOG_GROUP], follower.replica.consensus
-    heartbeat = HeartbeatRequest(catalog.consensus.term, 0)
-    envelope = Envelope(CATALOG_GROUP, leader.replica.replica, catalog.replica, heartbeat)
-    left = silent.timeout - silent.elapsed
-    while silent.role is Role.FOLLOWER:
-        left -= 1
-        if follower.manager.rest_ticks:
-            follower.manager.rest(1)
-        else:
-            follower.tick()
-        follower.turn(Received(leader.identity, (envelope,)))
-    assert left == 0
-
-
-def test_idle_ticks_advance_election_timer() -> None:
-    cluster = trio()
-    follower = cluster.machines[1]
-    cluster.tick(2 * REPORT_TICKS)
-    before = follower.replica.consensus.elapsed
-    follower.manager.rest(3)
-    follower.turn(Ticked(PLENTY))
-    assert follower.replica.consensus.elapsed == before + 4

@@ -1,0 +1,117 @@
+"""Decides how many ticks an idle node may sleep through.
+
+Most ticks of an idle node only advance counters, but each wake-up costs CPU time. The node
+therefore sleeps until its next deadline and adds the skipped ticks to the counters afterwards.
+
+All conditions for skipping are in this module. Work that is driven by ticks must be listed here, or
+it is delayed until the next heartbeat.
+"""
+
+from collections.abc import Collection
+
+from kvorum_server.config import Config
+from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.consensus.follower import Follower
+from kvorum_server.consensus.leader import Leader
+from kvorum_server.multigroup.group_requests import GroupRequests
+from kvorum_server.multigroup.membership import MembershipManager
+from kvorum_server.multigroup.replica_registry import ReplicaRegistry
+from kvorum_server.multigroup.writes import Writes
+from kvorum_server.replica.replica import Replica
+
+
+class TickSkipper:
+    """Tracks whether all replicas of a node are idle, and until when.
+
+    Checking every replica after every event would be too slow. Each tick therefore calls ``reset``
+    and checks all replicas. Until the next tick, only the replicas that handle an event are checked
+    again, and a replica that is found busy prevents skipping until then.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        replicas: ReplicaRegistry,
+        membership: MembershipManager,
+        group_requests: GroupRequests,
+        writes: Writes,
+    ) -> None:
+        self._replicas = replicas
+        self._membership = membership
+        self._group_requests = group_requests
+        self._writes = writes
+        self._skipped_max = 2 * config.heartbeat_ticks + 1
+        """One tick more than the heartbeat interval of an idle group."""
+        self._is_idle = False
+
+    def reset(self) -> None:
+        """Assume that the node is idle. The caller must then check every replica."""
+        self._is_idle = True
+
+    def stay_awake(self) -> None:
+        """Do not skip the next tick."""
+        self._is_idle = False
+
+    def check(self, replica: Replica) -> None:
+        """Do not skip the next tick if `replica` has work that is driven by ticks."""
+        self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
+
+    def check_after_turn(self, active: Collection[Replica]) -> None:
+        """Check the `active` replicas, and whether a write to the log is in flight."""
+        if self._writes:
+            self._is_idle = False
+        if self._is_idle:
+            for replica in active:
+                self.check(replica)
+
+    def check_consensus(self, replica: Replica) -> None:
+        """Check only the consensus core of `replica`, after an event that changed nothing else."""
+        self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
+
+    @property
+    def skippable_ticks(self) -> int:
+        """The number of upcoming ticks that have no work.
+
+        A tick in which this node sends heartbeats is never skipped. A node that leads no group is
+        normally woken by a heartbeat before its sleep ends.
+        """
+        if not self._is_idle or self._writes or self._group_requests.has_pending:
+            return 0
+        now, replicas = self._replicas.ticks, self._replicas.by_group.values()
+        intervals = [replica.consensus.heartbeat_interval for replica in replicas]
+        interval = min(filter(None, intervals), default=0)
+        if interval:
+            ticks = interval - 1 - now % interval
+        else:
+            # Without this limit, the heartbeats of one group could renew the sleep again and again,
+            # and so delay the election of another group.
+            ticks = self._skipped_max
+            for replica in replicas:
+                ticks = min(ticks, replica.consensus.times_out_at - now - 1)
+        return max(0, min(ticks, self._membership.ticks_until_check - 1))
+
+    def skip(self, ticks: int) -> None:
+        """Count `ticks` skipped ticks. Each replica catches up when it next handles an event."""
+        self._replicas.ticks += ticks
+        self._membership.advance(ticks)
+
+
+def is_idle(replica: Replica, ticks: int) -> bool:
+    """Return whether `replica` has no work in the next `ticks` ticks, except for heartbeats."""
+    if replica.consensus.rebuilding or replica.transfers.in_progress or replica.has_backlog:
+        return False
+    if not _has_no_timer(replica.consensus, ticks) or replica.comparison.needs_ticks:
+        return False
+    if not replica.is_leader:
+        return True
+    status = replica.machine.status()
+    return not (status.leases or status.transactions or replica.requests.needs_ticks)
+
+
+def _has_no_timer(consensus: ConsensusCore, ticks: int) -> bool:
+    """Return whether no timer of `consensus` fires within `ticks` ticks, except for heartbeats."""
+    role = consensus.state
+    if isinstance(role, Leader):
+        return not role.needs_ticks
+    return isinstance(role, Follower) and consensus.elapsed + ticks < consensus.timeout
