@@ -33,7 +33,7 @@ MODULES = (
         "multigroup/watch_manager",
         "multigroup/writes",
     ),
-    *("replica/batching", "replica/outbox", "replica/reads", "replica/replica"),
+    *("replica/base", "replica/batching", "replica/outbox", "replica/reads", "replica/replica"),
     *("replica/requests", "replica/snapshot_transfers", "replica/state_check", "replica/timing"),
     *("consensus/core", "consensus/candidate", "consensus/follower", "consensus/leader"),
     *("consensus/ready", "consensus/health", "consensus/log", "consensus/paxos"),

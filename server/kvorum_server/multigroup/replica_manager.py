@@ -221,7 +221,7 @@ class ReplicaManager:
         active = self._active.values()
         for replica in active:
             if replica.requests.has_new:
-                replica.requests.propose(replica, self._level, outbox)
+                replica.requests.propose(self._level, outbox)
         self._drain(list(active), outbox)
         self._drain(self._apply(outbox), outbox)
         if len(self._overlay):
@@ -232,7 +232,7 @@ class ReplicaManager:
                 self._calls.run_deferred_requests(replica, outbox)
             replica.comparison.take_view(self._overlay.engine, replica.space)
             if replica.requests.readers.waiting:
-                replica.requests.readers.serve(replica, outbox)
+                replica.requests.readers.serve(outbox)
             if replica.transfers.in_progress:
                 self._transfer_rows(replica, outbox)
         self._watching.serve(now, outbox)
@@ -370,12 +370,12 @@ class ReplicaManager:
                     judge = None
                     if event.connection != NODES:
                         judge = self.access.judge(event, replica)
-                    replica.requests.submit(replica, event, self._level, judge, outbox)
+                    replica.requests.submit(event, self._level, judge, outbox)
             case Queried():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
                     judge = self.access.judge(event, replica)
-                    replica.requests.ask(replica, event, judge, outbox)
+                    replica.requests.ask(event, judge, outbox)
             case Ticked():
                 self._tick(event, outbox)
             case PeerConnected():
@@ -590,7 +590,7 @@ class ReplicaManager:
             if replica.is_leader:
                 replica.requests.submit_own(timestamp_command())
                 # The entry must be appended now: a transfer of leadership blocks proposals.
-                replica.requests.propose(replica, self._level, outbox)
+                replica.requests.propose(self._level, outbox)
             elif replica.consensus.leader is not None:
                 self._calls.ask(replica.group, timestamp_command(), outbox)
 
@@ -604,7 +604,8 @@ class ReplicaManager:
         """Advance snapshot transfers. A complete snapshot is flushed before it is installed."""
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
-        replica.transfers.produce(replica, outbox)
+        if not replica.comparison.is_in_doubt:
+            replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()
         if receiver is not None:
             self._checkpoints.after_flush(

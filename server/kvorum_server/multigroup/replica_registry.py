@@ -143,7 +143,8 @@ class ReplicaRegistry:
             machine=machine,
             applied_configuration=applied_configuration,
             log_start=recovered.log_start[0],
-            transfers=SnapshotTransfers(
+            new_transfers=partial(
+                SnapshotTransfers,
                 overlay=self._overlay,
                 config=self.config,
                 new_transfer=self._new_transfer,

@@ -123,7 +123,7 @@ def admit(
     commands: bytes,
     ids: tuple[int, ...],
     machine: StateMachine,
-    shortage: str,
+    disk_full_reason: str | None,
     *,
     level: int,
     log_time: int = 0,
@@ -133,7 +133,7 @@ def admit(
     """Parse and validate an encoded CommandBatch that has one id per submission.
 
     Args:
-        shortage: If not empty, describes a full disk; only ``FREEING_COMMANDS`` are accepted.
+        disk_full_reason: If set, only ``FREEING_COMMANDS`` are accepted.
         level: The feature level of the entry that will contain the commands.
         of_node: Whether the sender is another node instead of a client.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
@@ -175,9 +175,9 @@ def admit(
             refusals.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             refusals.setdefault(position, opened)  # the result is returned without a log entry
-        elif shortage and submission.WhichOneof("command") not in FREEING_COMMANDS:
+        elif disk_full_reason and submission.WhichOneof("command") not in FREEING_COMMANDS:
             remedy = "delete keys or compact, or add disk space"
-            refusals.setdefault(position, error_result(DISK_FULL, f"{shortage}; {remedy}"))
+            refusals.setdefault(position, error_result(DISK_FULL, f"{disk_full_reason}; {remedy}"))
     if not refusals:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, refusals)

@@ -9,18 +9,16 @@ the next entry, which is faster than a retry by the client.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Generic, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Generic, TypeVar
 
 from kvorum_proto.command_pb2 import LOCKED, Query, Result
 from kvorum_server.config import Config
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.timing import ERROR
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.types import GroupId
-
-if TYPE_CHECKING:
-    from kvorum_server.replica.replica import Replica
 
 SCANS_OPEN_MAX = 8
 """Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
@@ -129,9 +127,13 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """The queries of one replica."""
+    """The pending queries of one replica. ``on_blocked`` is called when a lock blocks a query."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(
+        self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]
+    ) -> None:
+        self._replica = replica
+        self._on_blocked = on_blocked
         self._config = config
         self._new: list[Waiting] = []
         self._sealed: dict[int, list[Waiting]] = {}
@@ -184,13 +186,14 @@ class ReadQueue:
 
     # --- Running queries ---
 
-    def serve(self, replica: "Replica", outbox: Outbox) -> None:
+    def serve(self, outbox: Outbox) -> None:
         """Run the queries that are ready, within the turn's budget.
 
         ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
         Remaining queries continue in the next turn, which starts immediately. A long scan advances
         by one slice per turn.
         """
+        replica = self._replica
         applied = replica.applied[0]
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
@@ -202,9 +205,9 @@ class ReadQueue:
             self.retry_blocked()
         if ready or self.has_work:
             answers = ReadResponses(outbox, replica.group)
-            self._enqueue(ready, replica, answers)
-            self._answer_points(replica, answers)
-            self._advance_ranges(replica, answers)
+            self._enqueue(ready, answers)
+            self._answer_points(answers)
+            self._advance_ranges(answers)
             self.waiting -= answers.count
             for connection, (ids, results) in answers.of.items():
                 replica.answer(connection, ids, results, outbox)
@@ -214,9 +217,7 @@ class ReadQueue:
         """Whether any query is ready to run."""
         return self._points.is_ready or self._ranges.is_ready
 
-    def _enqueue(
-        self, queries: list[Waiting], replica: "Replica", answers: "ReadResponses"
-    ) -> None:
+    def _enqueue(self, queries: list[Waiting], answers: "ReadResponses") -> None:
         """Queue ready queries. Run single-key reads immediately if none are queued before them."""
         budget, points = answers.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -225,37 +226,37 @@ class ReadQueue:
             if not query.HasField("get"):
                 self._ranges.put(connection, request, reading)
             elif is_queue_empty and budget.reply_bytes > 0:
-                self._answer_point(connection, request, reading, replica, answers)
+                self._answer_point(connection, request, reading, answers)
             else:
                 points.put(connection, request, reading)
 
-    def _answer_points(self, replica: "Replica", answers: "ReadResponses") -> None:
+    def _answer_points(self, answers: "ReadResponses") -> None:
         """Run queued single-key reads, within the budget."""
         budget = answers.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
             connection, request, reading = self._points.take()
-            self._answer_point(connection, request, reading, replica, answers)
+            self._answer_point(connection, request, reading, answers)
 
     def _answer_point(
         self,
         connection: int,
         request: int,
         reading: PendingRead,
-        replica: "Replica",
         answers: "ReadResponses",
     ) -> None:
         answers.budget.points -= 1
-        outcome = replica.machine.read(reading.query, replica.log_time)
+        outcome = self._replica.machine.read(reading.query, self._replica.log_time)
         if isinstance(outcome, Result):
-            if not self._waits(connection, request, reading, outcome, replica):
+            if not self._waits(connection, request, reading, outcome):
                 answers.add(connection, request, reading, outcome)
         else:
             reading.scan = outcome
             self._open[connection] = self._open.get(connection, 0) + 1
             self._ranges.put(connection, request, reading)
 
-    def _advance_ranges(self, replica: "Replica", answers: "ReadResponses") -> None:
+    def _advance_ranges(self, answers: "ReadResponses") -> None:
         """Read at most one slice of each queued range, within the row budget."""
+        replica = self._replica
         budget = answers.budget
         unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
@@ -270,7 +271,7 @@ class ReadQueue:
                 self._close(connection)
                 outcome = scan.advance() or scan
             if isinstance(outcome, Result):
-                if not self._waits(connection, request, reading, outcome, replica):
+                if not self._waits(connection, request, reading, outcome):
                     answers.add(connection, request, reading, outcome)
             else:
                 reading.scan = outcome
@@ -318,7 +319,6 @@ class ReadQueue:
         request: int,
         reading: PendingRead,
         result: Result,
-        replica: "Replica",
     ) -> bool:
         """Hold back a query that hit a lock, and return whether it was held back.
 
@@ -326,6 +326,7 @@ class ReadQueue:
         its first attempt. A transaction's optimistic read waits for those too, because it needs the
         state after them.
         """
+        replica = self._replica
         query, log_time = reading.query, replica.log_time
         if result.error.code != LOCKED or query.consistency == Query.STALE:
             return False
@@ -337,7 +338,7 @@ class ReadQueue:
             query.asked_at = result.error.log_time
         self._locked.append((connection, request, reading))
         self._locked_at = replica.applied[0]
-        replica.requests.flush_postponed()
+        self._on_blocked()
         return True
 
     # --- Connections ---

@@ -13,12 +13,11 @@ from dataclasses import replace
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRefusal, Ready
-from kvorum_server.events import Transition
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
 from kvorum_server.replica.state_check import StateCheck
-from kvorum_server.replica.timing import LogMoments
 from kvorum_server.state_machine import StateMachine, UnknownLevel
 from kvorum_server.storage.record import (
     EntriesAppended,
@@ -34,14 +33,12 @@ from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
     Configuration,
-    ConsensusMessage,
     Entry,
     EntryKind,
     Envelope,
     GroupId,
     HeartbeatRequest,
     HeartbeatResponse,
-    Message,
     NodeId,
     PreVoteRequest,
     ReplicaId,
@@ -55,8 +52,6 @@ from kvorum_server.types import (
     VoteRequest,
 )
 
-UNKNOWN_SENDERS_MAX = 16
-
 REQUESTS = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
 """Messages that a removed replica may still send if it does not know of its removal."""
 
@@ -69,8 +64,8 @@ BACKLOG_TURNS_MAX = 3
 """Consecutive turns that may postpone applying: one to append, one to acknowledge, one between."""
 
 
-class Replica:
-    """A consensus core and a state machine. ``machine`` is stored in the rows of ``space``."""
+class Replica(ReplicaBase):
+    """Routes messages and ticks to a replica's components, and applies its committed entries."""
 
     def __init__(
         self,
@@ -82,53 +77,44 @@ class Replica:
         machine: StateMachine,
         applied_configuration: tuple[int, Configuration],
         log_start: int,
-        transfers: SnapshotTransfers,
+        new_transfers: Callable[[ReplicaBase], SnapshotTransfers],
         leader_address: Callable[[], str],
         config: Config,
         skipped: Mapping[int, int],
     ) -> None:
-        self.group = group
-        self.replica = replica
-        self.space = space
-        self.consensus = consensus
-        self.machine = machine
-        self.log_start = log_start
-        self.transfers = transfers
-        self.leader_address = leader_address
-        self.requests = Requests(config, lambda lease: self.machine.lease_keys(lease))
-        self.comparison = StateCheck(config)
-        self.log_moments = LogMoments()
-        self.applied_configuration_index, self.applied_configuration = applied_configuration
+        super().__init__(
+            group=group,
+            replica=replica,
+            space=space,
+            consensus=consensus,
+            machine=machine,
+            applied_configuration=applied_configuration[1],
+            log_start=log_start,
+            leader_address=leader_address,
+        )
+        self.transfers = new_transfers(self)
+        self.requests = Requests(self, config)
+        self.comparison = StateCheck(self, self.requests, config, lose_state=self.lose_state)
+        self.applied_configuration_index = applied_configuration[0]
         self.was_removed = False
         """Whether a peer reported that this replica is no longer a member."""
         self.gone: set[ReplicaId] = set()
         """Replicas whose nodes reported that they will never hold them."""
         self.waiting_for = ""
         """On the leader: what a pending membership change is waiting for."""
-        status = machine.status()
-        self.applied = (status.applied_index, status.applied_term)
-        self.checkpoint_index = status.applied_index
+        self.checkpoint_index = self.applied[0]
         self._config = config
         self._skipped = skipped
-        self._sender_nodes: dict[ReplicaId, NodeId] = {}
         self._committed: deque[Entry] = deque()
         self._backlog_is_due = False
         self._turns_waited = 0
-        self._now = 0
         self._was_leader = False
         self._logged_role: dict[str, str | int] = {}
         """The last role change that was logged."""
-        self.disk_full = False
-        self.free_bytes = self.resume_bytes = 0
         self.commit_delay_ms = 0
         """On the leader: the log time between appending and applying its latest commands."""
 
     # --- Time ---
-
-    def at(self, now: int) -> None:
-        """Start a turn at `now`, in milliseconds of the node's monotonic clock."""
-        self._now = now
-        self.consensus.at(now)
 
     def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
         """Handle a tick. Return whether this replica has more work in this turn."""
@@ -137,25 +123,15 @@ class Replica:
             self.at(now)  # heartbeats must carry the current log time
         self._backlog_is_due = self.has_backlog
         is_due = self.consensus.tick()
-        self.transfers.tick(self, outbox)
+        self.transfers.tick(outbox)
         if self.is_leader and not self.requests.stopping:
             for command in self.machine.maintenance(self.log_time):
                 self.requests.submit_own(command)
         self.requests.tick()
         self.requests.readers.retry_blocked()
-        self.comparison.tick(self, peers, outbox)
+        self.comparison.tick(peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
         return is_due or not is_idle or self.transfers.in_progress
-
-    @property
-    def log_time(self) -> int:
-        """The group's log time on this replica, in milliseconds."""
-        return self.consensus.log_time
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this replica considers itself the leader and has a state to serve from."""
-        return self.consensus.leader == self.replica and not self.consensus.rebuilding
 
     # --- Messages ---
 
@@ -175,15 +151,15 @@ class Replica:
             case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
                 self.consensus.step(source, message)  # the most common messages
             case SnapshotChunk():
-                self.transfers.receive(self, peer, source, message, outbox)
+                self.transfers.receive(peer, source, message, outbox)
             case SnapshotResponse():
-                self.transfers.acknowledged(self, source, message)
+                self.transfers.acknowledged(source, message)
             case SnapshotWanted():
-                self.transfers.begin_rebuild(self, source, message)
+                self.transfers.begin_rebuild(source, message)
             case StateHash():
-                self.comparison.receive(self, source, message, outbox)
+                self.comparison.receive(source, message, outbox)
             case StateDamage():
-                if self.comparison.is_damaged(self, source, message):
+                if self.comparison.is_damaged(source, message):
                     self.lose_state(outbox)
             case ReplicaRemoved():
                 if message.replica == self.replica:
@@ -206,42 +182,7 @@ class Replica:
         self.consensus.step(source, message)
         return True
 
-    def _remember_sender(self, source: ReplicaId, peer: NodeId) -> None:
-        """Remember the node of a sender that is not in the configuration, for responses."""
-        if len(self._sender_nodes) >= UNKNOWN_SENDERS_MAX:
-            self._sender_nodes.clear()
-        self._sender_nodes[source] = peer
-
-    def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass a consensus message to the core. Any other message is only logged as a removal."""
-        if isinstance(message, ConsensusMessage):
-            self.consensus.step(source, message)
-        else:
-            outbox.transitions.append(
-                self.transition("removed", {"by": source, "replica": self.replica})
-            )
-
-    def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the node of `replica`, from the configuration or else from its messages.
-
-        The fallback is needed because the leader may have joined after this replica's last entry.
-        """
-        return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
-
-    def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Send `message` immediately. A message to this replica is handled directly."""
-        if target == self.replica:
-            self.step_consensus(self.replica, message, outbox)
-            return
-        identity = self.identity_of(target)
-        if identity is not None:
-            outbox.send_message(identity, self.group, self.replica, target, message)
-
-    # --- Support for client requests ---
-
-    def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRefusal:
-        """Append an entry stamped with the group's log time, if this replica is the leader."""
-        return self.consensus.propose(kind, self.log_time, level, payload)
+    # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRefusal:
         """Append a configuration entry, if this replica is the leader and a change is allowed."""
@@ -256,46 +197,6 @@ class Replica:
             for learner in self.consensus.with_state().intersection(status.configuration.learners)
             if status.matched.get(learner, 0) >= max(1, enough)
         }
-
-    def is_fresh(self, staleness_ms_max: int) -> bool:
-        """Return whether the applied state is known to be at most `staleness_ms_max` old."""
-        fresh_at = self.consensus.status().fresh_at
-        return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
-
-    def log_time_before(self, milliseconds: int) -> int:
-        """Return an upper estimate of the log time `milliseconds` ago.
-
-        A follower adds the time since it was last known to be up to date.
-        """
-        fresh_at = self.consensus.status().fresh_at
-        age = self._now - fresh_at if fresh_at else 0
-        return max(0, self.log_time + age - milliseconds)
-
-    def quorum_is_full(self) -> bool:
-        """Return whether this node's disk is full, or too few replicas have space for a quorum.
-
-        Always False for the catalog: it is small, and a membership change may be the remedy.
-        """
-        if self.group == CATALOG_GROUP:
-            return False
-        return self.disk_full or not self.consensus.quorum_has_room()
-
-    def shortage(self) -> str:
-        """Return why writes are rejected for lack of disk space, or an empty string."""
-        if not self.quorum_is_full():
-            return ""
-        needed = f"writes resume when {self.resume_bytes:,} bytes are free"
-        if self.disk_full:
-            return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
-        status = self.consensus.status()
-        full, count = len(status.full_replicas), len(status.configuration.members)
-        return f"the disks of {full} of its {count} replicas are full; {needed}"
-
-    def answer(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
-        """Queue results for one client."""
-        if ids:
-            term, revision = self.consensus.term, self.machine.status().revision
-            outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
     # --- The turn ---
 
@@ -326,7 +227,7 @@ class Replica:
                 self._logged_role = details
                 outbox.transitions.append(self.transition("role", details))
         if self._was_leader and not self.is_leader:
-            self.requests.lose_leadership(self, outbox)
+            self.requests.lose_leadership(outbox)
             self.comparison.lose_leadership()
             self.transfers.stop_sending()
         self._was_leader = self.is_leader
@@ -345,11 +246,11 @@ class Replica:
                 self.log_moments.committed(ready.committed[-1].index, outbox.moment)
         for read in ready.reads:
             if read.index is None:
-                self.requests.refuse_reads(self, read.token, outbox)
+                self.requests.refuse_reads(read.token, outbox)
             else:
                 self.requests.readers.allow(read.token, read.index)
         for target in ready.snapshot_targets:
-            self.transfers.begin(self, target)
+            self.transfers.begin(target)
 
     def _write(self, ready: Ready, outbox: Outbox) -> None:
         records: list[Record] = []
@@ -399,7 +300,7 @@ class Replica:
             results = self.machine.apply(self._unless_skipped(entry, outbox))
         else:
             results = self.machine.apply(entry, batch.submissions)
-            self.requests.answer_batch(self, batch, results, outbox)
+            self.requests.answer_batch(batch, results, outbox)
             self.commit_delay_ms = self.log_time - entry.stamp
         if entry.kind is EntryKind.CONFIGURATION:
             self.applied_configuration = Configuration.decode(entry.payload)
@@ -461,11 +362,6 @@ class Replica:
 
     # --- Checkpoints and snapshots ---
 
-    def meta(self) -> SnapshotMeta:
-        """Return the snapshot metadata for the applied state."""
-        index, term = self.applied
-        return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
-
     def cut(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """Compact the log after the checkpoint at `checkpoint_index` has become durable.
 
@@ -503,7 +399,7 @@ class Replica:
         self.consensus.lose_state()
         self.comparison.reset()
         self._committed.clear()
-        self.requests.refuse_all_reads(self, outbox)
+        self.requests.refuse_all_reads(outbox)
         outbox.records.append(StateLost(self.group, self.replica))
         outbox.transitions.append(self.transition("state lost", {"applied": self.applied[0]}))
 
@@ -531,14 +427,10 @@ class Replica:
     def close(self, outbox: Outbox) -> None:
         """Shut down a removed replica: reject its pending requests and cancel its other work."""
         self.consensus.step_down()
-        self.requests.close(self, outbox)
+        self.requests.close(outbox)
         self.comparison.reset()
         self.transfers.stop_sending()
         self.transfers.abandon()
-
-    def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return a Transition of this replica for the operator log."""
-        return Transition(name, self.group, self.replica, details)
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the replica's components are inconsistent."""

@@ -7,10 +7,8 @@ request gets exactly one reply, unless the node fails.
 """
 
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from kvorum_proto.command_pb2 import (
     INVALID_REQUEST,
@@ -29,6 +27,7 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRefusal
 from kvorum_server.events import Proposed, Queried
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
     Admitted,
     Batch,
@@ -42,9 +41,6 @@ from kvorum_server.replica.batching import (
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.reads import ReadQueue
 from kvorum_server.types import Entry, EntryKind
-
-if TYPE_CHECKING:
-    from kvorum_server.replica.replica import Replica
 
 REBUILDING = error_result(
     TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
@@ -68,12 +64,13 @@ class Pending:
 class Requests:
     """The pending commands and queries of one replica."""
 
-    def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
-        self.readers = ReadQueue(config)
+    def __init__(self, replica: ReplicaBase, config: Config) -> None:
+        self._replica = replica
+        self.readers = ReadQueue(replica, config, on_blocked=self.flush_postponed)
         self.stopping = False
         self._config = config
-        self._urgent = Batcher(config, lease_keys)
-        self._batcher = Batcher(config, lease_keys)
+        self._urgent = Batcher(config, self._lease_keys)
+        self._batcher = Batcher(config, self._lease_keys)
         self._pending: dict[int, Pending] = {}
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
@@ -90,6 +87,10 @@ class Requests:
         at the next tick.
         """
 
+    def _lease_keys(self, lease: int) -> int:
+        # Not bound in advance, because a snapshot replaces the machine.
+        return self._replica.machine.lease_keys(lease)
+
     @property
     def pending_commands(self) -> int:
         """The number of admitted commands without a reply, including the node's own."""
@@ -99,7 +100,6 @@ class Requests:
 
     def submit(
         self,
-        replica: "Replica",
         proposed: Proposed,
         level: int,
         authorizer: Authorizer | Error | None,
@@ -109,11 +109,12 @@ class Requests:
 
         `authorizer` checks the client's permissions. If it is an Error, all commands get it.
         """
+        replica = self._replica
         connection, ids = proposed.connection, proposed.ids
         of_node = connection == NODES
         # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
         waiting = 0 if proposed.urgent or of_node else self._pending_commands + len(ids)
-        refusal = self._refuse_request(replica, waiting)
+        refusal = self._refuse_request(waiting)
         if refusal is None and isinstance(authorizer, Error):
             refusal = Result(error=authorizer).SerializeToString()
         if refusal is not None:
@@ -124,7 +125,7 @@ class Requests:
             proposed.commands,
             ids,
             replica.machine,
-            replica.shortage(),
+            replica.disk_full_reason(),
             level=level,
             log_time=replica.log_time,
             of_node=of_node,
@@ -145,7 +146,6 @@ class Requests:
 
     def ask(
         self,
-        replica: "Replica",
         asked: Queried,
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
@@ -153,6 +153,7 @@ class Requests:
         """Queue a client's queries for a read round or, if they need none, for the end of
         the turn.
         """
+        replica = self._replica
         connection = asked.connection
         for request, query in zip(asked.ids, asked.queries, strict=True):
             if authorizer is not None:
@@ -169,9 +170,9 @@ class Requests:
                 # read round proves that it is up to date.
                 stale = False
             if stale:
-                refusal = self._refuse_stale(replica, query.staleness_ms_max)
+                refusal = self._refuse_stale(query.staleness_ms_max)
             else:
-                refusal = self._refuse_request(replica, self.readers.waiting + 1)
+                refusal = self._refuse_request(self.readers.waiting + 1)
             if refusal is not None:
                 replica.answer(connection, [request], [refusal], outbox)
             elif stale or query.consistency == Query.OPTIMISTIC:
@@ -228,7 +229,6 @@ class Requests:
 
     def _answer(
         self,
-        replica: "Replica",
         connection: int,
         ids: list[int],
         results: list[bytes],
@@ -239,23 +239,23 @@ class Requests:
             self._own.subtract(ids)
             assert min(self._own.values()) >= 0, "a command was completed twice"
         else:
-            replica.answer(connection, ids, results, outbox)
+            self._replica.answer(connection, ids, results, outbox)
 
-    def _refuse_request(self, replica: "Replica", waiting: int) -> bytes | None:
+    def _refuse_request(self, waiting: int) -> bytes | None:
         if self.stopping:
             return error_result(UNAVAILABLE, "the node is stopping; try another node")
-        if not replica.is_leader:
-            return _not_leader(replica)
+        if not self._replica.is_leader:
+            return _not_leader(self._replica)
         return self._reject_if_overloaded(waiting)
 
     def _reject_if_overloaded(self, waiting: int) -> bytes | None:
         limit = self._config.pending_commands_max
         return busy_result(retry_after_ms(waiting / limit)) if waiting > limit else None
 
-    def _refuse_stale(self, replica: "Replica", staleness_ms_max: int) -> bytes | None:
-        if replica.consensus.rebuilding:
+    def _refuse_stale(self, staleness_ms_max: int) -> bytes | None:
+        if self._replica.consensus.rebuilding:
             return REBUILDING
-        if staleness_ms_max == 0 or replica.is_fresh(staleness_ms_max):
+        if staleness_ms_max == 0 or self._replica.is_fresh(staleness_ms_max):
             return self._reject_if_overloaded(self.readers.waiting + 1)
         return error_result(
             TOO_STALE,
@@ -279,7 +279,7 @@ class Requests:
 
     # --- Proposing ---
 
-    def propose(self, replica: "Replica", level: int, outbox: Outbox) -> None:
+    def propose(self, level: int, outbox: Outbox) -> None:
         """Append this turn's admitted commands and start a read round for its queries.
 
         The node's own maintenance commands go last, so that a lease survives if it is renewed in
@@ -290,37 +290,37 @@ class Requests:
             self._batcher.add(NOBODY, admitted)
         self._own_new.clear()
         for batch in self._urgent.take():
-            self._propose_batch(replica, level, batch, outbox)
+            self._propose_batch(level, batch, outbox)
         if self._conclusions_are_due or self._log_was_full:
             self._conclusions_are_due = False
-            self._propose_conclusions(replica, level)
+            self._propose_conclusions(level)
         for batch in self._batcher.take():
-            self._propose_batch(replica, level, batch, outbox)
+            self._propose_batch(level, batch, outbox)
         if self.readers.has_new:
             token = self.readers.seal()
-            if not replica.consensus.read(token):
-                self.refuse_reads(replica, token, outbox)
+            if not self._replica.consensus.read(token):
+                self.refuse_reads(token, outbox)
 
-    def _propose_batch(self, replica: "Replica", level: int, batch: Batch, outbox: Outbox) -> None:
+    def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
         batch.arrived_at, batch.taken_at = outbox.arrived_at, outbox.moment
-        refusal = self._append(replica, level, batch)
+        refusal = self._append(level, batch)
         if refusal is not None:
-            self._refuse_batch(replica, batch, refusal, outbox)
+            self._refuse_batch(batch, refusal, outbox)
 
-    def _append(self, replica: "Replica", level: int, batch: Batch) -> ProposeRefusal | None:
-        outcome = replica.append(EntryKind.COMMANDS, level, batch.payload())
+    def _append(self, level: int, batch: Batch) -> ProposeRefusal | None:
+        outcome = self._replica.append(EntryKind.COMMANDS, level, batch.payload())
         if not isinstance(outcome, Entry):
             return outcome
         self._pending[outcome.index] = Pending(outcome.term, batch)
         return None
 
-    def _propose_conclusions(self, replica: "Replica", level: int) -> None:
+    def _propose_conclusions(self, level: int) -> None:
         """Append as many results of deferred requests as the log accepts. The rest stay queued."""
         self._log_was_full = False
         for admitted in self.conclusions.values():
             self._urgent.add(NOBODY, admitted)
         for batch in self._urgent.take():
-            if self._append(replica, level, batch) is not None:
+            if self._append(level, batch) is not None:
                 # Try again before every client batch, or clients would take all freed capacity.
                 self._log_was_full = True
                 return
@@ -328,12 +328,10 @@ class Requests:
             for name in list(islice(self.conclusions, len(batch.submissions))):
                 del self.conclusions[name]
 
-    def _refuse_batch(
-        self, replica: "Replica", batch: Batch, refusal: ProposeRefusal, outbox: Outbox
-    ) -> None:
+    def _refuse_batch(self, batch: Batch, refusal: ProposeRefusal, outbox: Outbox) -> None:
         self._pending_commands -= len(batch.submissions)
         if refusal is ProposeRefusal.NOT_LEADER:
-            result = _not_leader(replica)
+            result = _not_leader(self._replica)
         else:
             backlog = self._pending_commands / self._config.pending_commands_max
             result = busy_result(retry_after_ms(backlog))
@@ -343,7 +341,7 @@ class Requests:
                 self.conclusions[b"upkeep %d" % ids[0]] = _own_command(batch.submissions[position])
                 self._log_was_full = True
             else:
-                self._answer(replica, connection, ids, [result] * len(ids), outbox)
+                self._answer(connection, ids, [result] * len(ids), outbox)
             position += len(ids)
 
     # --- Replying ---
@@ -357,10 +355,9 @@ class Requests:
         self._pending_commands -= len(pending.batch.submissions)
         return pending.batch
 
-    def answer_batch(
-        self, replica: "Replica", batch: Batch, results: list[bytes], outbox: Outbox
-    ) -> None:
+    def answer_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
         """Send each client of `batch` its results."""
+        replica = self._replica
         position = 0
         moments = (
             batch.arrived_at,
@@ -378,23 +375,24 @@ class Requests:
                 )
                 if outbox.auditor.is_on:
                     outbox.auditor.answered(connection, replica.group, submissions, answers)
-            self._answer(replica, connection, ids, answers, outbox)
+            self._answer(connection, ids, answers, outbox)
             position = end
         assert position == len(results), "each command must have one result"
 
-    def lose_leadership(self, replica: "Replica", outbox: Outbox) -> None:
+    def lose_leadership(self, outbox: Outbox) -> None:
         """Fail all pending commands.
 
         Appended commands get ``UNCERTAIN``, because the next leader may or may not commit them.
         Commands that were never appended get ``NOT_LEADER`` and can be retried safely.
         """
+        replica = self._replica
         result = error_result(
             UNCERTAIN,
             "leadership was lost before the command was committed; its outcome is unknown",
         )
         for pending in self._pending.values():
             results = [result] * len(pending.batch.submissions)
-            self.answer_batch(replica, pending.batch, results, outbox)
+            self.answer_batch(pending.batch, results, outbox)
         for connection, admitted in self._postponed:
             results = [_not_leader(replica)] * len(admitted.ids)
             replica.answer(connection, admitted.ids, results, outbox)
@@ -406,23 +404,23 @@ class Requests:
         self.conclusions.clear()
         replica.log_moments.forget()
 
-    def close(self, replica: "Replica", outbox: Outbox) -> None:
+    def close(self, outbox: Outbox) -> None:
         """Fail all pending commands and queries, because the replica was removed."""
-        self.lose_leadership(replica, outbox)
+        self.lose_leadership(outbox)
         result = error_result(WRONG_GROUP, "this node no longer has a replica of the group")
         for connection, request in self.readers.close():
-            replica.answer(connection, [request], [result], outbox)
+            self._replica.answer(connection, [request], [result], outbox)
 
-    def refuse_all_reads(self, replica: "Replica", outbox: Outbox) -> None:
+    def refuse_all_reads(self, outbox: Outbox) -> None:
         """Reject all pending queries, because the state is lost."""
         for connection, request in self.readers.close():
-            replica.answer(connection, [request], [REBUILDING], outbox)
+            self._replica.answer(connection, [request], [REBUILDING], outbox)
 
-    def refuse_reads(self, replica: "Replica", token: int, outbox: Outbox) -> None:
+    def refuse_reads(self, token: int, outbox: Outbox) -> None:
         """Reject the queries of `token`, whose read round cannot be confirmed."""
-        result = _not_leader(replica)
+        result = _not_leader(self._replica)
         for connection, request in self.readers.refuse(token):
-            replica.answer(connection, [request], [result], outbox)
+            self._replica.answer(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
         """Raise AssertionError if the count is negative or a non-leader has pending entries."""
@@ -443,7 +441,7 @@ def _own_command(submission: Submission) -> Admitted:
     return Admitted([submission], [kind], encoded)
 
 
-def _not_leader(replica: "Replica") -> bytes:
+def _not_leader(replica: ReplicaBase) -> bytes:
     address = replica.leader_address()
     known = "this node does not lead the group" if address else "no leader of the group is known"
     return error_result(NOT_LEADER, known, leader=address)

@@ -5,9 +5,9 @@ The chunk protocol is in ``snapshot_stream.py``.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvorum_server.config import Config
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.log_tail import LogTail
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.snapshot_stream import RESEND_TICKS, SnapshotReceiver, SnapshotSender
@@ -22,9 +22,6 @@ from kvorum_server.types import (
     SnapshotResponse,
     SnapshotWanted,
 )
-
-if TYPE_CHECKING:
-    from kvorum_server.replica.replica import Replica
 
 CHUNKS_PER_TURN = 4
 
@@ -66,12 +63,14 @@ class SnapshotTransfers:
 
     def __init__(
         self,
+        replica: ReplicaBase,
         *,
         overlay: Overlay,
         config: Config,
         new_transfer: Callable[[], int],
         new_space: Callable[[], int],
     ) -> None:
+        self._replica = replica
         self._overlay = overlay
         self._config = config
         self._new_transfer = new_transfer
@@ -92,21 +91,21 @@ class SnapshotTransfers:
 
     # --- Sending ---
 
-    def begin(self, replica: "Replica", target: ReplicaId) -> None:
+    def begin(self, target: ReplicaId) -> None:
         """Schedule a snapshot, or the on-disk tail, for a follower that needs compacted entries.
 
         The follower may have installed a snapshot in this same turn and already need a newer one.
         """
-        self._end_arrived(replica)
+        self._end_arrived()
         if target in self._senders:
             return
-        matched = replica.consensus.status().matched.get(target, 0)
+        matched = self._replica.consensus.status().matched.get(target, 0)
         if self._tail is not None and self._tail.reaches_on_from(matched):
             self._catching_up.setdefault(target, CatchUp(matched)).move_to(matched)
         else:
             self._wanted.add(target)
 
-    def begin_rebuild(self, replica: "Replica", target: ReplicaId, wanted: SnapshotWanted) -> None:
+    def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
         """Schedule a snapshot for a follower that lost its state, unless one is being sent.
 
         The follower repeats its request and keeps acknowledging entries. Its matched index is
@@ -114,6 +113,7 @@ class SnapshotTransfers:
         that snapshot was unusable, the follower asks again. It installs any snapshot that its log
         continues from, even one older than the commit index.
         """
+        replica = self._replica
         configuration = replica.consensus.configuration
         if not replica.is_leader or wanted.term != replica.consensus.term:
             return
@@ -122,8 +122,8 @@ class SnapshotTransfers:
         self._wanted.add(target)
         self.rebuilding.add(target)
 
-    def _end_arrived(self, replica: "Replica") -> None:
-        matched = replica.consensus.status().matched
+    def _end_arrived(self) -> None:
+        matched = self._replica.consensus.status().matched
         for target, sender in list(self._senders.items()):
             if target not in self.rebuilding and matched.get(target, 0) >= sender.meta.index:
                 self._end(target)
@@ -132,15 +132,14 @@ class SnapshotTransfers:
         self._senders.pop(target).close()
         self.rebuilding.discard(target)
 
-    def produce(self, replica: "Replica", outbox: Outbox) -> None:
+    def produce(self, outbox: Outbox) -> None:
         """Start the scheduled transfers and send a bounded number of chunks.
 
         Call this after the turn's rows are written, so that a view contains exactly the applied
         state. Each follower has at most one transfer, which holds one view until it ends.
         """
+        replica = self._replica
         assert len(self._overlay) == 0
-        if replica.comparison.is_in_doubt:
-            return
         if self._wanted and self._tail is None:
             self._tail = LogTail(self._overlay, self._new_space(), replica.applied)
         for target in sorted(self._wanted):
@@ -156,7 +155,7 @@ class SnapshotTransfers:
         for target, catch_up in self._catching_up.items():
             if catch_up.is_due:
                 catch_up.is_due = False
-                self._send_tail(replica, target, catch_up.matched, outbox)
+                self._send_tail(target, catch_up.matched, outbox)
         for target, sender in self._senders.items():
             for _ in range(CHUNKS_PER_TURN):
                 if not sender.can_produce or self._budget <= 0:
@@ -165,16 +164,14 @@ class SnapshotTransfers:
                 self._budget -= sum(len(key) + len(value) for key, value in chunk.rows)
                 replica.send(target, chunk, outbox)
 
-    def _send_tail(
-        self, replica: "Replica", target: ReplicaId, matched: int, outbox: Outbox
-    ) -> None:
+    def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
         """Send an append request built from the on-disk tail instead of the log."""
         assert self._tail is not None, "catching up requires the tail"
         term, entries = self._tail.after(matched, self._config.append_bytes_max)
-        consensus = replica.consensus
+        consensus = self._replica.consensus
         commit = consensus.status().commit
         request = AppendRequest(consensus.term, matched, term, entries, commit)
-        replica.send(target, request, outbox)
+        self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
         """Store an applied entry in the tail, if there is one."""
@@ -196,7 +193,7 @@ class SnapshotTransfers:
             self._abandoned_spaces.append(self._tail.space)
             self._tail = None
 
-    def _refill_budget(self, replica: "Replica") -> None:
+    def _refill_budget(self) -> None:
         """Refill the send budget for one tick.
 
         Without a limit, chunks for new replicas would compete with client requests. The groups that
@@ -206,7 +203,7 @@ class SnapshotTransfers:
         config = self._config
         # A lagging voter is not throttled, because the group tolerates fewer failures until it has
         # caught up.
-        if not replica.consensus.configuration.all_voters().isdisjoint(self._senders):
+        if not self._replica.consensus.configuration.all_voters().isdisjoint(self._senders):
             self._budget = UNLIMITED
             return
         share = config.snapshot_bytes_per_second * config.tick_ms // (1000 * self.sharers)
@@ -228,22 +225,20 @@ class SnapshotTransfers:
         """Whether the next turn could send chunks."""
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
-    def acknowledged(
-        self, replica: "Replica", source: ReplicaId, message: SnapshotResponse
-    ) -> None:
+    def acknowledged(self, source: ReplicaId, message: SnapshotResponse) -> None:
         """Handle the receiver's response to a chunk."""
         sender = self._senders.get(source)
         if sender is None or sender.transfer != message.transfer:
             return
         if message.refused or not sender.acknowledge(message.next_number):
-            self._give_up(replica, source)
+            self._give_up(source)
         elif source in self.rebuilding and sender.finished:
             # Probe the follower again, because its log may have fallen behind meanwhile.
-            self._give_up(replica, source)
+            self._give_up(source)
 
-    def _give_up(self, replica: "Replica", target: ReplicaId) -> None:
+    def _give_up(self, target: ReplicaId) -> None:
         self._end(target)
-        replica.consensus.snapshot_failed(target)
+        self._replica.consensus.snapshot_failed(target)
 
     def stop_sending(self) -> None:
         """Cancel all outgoing transfers after losing leadership. The next leader restarts them."""
@@ -257,8 +252,9 @@ class SnapshotTransfers:
 
     # --- Receiving ---
 
-    def _request_snapshot(self, replica: "Replica", outbox: Outbox) -> None:
+    def _request_snapshot(self, outbox: Outbox) -> None:
         """Periodically request a snapshot from the leader, unless one is being received."""
+        replica = self._replica
         self._want_ticks += 1
         leader = replica.consensus.leader
         is_due = self.receiver is None and self._want_ticks % WANT_TICKS == 0
@@ -267,7 +263,6 @@ class SnapshotTransfers:
 
     def receive(
         self,
-        replica: "Replica",
         peer: NodeId,
         source: ReplicaId,
         chunk: SnapshotChunk,
@@ -283,6 +278,7 @@ class SnapshotTransfers:
         are in the same write. A transfer is dropped with its rows if the commit index passes it,
         the leader changes or it times out.
         """
+        replica = self._replica
         if replica.disk_full:
             return
         consensus = replica.consensus
@@ -294,14 +290,14 @@ class SnapshotTransfers:
             else chunk.meta.index > consensus.status().commit
         )
         if not useful:
-            self._respond(replica, source, chunk, 0, outbox, refused=True)
+            self._respond(source, chunk, 0, outbox, refused=True)
             return
         receiver = self.receiver
         if receiver is None or receiver.transfer != chunk.transfer:
             if receiver is not None and receiver.complete and receiver.source == source:
                 return
             if chunk.number != 0:
-                self._respond(replica, source, chunk, 0, outbox, refused=True)
+                self._respond(source, chunk, 0, outbox, refused=True)
                 return
             self.abandon()
             receiver = SnapshotReceiver(source=source, chunk=chunk, space=self._new_space())
@@ -309,16 +305,15 @@ class SnapshotTransfers:
         rows = receiver.accept(chunk)
         if rows is None:
             self.abandon()
-            self._respond(replica, source, chunk, 0, outbox, refused=True)
+            self._respond(source, chunk, 0, outbox, refused=True)
             return
         prefix = space_prefix(receiver.space)
         for key, value in rows:
             self._overlay.put(prefix + key, value)
-        self._respond(replica, source, chunk, receiver.next_number, outbox)
+        self._respond(source, chunk, receiver.next_number, outbox)
 
     def _respond(
         self,
-        replica: "Replica",
         source: ReplicaId,
         chunk: SnapshotChunk,
         next_number: int,
@@ -327,7 +322,7 @@ class SnapshotTransfers:
         refused: bool = False,
     ) -> None:
         response = SnapshotResponse(chunk.term, chunk.transfer, next_number, refused)
-        replica.send(source, response, outbox)
+        self._replica.send(source, response, outbox)
 
     def arrived(self) -> SnapshotReceiver | None:
         """Return the receiver of a completed transfer, exactly once; otherwise None."""
@@ -361,32 +356,33 @@ class SnapshotTransfers:
 
     # --- Time ---
 
-    def tick(self, replica: "Replica", outbox: Outbox) -> None:
+    def tick(self, outbox: Outbox) -> None:
         """End completed and stalled transfers, and request a snapshot if this replica needs one.
 
         A transfer is complete when the follower acknowledges its index. After
         ``snapshot_timeout_ticks`` without progress, the follower is probed again and gets a new
         snapshot if necessary.
         """
-        if replica.consensus.rebuilding:
-            self._request_snapshot(replica, outbox)
+        if self._replica.consensus.rebuilding:
+            self._request_snapshot(outbox)
         if self._senders:
-            self._refill_budget(replica)
-            self._end_arrived(replica)
+            self._refill_budget()
+            self._end_arrived()
             for target, sender in list(self._senders.items()):
                 if not sender.tick():
-                    self._give_up(replica, target)
+                    self._give_up(target)
         if self._tail is not None:
-            self._tick_tail(replica)
+            self._tick_tail()
         receiver = self.receiver
         if receiver is not None and not receiver.tick(self._config.snapshot_timeout_ticks):
             self.abandon()
 
-    def _tick_tail(self, replica: "Replica") -> None:
+    def _tick_tail(self) -> None:
         """End the catch-up of followers that reached the in-memory log or stalled.
 
         The tail is discarded when no follower needs it, or when the disk is full.
         """
+        replica = self._replica
         for target, catch_up in list(self._catching_up.items()):
             has_arrived = catch_up.matched >= replica.log_start
             if has_arrived or not catch_up.tick(self._config.snapshot_timeout_ticks):

@@ -6,14 +6,15 @@ leader. The check does not find the differing row; a corrupt replica is replaced
 """
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvorum_proto.command_pb2 import HashState, Submission
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import has_majority
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.state_hash import StateHasher
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import Engine
@@ -26,9 +27,6 @@ from kvorum_server.types import (
     StateDamage,
     StateHash,
 )
-
-if TYPE_CHECKING:
-    from kvorum_server.replica.replica import Replica
 
 RESEND_TICKS = 40
 """Interval at which a follower resends its hash and a leader repeats a lost proposal."""
@@ -128,7 +126,17 @@ class StateCheck:
        receives ``StateDamage`` and rebuilds its state; if that is the leader, it steps down.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(
+        self,
+        replica: ReplicaBase,
+        requests: Requests,
+        config: Config,
+        *,
+        lose_state: Callable[[Outbox], None],
+    ) -> None:
+        self._replica = replica
+        self._requests = requests
+        self._lose_state = lose_state
         self._config = config
         self._asked: int | None = None
         """The index of the entry after which to take a view at the end of this turn."""
@@ -176,7 +184,7 @@ class StateCheck:
             self._asked = self._own = None
             self._hash_ticks = 0
 
-    def tick(self, replica: "Replica", connected: Collection[NodeId], outbox: Outbox) -> None:
+    def tick(self, connected: Collection[NodeId], outbox: Outbox) -> None:
         """Hash one slice, report the result when ready, and propose a round if one is due."""
         if self._hasher is not None:
             self._hash_ticks += 1
@@ -186,9 +194,9 @@ class StateCheck:
                 self._own_ticks = 0
                 self._hasher = None
         if self._own is not None:
-            self._report(replica, self._own, connected, outbox)
+            self._report(self._own, connected, outbox)
             self._own_ticks += 1
-        self._propose_when_due(replica)
+        self._propose_when_due()
 
     @property
     def needs_ticks(self) -> bool:
@@ -198,15 +206,15 @@ class StateCheck:
 
     def _report(
         self,
-        replica: "Replica",
         own: StateHash,
         connected: Collection[NodeId],
         outbox: Outbox,
     ) -> None:
+        replica = self._replica
         leader = replica.consensus.leader
         if leader == replica.replica:
             if self._is_in_progress:
-                self._compare_when_due(replica, own, connected, outbox)
+                self._compare_when_due(own, connected, outbox)
         elif (
             leader is not None
             and self._own_ticks % RESEND_TICKS == 0
@@ -214,13 +222,13 @@ class StateCheck:
         ):
             replica.send(leader, own, outbox)
 
-    def is_damaged(self, replica: "Replica", source: ReplicaId, message: StateDamage) -> bool:
+    def is_damaged(self, source: ReplicaId, message: StateDamage) -> bool:
         """Return whether `message` proves that this replica's state differs from the majority's.
 
         The message is checked against the replica's own hash at that index, so a late or duplicate
         message is harmless.
         """
-        consensus = replica.consensus
+        consensus = self._replica.consensus
         if message.term != consensus.term or consensus.leader != source:
             return False
         own = self._own
@@ -259,11 +267,9 @@ class StateCheck:
         """Request a round now, on behalf of an operator."""
         self._wanted = True
 
-    def receive(
-        self, replica: "Replica", source: ReplicaId, message: StateHash, outbox: Outbox
-    ) -> None:
+    def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:
         """Record another replica's hash. Hashes of older rounds are ignored."""
-        if not replica.is_leader or message.index < self._answers_index:
+        if not self._replica.is_leader or message.index < self._answers_index:
             return
         if message.index > self._answers_index:
             self._answers_index = message.index
@@ -272,22 +278,23 @@ class StateCheck:
         own = self._own
         if self.verdict is not None and own is not None and self.verdict.index == own.index:
             # The round is complete, but this hash is late or its sender missed the StateDamage.
-            self._compare(replica, own, outbox)
+            self._compare(own, outbox)
 
     def _compare_when_due(
-        self, replica: "Replica", own: StateHash, connected: Collection[NodeId], outbox: Outbox
+        self, own: StateHash, connected: Collection[NodeId], outbox: Outbox
     ) -> None:
-        configuration = replica.consensus.configuration
+        configuration = self._replica.consensus.configuration
         answered = self._answers_of(own.index)
         waits = any(
             configuration.identity_of(other) in connected
             for other in configuration.replicas()
-            if other != replica.replica and other not in answered
+            if other != self._replica.replica and other not in answered
         )
         if not waits or self._own_ticks >= WAIT_TICKS_MIN + 2 * self._hash_ticks:
-            self._compare(replica, own, outbox)
+            self._compare(own, outbox)
 
-    def _compare(self, replica: "Replica", own: StateHash, outbox: Outbox) -> None:
+    def _compare(self, own: StateHash, outbox: Outbox) -> None:
+        replica = self._replica
         before = self.verdict
         answers = {**self._answers_of(own.index), replica.replica: own.hash}
         verdict = judge(replica.consensus.configuration, own.index, self._entry[1], answers)
@@ -304,13 +311,14 @@ class StateCheck:
             if other != replica.replica:
                 replica.send(other, damage, outbox)
         if replica.replica in verdict.differing:
-            replica.lose_state(outbox)
+            self._lose_state(outbox)
 
     def _answers_of(self, index: int) -> dict[ReplicaId, int]:
         return self._answers if index == self._answers_index else {}
 
-    def _propose_when_due(self, replica: "Replica") -> None:
-        if not replica.is_leader or replica.requests.stopping:
+    def _propose_when_due(self) -> None:
+        replica = self._replica
+        if not replica.is_leader or self._requests.stopping:
             return
         if self._proposed_ticks > 0:
             self._proposed_ticks -= 1
@@ -319,7 +327,7 @@ class StateCheck:
         # Do not use scarce disk space for an entry that changes nothing.
         if is_due and not self._is_in_progress and not replica.quorum_is_full():
             self._proposed_ticks = RESEND_TICKS
-            replica.requests.submit_own(Submission(hash_state=HashState(format=HASH_FORMAT)))
+            self._requests.submit_own(Submission(hash_state=HashState(format=HASH_FORMAT)))
 
     @property
     def _is_in_progress(self) -> bool:

@@ -31,8 +31,10 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
 """Field 127, a varint."""
 
 
-def admit_batch(commands: bytes, count: int = 1, *, shortage: str = "", level: int = 1) -> Admitted:
-    return admit(commands, tuple(range(count)), MACHINE, shortage, level=level)
+def admit_batch(
+    commands: bytes, count: int = 1, *, disk_full: str | None = None, level: int = 1
+) -> Admitted:
+    return admit(commands, tuple(range(count)), MACHINE, disk_full, level=level)
 
 
 def codes(admitted: Admitted) -> list[int]:
@@ -180,7 +182,7 @@ def test_rejected_command_never_reaches_log(data: bytes) -> None:
 def test_full_disk_admits_only_commands_that_free_space(command: str) -> None:
     submission = Submission()
     getattr(submission, command).SetInParent()
-    admitted = admit_batch(encoded(submission), shortage="there are 7 free bytes")
+    admitted = admit_batch(encoded(submission), disk_full="there are 7 free bytes")
     refused_for_space = codes(admitted) == [DISK_FULL]
     otherwise_admitted = not admit_batch(encoded(submission)).refusals
     assert refused_for_space == (otherwise_admitted and command not in FREEING_COMMANDS)

@@ -5,6 +5,7 @@ import dataclasses
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import Query
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Queried, Ticked
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import SLICES_PER_TURN
 from kvorum_server.replica.reads import SCANS_OPEN_MAX, ReadQueue
 from tests.unit.server.multigroup.manager_setup import (
@@ -35,7 +36,8 @@ def filled(count: int) -> Machine:
 
 
 def test_queries_of_one_turn_share_a_round_and_later_ones_take_the_next() -> None:
-    readers = ReadQueue(CONFIG)
+    replica: ReplicaBase = alone().replica
+    readers = ReadQueue(replica, CONFIG, on_blocked=lambda: None)
     for request in (1, 2):
         readers.add(CLIENT, request, get(b"k"))
     first = readers.seal()

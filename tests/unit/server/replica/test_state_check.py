@@ -97,19 +97,17 @@ def test_follower_verifies_corruption_notice() -> None:
     term, index = follower.consensus.term, verdict.index
     comparison, agreed = follower.comparison, verdict.agreed
     right, wrong = StateDamage(term, index, agreed), StateDamage(term, index, agreed + 1)
-    assert not comparison.is_damaged(follower, leader.replica.replica, right)
-    assert comparison.is_damaged(follower, leader.replica.replica, wrong)
-    assert not comparison.is_damaged(follower, 3, wrong), "only the leader's notice counts"
+    assert not comparison.is_damaged(leader.replica.replica, right)
+    assert comparison.is_damaged(leader.replica.replica, wrong)
+    assert not comparison.is_damaged(3, wrong), "only the leader's notice counts"
     assert not comparison.is_damaged(
-        follower, leader.replica.replica, StateDamage(term - 1, index, agreed + 1)
+        leader.replica.replica, StateDamage(term - 1, index, agreed + 1)
     )
     assert not comparison.is_damaged(
-        follower, leader.replica.replica, StateDamage(term, index - 1, agreed + 1)
+        leader.replica.replica, StateDamage(term, index - 1, agreed + 1)
     )
     comparison.reset()
-    assert not comparison.is_damaged(follower, leader.replica.replica, wrong), (
-        "the state has been replaced"
-    )
+    assert not comparison.is_damaged(leader.replica.replica, wrong), "the state has been replaced"
 
 
 def test_lost_hashes_are_resent_limited_times() -> None:

@@ -229,7 +229,7 @@ def test_a_command_that_may_touch_many_keys_fills_an_entry(
     machine = Harness().machine
     for request, submission in zip(ids, submissions, strict=True):
         commands = CommandBatch(submissions=[submission]).SerializeToString()
-        admitted = admit(commands, (request,), machine, "", level=1)
+        admitted = admit(commands, (request,), machine, None, level=1)
         admitted.refused_ids.clear()
         admitted.submissions, admitted.ids, admitted.encoded = [submission], [request], commands
         batcher.add(CLIENT, admitted)

@@ -1,0 +1,167 @@
+"""The part of a replica that its components can use.
+
+``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck`` each hold their replica as a
+``ReplicaBase``. They can read its state, use its consensus core and send output, but they cannot
+reach each other through it. It is a base class because mypyc compiles no fast calls to a Protocol.
+"""
+
+from collections.abc import Callable
+
+from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.consensus.ready import ProposeRefusal
+from kvorum_server.events import Transition
+from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.timing import LogMoments
+from kvorum_server.state_machine import StateMachine
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    Configuration,
+    ConsensusMessage,
+    Entry,
+    EntryKind,
+    GroupId,
+    Message,
+    NodeId,
+    ReplicaId,
+    SnapshotMeta,
+)
+
+UNKNOWN_SENDERS_MAX = 16
+
+
+class ReplicaBase:
+    """A consensus core and a state machine. ``machine`` is stored in the rows of ``space``."""
+
+    def __init__(
+        self,
+        *,
+        group: GroupId,
+        replica: ReplicaId,
+        space: int,
+        consensus: ConsensusCore,
+        machine: StateMachine,
+        applied_configuration: Configuration,
+        log_start: int,
+        leader_address: Callable[[], str],
+    ) -> None:
+        self.group = group
+        self.replica = replica
+        self.space = space
+        self.consensus = consensus
+        self.machine = machine
+        self.applied_configuration = applied_configuration
+        self.log_start = log_start
+        """The index of the last compacted log entry."""
+        self.leader_address = leader_address
+        status = machine.status()
+        self.applied = (status.applied_index, status.applied_term)
+        self.log_moments = LogMoments()
+        self.disk_full = False
+        self.free_bytes = self.resume_bytes = 0
+        self._sender_nodes: dict[ReplicaId, NodeId] = {}
+        self._now = 0
+
+    # --- Time and role ---
+
+    def at(self, now: int) -> None:
+        """Start a turn at `now`, in milliseconds of the node's monotonic clock."""
+        self._now = now
+        self.consensus.at(now)
+
+    @property
+    def log_time(self) -> int:
+        """The group's log time on this replica, in milliseconds."""
+        return self.consensus.log_time
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this replica considers itself the leader and has a state to serve from."""
+        return self.consensus.leader == self.replica and not self.consensus.rebuilding
+
+    def is_fresh(self, staleness_ms_max: int) -> bool:
+        """Return whether the applied state is known to be at most `staleness_ms_max` old."""
+        fresh_at = self.consensus.status().fresh_at
+        return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
+
+    def log_time_before(self, milliseconds: int) -> int:
+        """Return an upper estimate of the log time `milliseconds` ago.
+
+        A follower adds the time since it was last known to be up to date.
+        """
+        fresh_at = self.consensus.status().fresh_at
+        age = self._now - fresh_at if fresh_at else 0
+        return max(0, self.log_time + age - milliseconds)
+
+    # --- Log and state ---
+
+    def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRefusal:
+        """Append an entry stamped with the group's log time, if this replica is the leader."""
+        return self.consensus.propose(kind, self.log_time, level, payload)
+
+    def meta(self) -> SnapshotMeta:
+        """Return the snapshot metadata for the applied state."""
+        index, term = self.applied
+        return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
+
+    def quorum_is_full(self) -> bool:
+        """Return whether this node's disk is full, or too few replicas have space for a quorum.
+
+        Always False for the catalog: it is small, and a membership change may be the remedy.
+        """
+        if self.group == CATALOG_GROUP:
+            return False
+        return self.disk_full or not self.consensus.quorum_has_room()
+
+    def disk_full_reason(self) -> str | None:
+        """Return why writes are rejected for lack of disk space, or None if they are not."""
+        if not self.quorum_is_full():
+            return None
+        needed = f"writes resume when {self.resume_bytes:,} bytes are free"
+        if self.disk_full:
+            return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
+        status = self.consensus.status()
+        full, count = len(status.full_replicas), len(status.configuration.members)
+        return f"the disks of {full} of its {count} replicas are full; {needed}"
+
+    # --- Output ---
+
+    def _remember_sender(self, source: ReplicaId, peer: NodeId) -> None:
+        """Remember the node of a sender that is not in the configuration, for responses."""
+        if len(self._sender_nodes) >= UNKNOWN_SENDERS_MAX:
+            self._sender_nodes.clear()
+        self._sender_nodes[source] = peer
+
+    def identity_of(self, replica: ReplicaId) -> NodeId | None:
+        """Return the node of `replica`, from the configuration or else from its messages.
+
+        The fallback is needed because the leader may have joined after this replica's last entry.
+        """
+        return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
+
+    def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
+        """Send `message` immediately. A message to this replica is handled directly."""
+        if target == self.replica:
+            self.step_consensus(self.replica, message, outbox)
+            return
+        identity = self.identity_of(target)
+        if identity is not None:
+            outbox.send_message(identity, self.group, self.replica, target, message)
+
+    def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
+        """Pass a consensus message to the core. Any other message is only logged as a removal."""
+        if isinstance(message, ConsensusMessage):
+            self.consensus.step(source, message)
+        else:
+            outbox.transitions.append(
+                self.transition("removed", {"by": source, "replica": self.replica})
+            )
+
+    def answer(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
+        """Queue results for one client."""
+        if ids:
+            term, revision = self.consensus.term, self.machine.status().revision
+            outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
+
+    def transition(self, name: str, details: dict[str, str | int]) -> Transition:
+        """Return a Transition of this replica for the operator log."""
+        return Transition(name, self.group, self.replica, details)
