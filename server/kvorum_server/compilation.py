@@ -12,14 +12,14 @@ def is_compiled() -> bool:
     return core.origin.endswith(tuple(EXTENSION_SUFFIXES))
 
 
-def compilation_warning(compiled: bool | None = None) -> str:
-    """Return a warning with the remedy if the core is interpreted, else an empty string.
+def compilation_warning(compiled: bool | None = None) -> str | None:
+    """Return a warning with the remedy if the core is interpreted, else None.
 
-    >>> compilation_warning(compiled=True)
-    ''
+    >>> compilation_warning(compiled=True) is None
+    True
     """
     if is_compiled() if compiled is None else compiled:
-        return ""
+        return None
     return (
         "the core of this node is interpreted, so requests use more CPU time and throughput is "
         "lower; install a C compiler and Python's headers, then reinstall kvorum (not editable) "

@@ -390,8 +390,8 @@ class MembershipManager:
 
     # --- Admission checks ---
 
-    def unguarded(self) -> str:
-        """On the catalog leader: return why auth could not be enforced now, or an empty string.
+    def auth_obstacle(self) -> str | None:
+        """On the catalog leader: return why auth could not be enforced now, or None.
 
         If this node accepts only TLS, all of its connected peers use TLS.
         """
@@ -406,10 +406,10 @@ class MembershipManager:
                     f"{member.name} cannot be reached and would not enforce auth: start it, "
                     "or remove it"
                 )
-        return ""
+        return None
 
-    def quorum_without(self, identity: NodeId) -> str:
-        """On the catalog leader: return why removing a node would lose a quorum, or "".
+    def removal_obstacle(self, identity: NodeId) -> str | None:
+        """On the catalog leader: return why removing a node would lose a quorum, or None.
 
         With several partitions, only the catalog is checked, because partitions move away first.
         """
@@ -441,7 +441,7 @@ class MembershipManager:
                     f"group {group} would have no quorum, "
                     f"{' and '.join(missing) or 'it is the only voter'}"
                 )
-        return ""
+        return None
 
 
 def describe(configuration: Configuration) -> dict[str, str | int]:

@@ -19,8 +19,8 @@ class PlaintextPeers:
         """Record the setting of a peer."""
         self._accepts[event.peer] = event.accepts_plaintext
 
-    def obstacle(self, members: Iterable[Contact]) -> str:
-        """Return why a connected member prevents enabling auth, or an empty string."""
+    def obstacle(self, members: Iterable[Contact]) -> str | None:
+        """Return why a connected member prevents enabling auth, or None."""
         for member in members:
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:
@@ -33,4 +33,4 @@ class PlaintextPeers:
                     f"{member.name} still accepts connections without TLS: start it without "
                     "--tls-plain"
                 )
-        return ""
+        return None

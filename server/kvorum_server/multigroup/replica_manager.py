@@ -109,8 +109,8 @@ class ReplicaManager:
             recovered=recovered,
             randomness=randomness,
             leader_address=lambda group: self.directory.leader_address(group),
-            quorum_without=lambda identity: self._membership.quorum_without(identity),
-            unguarded=self._unguarded,
+            removal_obstacle=lambda identity: self._membership.removal_obstacle(identity),
+            auth_obstacle=self._auth_obstacle,
             node_using=lambda serial: self.node_using(serial),
         )
         self.replicas = self._replicas.by_group
@@ -466,10 +466,10 @@ class ReplicaManager:
                 ReplicaRemoved(envelope.target_replica),
             )
 
-    def _unguarded(self) -> str:
-        """Return why auth cannot be enabled now, or an empty string."""
+    def _auth_obstacle(self) -> str | None:
+        """Return why auth cannot be enabled now, or None."""
         members = self.directory.contacts()
-        return self._membership.unguarded() or self._plaintext_peers.obstacle(members)
+        return self._membership.auth_obstacle() or self._plaintext_peers.obstacle(members)
 
     def _hint(self, peer: NodeId, *, connected: bool) -> None:
         for replica in self._activate_all():

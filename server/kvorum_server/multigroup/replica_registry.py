@@ -59,8 +59,8 @@ class ReplicaRegistry:
         recovered: Recovered,
         randomness: Randomness,
         leader_address: Callable[[GroupId], str],
-        quorum_without: Callable[[NodeId], str],
-        unguarded: Callable[[], str],
+        removal_obstacle: Callable[[NodeId], str | None],
+        auth_obstacle: Callable[[], str | None],
         node_using: Callable[[str], str],
     ) -> None:
         self.by_group: dict[GroupId, Replica] = {}
@@ -74,8 +74,8 @@ class ReplicaRegistry:
         self._log_end = recovered.end
         self._randomness = randomness
         self._leader_address = leader_address
-        self._quorum_without = quorum_without
-        self._unguarded = unguarded
+        self._removal_obstacle = removal_obstacle
+        self._auth_obstacle = auth_obstacle
         self._node_using = node_using
         self._last_transfer = recovered.boot << 32
         self._unwritten: list[Record] = []
@@ -231,8 +231,8 @@ class ReplicaRegistry:
                 overlay=self._overlay,
                 config=self.config,
                 bootstrap=self.bootstrap,
-                quorum_without=self._quorum_without,
-                unguarded=self._unguarded,
+                removal_obstacle=self._removal_obstacle,
+                auth_obstacle=self._auth_obstacle,
                 node_using=self._node_using,
             )
         partitions = self.bootstrap.partitions

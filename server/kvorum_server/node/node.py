@@ -318,8 +318,8 @@ class Node:
     def _warn_of_slowness(self) -> None:
         if reason := checksum_warning():
             self._log.warning("slow checksums", reason=reason)
-        if reason := compilation_warning():
-            self._log.warning("not compiled", reason=reason)
+        if warning := compilation_warning():
+            self._log.warning("not compiled", reason=warning)
 
     def _start_search(self) -> "asyncio.Task[None]":
         task = self._loop.create_task(self._search_again())

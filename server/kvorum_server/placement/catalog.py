@@ -80,21 +80,21 @@ class CatalogMachine:
         overlay: Overlay,
         config: Config,
         bootstrap: Bootstrap,
-        quorum_without: Callable[[NodeId], str] = lambda _: "",
-        unguarded: Callable[[], str] = lambda: "",
+        removal_obstacle: Callable[[NodeId], str | None] = lambda _: None,
+        auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
         """Load the rows of `space`, or initialize them from `bootstrap` if there are none.
 
-        `quorum_without` returns why a node cannot be removed now, and `unguarded` returns why auth
-        cannot be enabled; both return an empty string if there is no obstacle. They are called only
+        `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
+        why auth cannot be enabled; both return None if there is no obstacle. They are called only
         at admission. Raises NewerFormat or DamagedRows if the rows cannot be read.
         """
         self._space = space
         self._overlay = overlay
         self._config = config
-        self._quorum_without = quorum_without
-        self._unguarded = unguarded
+        self._removal_obstacle = removal_obstacle
+        self._auth_obstacle = auth_obstacle
         self._node_using = node_using
         self._meta_key = MetaRow.key(space)
         self._level_key = self._meta_key + _LEVEL_KEY
@@ -192,7 +192,7 @@ class CatalogMachine:
                 f"when all nodes are upgraded: kvorum cluster level {USERS_FIRST_LEVEL}"
             )
         if submission.HasField("set_auth") and submission.set_auth.enabled:
-            reason = "" if self.accounts.enabled else self._unguarded()
+            reason = None if self.accounts.enabled else self._auth_obstacle()
             return _invalid(f"auth cannot be enabled yet: {reason}") if reason else None
         return None
 
@@ -214,7 +214,7 @@ class CatalogMachine:
         is_only_expected = self._level >= EXPECTED_FIRST_LEVEL and name in self.roster.expected
         if member is None or member.leaving_since or is_only_expected:
             return None
-        reason = self._quorum_without(member.identity)
+        reason = self._removal_obstacle(member.identity)
         return _invalid(f"cannot remove {name}: {reason}") if reason else None
 
     # --- Apply ---

@@ -99,6 +99,6 @@ def test_invalid_compile_setting_is_rejected(tmp_path: Path) -> None:
 
 
 def test_only_an_interpreted_node_warns() -> None:
-    assert compilation_warning(compiled=True) == ""
-    assert "KVORUM_COMPILE=required" in compilation_warning(compiled=False)
+    assert compilation_warning(compiled=True) is None
+    assert "KVORUM_COMPILE=required" in (compilation_warning(compiled=False) or "")
     assert bool(compilation_warning()) != is_compiled()
