@@ -43,7 +43,7 @@ async def run(ttl: float, loss: str, command: list[str]) -> int:
         if loss == "taken":
             await asyncio.Event().wait()
         yield Kept(ttl, Path(loss))
-        sys.stderr.write("released\n")
+        sys.stderr.write("lock released\n")
 
     return await run_while_held(
         take(), command, name="the place", ttl=ttl, variables=lambda kept: {"TOKEN": "7"}

@@ -99,12 +99,12 @@ def is_running(pid: int) -> bool:
 def test_command_exit_code_is_propagated(script: str, code: int) -> None:
     done = shell(script)
     assert done.returncode == code
-    assert done.stderr.splitlines()[1:] == ["released"]
+    assert done.stderr.splitlines()[1:] == ["lock released"]
 
 
 def test_command_inherits_streams_and_gets_extra_variables() -> None:
     with running("sh", "-c", "cat; echo token $TOKEN; echo oops >&2") as (process, _):
-        assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\nreleased\n")
+        assert process.communicate("hello\n") == ("hello\ntoken 7\n", "oops\nlock released\n")
 
 
 def test_missing_or_non_executable_program_is_reported(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_job_in_other_process_group_exits_before_release(script: str) -> None:
         if script.endswith("over"):
             os.kill(pid, signal.SIGTERM)
         assert process.stderr is not None
-        assert process.stderr.readline() == "released\n"
+        assert process.stderr.readline() == "lock released\n"
         assert not any(map(is_running, left))
 
 

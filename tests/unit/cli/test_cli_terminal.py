@@ -80,7 +80,7 @@ def test_command_reads_terminal_and_shell_regains_it(shell: Shell) -> None:
     shell.expect(r"name\?\r\n")
     shell.type("ada")
     shell.expect("hello ada")
-    shell.expect("released")
+    shell.expect("lock released")
     shell.expect(PROMPT)
     shell.type("echo code $?")
     shell.expect("code 0")
@@ -93,7 +93,7 @@ def test_ctrl_c_reaches_command(shell: Shell) -> None:
     shell.expect(r"go\r\n")
     shell.type(CTRL_C)
     shell.expect("ouch")
-    shell.expect("released")
+    shell.expect("lock released")
     shell.expect(PROMPT)
     shell.type("echo code $?")
     shell.expect("code 4")
@@ -112,7 +112,7 @@ def test_ctrl_z_suspends_and_fg_resumes(shell: Shell) -> None:
     shell.expect("held_program")
     shell.type("this")
     shell.expect("got this")
-    shell.expect("released")
+    shell.expect("lock released")
     shell.expect(PROMPT)
 
 
