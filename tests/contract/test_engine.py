@@ -105,13 +105,13 @@ def test_scan_is_unaffected_by_later_writes(engine: Engine, reverse: bool) -> No
     before = everything(engine, reverse=reverse)
 
     untouched = engine.scan(key(1, ""), key(1, "z"), reverse=reverse)
-    begun = engine.scan(key(1, ""), key(1, "z"), reverse=reverse)
-    seen = [next(begun)]
+    open_scan = engine.scan(key(1, ""), key(1, "z"), reverse=reverse)
+    seen = [next(open_scan)]
     engine.write({key(1, "a"): b"new", key(1, "bb"): b"new", key(1, "c"): None})
     engine.flush()
     engine.write({key(1, "d"): None})
 
-    assert seen + list(begun) == before
+    assert seen + list(open_scan) == before
     assert list(untouched) == before
 
 
@@ -157,15 +157,15 @@ def test_open_scans_continue_after_the_snapshot_is_closed(engine: Engine) -> Non
     engine.write({key(1, name): name.encode() for name in "abc"})
     before = everything(engine)
     early, late = engine.snapshot(), engine.snapshot()
-    begun_before_the_write = early.scan(key(1, ""), key(1, "z"))
+    opened_before_write = early.scan(key(1, ""), key(1, "z"))
     engine.write({key(1, "a"): None})
-    begun_after_the_write = late.scan(key(1, ""), key(1, "z"))
+    opened_after_write = late.scan(key(1, ""), key(1, "z"))
     early.close()
     late.close()
     engine.write({key(1, "b"): None})
 
-    assert list(begun_before_the_write) == before
-    assert list(begun_after_the_write) == before
+    assert list(opened_before_write) == before
+    assert list(opened_after_write) == before
     with pytest.raises(AssertionError, match="closed snapshot"):
         late.get(key(1, "a"))
 

@@ -84,7 +84,9 @@ KV = Kind(
     question=Query(range=Range(key=b"", range_end=b"\x00")),
 )
 
-BIRTH = Bootstrap(members=[InitialMember(identity=n, name=f"n{n}", address="a") for n in (1, 2)])
+BOOTSTRAP = Bootstrap(
+    members=[InitialMember(identity=n, name=f"n{n}", address="a") for n in (1, 2)]
+)
 
 
 def member(identity: int, level: int) -> Submission:
@@ -96,7 +98,7 @@ def member(identity: int, level: int) -> Submission:
 
 CATALOG = Kind(
     make=lambda overlay: CatalogMachine(
-        space=SPACE, overlay=overlay, config=Config(), bootstrap=BIRTH
+        space=SPACE, overlay=overlay, config=Config(), bootstrap=BOOTSTRAP
     ),
     story=(
         (member(1, 2), member(9, 2)),
@@ -115,10 +117,10 @@ def kind(request: pytest.FixtureRequest) -> Kind:
     return request.param
 
 
-def entries(story: Sequence[Sequence[Submission]]) -> list[Entry]:
-    """Return `story` as log entries. The catalog's log starts with an election no-op."""
-    log = [Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")] if story is CATALOG.story else []
-    for submissions in story:
+def entries(scenario: Sequence[Sequence[Submission]]) -> list[Entry]:
+    """Return `scenario` as log entries. The catalog's log starts with an election no-op."""
+    log = [Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")] if scenario is CATALOG.story else []
+    for submissions in scenario:
         payload = CommandBatch(submissions=submissions).SerializeToString()
         index = len(log) + 1
         log.append(Entry(index, 1, EntryKind.COMMANDS, index * 10, 1, payload))

@@ -71,7 +71,7 @@ class Pods:
         return AsyncClient(variables["KVORUM_ENDPOINTS"], timeout=PATIENCE_SECONDS, tls=TLS(*files))
 
 
-async def found_and_grow(pods: Pods) -> list[str]:
+async def bootstrap_and_grow(pods: Pods) -> list[str]:
     """Bootstrap three pods, add a fourth, and return the member names."""
     for _ in range(3):
         pods.add()
@@ -97,7 +97,7 @@ def main(directory: Path) -> None:
     with DnsServer(DNS_HOST, 53) as dns:
         pods = Pods(directory, dns)
         try:
-            print(*asyncio.run(found_and_grow(pods)))
+            print(*asyncio.run(bootstrap_and_grow(pods)))
         finally:
             for node in pods.nodes:
                 node.end()

@@ -23,7 +23,7 @@ from tests.unit.project.test_docs import ROOT
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 
 
-def composition() -> dict[str, Any]:
+def compose_file() -> dict[str, Any]:
     """Return the parsed Compose file."""
     found: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     return found
@@ -35,7 +35,7 @@ def variables_of_image() -> dict[str, str]:
 
 
 def test_compose_nodes_are_configured_as_one_cluster() -> None:
-    services = composition()["services"]
+    services = compose_file()["services"]
     nodes = {name: one for name, one in services.items() if "--name" in one.get("command", ())}
     configs: dict[str, Config] = {
         name: load(one["command"], variables_of_image() | one["environment"])
@@ -56,8 +56,8 @@ def test_compose_nodes_are_configured_as_one_cluster() -> None:
 
 
 def test_every_mounted_file_exists() -> None:
-    volumes = [one for service in composition()["services"].values() for one in service["volumes"]]
-    named = composition()["volumes"]
+    volumes = [one for service in compose_file()["services"].values() for one in service["volumes"]]
+    named = compose_file()["volumes"]
     mounted = [one.split(":")[0] for one in volumes]
     files = [one for one in mounted if one.startswith("./")]
     assert len(files) == 3
@@ -65,13 +65,13 @@ def test_every_mounted_file_exists() -> None:
     assert set(mounted) - set(files) == set(named)
 
 
-class Composition(Cluster):
+class ComposeCluster(Cluster):
     """The nodes and one-off services of the Compose file, run as local processes."""
 
     def __init__(self, directory: Path) -> None:
         self.tls = directory / "tls"
         self.tls.mkdir()
-        self._services = composition()["services"]
+        self._services = compose_file()["services"]
         assert self.run_once("certificates")
         super().__init__(directory)
 
@@ -108,9 +108,9 @@ class Composition(Cluster):
 
 
 @pytest.fixture
-def composed(tmp_path: Path) -> Iterator[Composition]:
+def composed(tmp_path: Path) -> Iterator[ComposeCluster]:
     """Yield the started Compose cluster."""
-    cluster = Composition(tmp_path)
+    cluster = ComposeCluster(tmp_path)
     try:
         cluster.start()
         yield cluster
@@ -118,13 +118,13 @@ def composed(tmp_path: Path) -> Iterator[Composition]:
         cluster.end()
 
 
-async def test_compose_cluster_enables_tls_and_auth(composed: Composition) -> None:
-    async def users_are_there() -> bool:
+async def test_compose_cluster_enables_tls_and_auth(composed: ComposeCluster) -> None:
+    async def users_exist() -> bool:
         return await asyncio.to_thread(composed.run_once, "users", composed.endpoints)
 
     for _ in range(2):  # each `up` runs both again
         assert composed.run_once("certificates")
-        await eventually(users_are_there, "the restarted `users` service succeeds")
+        await eventually(users_exist, "the restarted `users` service succeeds")
     async with composed.client_of("admin") as admin, composed.client_of("prometheus") as watcher:
         assert (await admin.accounts()).enabled
         await admin.put("a", "1")

@@ -51,8 +51,8 @@ def dashboard_expressions() -> Iterator[str]:
     """Yield the queries of the dashboard's panels and annotations, with variables expanded."""
     board = dashboard()
     targets = [target for panel in board["panels"] for target in panel.get("targets", ())]
-    for asking in (*targets, *board["annotations"]["list"]):
-        yield asking["expr"].replace("$job", "kvorum").replace("$__rate_interval", "1m")
+    for source in (*targets, *board["annotations"]["list"]):
+        yield source["expr"].replace("$job", "kvorum").replace("$__rate_interval", "1m")
 
 
 def names_in(expression: str) -> set[str]:
@@ -73,12 +73,12 @@ def known_names() -> set[str]:
 
 
 def test_rules_and_dashboard_use_only_existing_metrics() -> None:
-    asked = [*(str(rule["expr"]) for rule in rules()), *dashboard_expressions()]
+    queries = [*(str(rule["expr"]) for rule in rules()), *dashboard_expressions()]
     assert all(
         names_in(expression) or "up{" in expression or "ALERTS" in expression
-        for expression in asked
+        for expression in queries
     )
-    assert set().union(*map(names_in, asked)) - known_names() == set()
+    assert set().union(*map(names_in, queries)) - known_names() == set()
 
 
 def test_each_alert_has_a_description_and_a_valid_manual_link() -> None:
@@ -132,7 +132,7 @@ class Prometheus:
         self._address = address
         self._session = session
 
-    async def ask(self, path: str, **parameters: str) -> Any:
+    async def request(self, path: str, **parameters: str) -> Any:
         """Return the data of an API response. Raise ClientError if the server is unreachable."""
         url = f"http://{self._address}/api/v1/{path}"
         async with self._session.get(url, params=parameters) as response:
@@ -142,12 +142,12 @@ class Prometheus:
 
     async def query(self, expression: str) -> list[Any]:
         """Return the current samples of `expression`."""
-        found: list[Any] = (await self.ask("query", query=expression))["result"]
+        found: list[Any] = (await self.request("query", query=expression))["result"]
         return found
 
     async def firing(self) -> dict[str, str]:
         """Return the summary of each firing alert, keyed by alert name."""
-        alerts = (await self.ask("alerts"))["alerts"]
+        alerts = (await self.request("alerts"))["alerts"]
         return {
             alert["labels"]["alertname"]: alert["annotations"]["summary"]
             for alert in alerts
@@ -155,7 +155,7 @@ class Prometheus:
         }
 
 
-def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
+def write_fast_config(directory: Path, cluster: GuardedCluster) -> Path:
     """Write the shipped configuration for `cluster`, with durations cut to a second or less."""
     config = yaml.safe_load(CONFIG.read_text())
     config["global"] = {
@@ -172,8 +172,8 @@ def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
         "cert_file": files.certificate,
         "key_file": files.key,
     }
-    hasty = re.sub(r"for: \w+", "for: 1s", RULES.read_text())
-    (directory / RULES.name).write_text(hasty)
+    fast_rules = re.sub(r"for: \w+", "for: 1s", RULES.read_text())
+    (directory / RULES.name).write_text(fast_rules)
     path = directory / CONFIG.name
     path.write_text(yaml.safe_dump(config))
     return path
@@ -182,7 +182,7 @@ def write_hasty_config(directory: Path, cluster: GuardedCluster) -> Path:
 @contextlib.asynccontextmanager
 async def watching(cluster: GuardedCluster, directory: Path) -> AsyncIterator[Prometheus]:
     """Run a Prometheus that scrapes all nodes for the duration of the block."""
-    config = write_hasty_config(directory, cluster)
+    config = write_fast_config(directory, cluster)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     command = ["prometheus", f"--config.file={config}", f"--web.listen-address={address}"]
     with (directory / "prometheus.log").open("wb") as log:
@@ -214,7 +214,7 @@ async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
         async with AsyncClient(
             follower.address, tls=cluster.ca, user="root", password=PASSWORD
         ) as kv:
-            await kv.put("who", "asks a follower is sent on, which is counted as a refusal")
+            await kv.put("key", "a follower redirects this put, which counts as a rejection")
         expressions = set(dashboard_expressions())
 
         async def is_well_and_measured() -> bool:
@@ -231,15 +231,15 @@ async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
         follower.kill()
         fired: dict[str, str] = {}
 
-        async def is_told() -> bool:
+        async def is_firing() -> bool:
             fired.update(await prometheus.firing())
             return {"KvorumNodeDown", "KvorumNoSpareNode"} <= fired.keys()
 
-        await eventually(is_told, "the alerts fire")
+        await eventually(is_firing, "the alerts fire")
         assert fired["KvorumNodeDown"] == f"{follower.address} is down"
         cluster.start()
 
-        async def is_calm() -> bool:
+        async def is_resolved() -> bool:
             return not await prometheus.firing()
 
-        await eventually(is_calm, "the alerts are resolved")
+        await eventually(is_resolved, "the alerts are resolved")

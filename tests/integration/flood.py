@@ -8,12 +8,12 @@ import asyncio
 import contextlib
 import sys
 
-AT_ONCE = 600
+CONCURRENCY = 600
 """More than a node's limit on unauthenticated connections."""
 
 MANY = 200
 
-FIRST_WORDS = (
+PREAMBLES = (
     b"",
     b"kvorum/1 KV/Session\n",
     b"kvorum/1 KV/Session\n\x00\x7f\xff\xff" + b"x" * 10_000,
@@ -30,22 +30,22 @@ async def flood(address: str, count: int) -> None:
     """Open `count` connections, reconnecting whenever the node closes one."""
     host, _, port = address.rpartition(":")
     numbers = iter(range(count))
-    standing = 0
+    open_count = 0
 
     async def connect_again_and_again() -> None:
-        nonlocal standing
+        nonlocal open_count
         for number in numbers:
             with contextlib.suppress(OSError):
                 reader, writer = await asyncio.open_connection(host, int(port))
-                standing += 1
-                if standing == MANY:
+                open_count += 1
+                if open_count == MANY:
                     print("standing", flush=True)
-                writer.write(FIRST_WORDS[number % len(FIRST_WORDS)])
+                writer.write(PREAMBLES[number % len(PREAMBLES)])
                 while await reader.read(1 << 16):
                     pass
                 writer.close()
 
-    tasks = [asyncio.create_task(connect_again_and_again()) for _ in range(AT_ONCE)]
+    tasks = [asyncio.create_task(connect_again_and_again()) for _ in range(CONCURRENCY)]
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     print("done", flush=True)
 

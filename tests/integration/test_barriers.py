@@ -119,11 +119,11 @@ async def test_double_barrier_entry_and_exit_time_out(kv: AsyncClient) -> None:
     with pytest.raises(DeadlineExceeded, match=r"'lonely' was not complete for 0\.1 s"):
         async with kv.double_barrier("lonely", parties=2, timeout=0.1):
             raise AssertionError("the barrier opened for a single party")
-    slow, hasty = (kv.double_barrier("slow", parties=2) for _ in range(2))
-    await asyncio.gather(slow.__aenter__(), hasty.__aenter__())
-    hasty._timeout = 0.1  # applies only to the exit
+    slow, impatient = (kv.double_barrier("slow", parties=2) for _ in range(2))
+    await asyncio.gather(slow.__aenter__(), impatient.__aenter__())
+    impatient._timeout = 0.1  # applies only to the exit
     with pytest.raises(DeadlineExceeded, match=r"others stayed in 'slow' for 0\.1 s"):
-        await hasty.__aexit__(None, None, None)
+        await impatient.__aexit__(None, None, None)
     await slow.__aexit__(None, None, None)
 
 

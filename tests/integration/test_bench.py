@@ -17,6 +17,6 @@ def test_short_benchmark_reports_measurements(tmp_path: Path) -> None:
     options = [*few.split(" "), "--json", str(report)]
     subprocess.run([sys.executable, "-m", "bench", "throughput", *options], cwd=ROOT, check=True)
     (result,) = json.loads(report.read_text())["results"]
-    (figures,) = result["rounds"]
-    assert figures["operations"] > 0
-    assert figures["failures"] == 0
+    (measurements,) = result["rounds"]
+    assert measurements["operations"] > 0
+    assert measurements["failures"] == 0

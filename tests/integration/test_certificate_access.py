@@ -172,18 +172,18 @@ async def test_revoke_command_guards_certificates_in_use_and_can_undo(
         done = await asyncio.to_thread(run_program, KVORUM, *options, *words)
         return done.returncode, done.stdout + done.stderr
 
-    code, said = await kvorum(own, "cert", "revoke", own.certificate)
-    assert (code, "could lock you out" in said) == (Exit.REFUSED, True), said
+    code, output = await kvorum(own, "cert", "revoke", own.certificate)
+    assert (code, "could lock you out" in output) == (Exit.REFUSED, True), output
     in_use = str(Path(own.ca).with_name("n1.pem"))
-    code, said = await kvorum(single.authority.user("root"), "cert", "revoke", in_use)
-    assert (code, "node n1 uses the certificate" in said) == (Exit.REFUSED, True), said
+    code, output = await kvorum(single.authority.user("root"), "cert", "revoke", in_use)
+    assert (code, "node n1 uses the certificate" in output) == (Exit.REFUSED, True), output
 
     assert (await kvorum(own, "cert", "revoke", lost.certificate))[0] == 0
     serial = serial_of(lost.certificate)
     listed = json.loads((await kvorum(own, "cert", "revoked", "-o", "json"))[1])
     assert listed == {"certificates": [{"serial": serial, "name": "status"}]}
-    code, said = await kvorum(lost, "status")
-    assert (code, f"{serial} is revoked" in said) == (Exit.REFUSED, True), said
+    code, output = await kvorum(lost, "status")
+    assert (code, f"{serial} is revoked" in output) == (Exit.REFUSED, True), output
 
     undo = ("cert", "revoke", "--serial", serial.lower(), "--undo")
     assert (await kvorum(own, *undo))[0] == 0
@@ -323,14 +323,14 @@ async def test_removed_node_certificate_cannot_read_status_until_added_again(
 async def test_plaintext_follower_blocks_enabling_auth_and_raises_an_alarm(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path) as cluster, cluster.certified("root") as root:
         leader = await cluster.leader(0)
-        lax = next(node for node in cluster.nodes if node is not leader)
-        await stop(lax)
-        lax.start(*cluster.flags(lax.name), "--tls-plain", "accepted")
+        unenforcing = next(node for node in cluster.nodes if node is not leader)
+        await stop(unenforcing)
+        unenforcing.start(*cluster.flags(unenforcing.name), "--tls-plain", "accepted")
 
         async def is_reported() -> bool:
             found = [one.text for one in problems_of(await root.cluster_status())]
-            alarm = f"{lax.name}: accepts plaintext although auth is enabled"
-            return any(alarm in text for text in found) and "plaintext accepted" in lax.log
+            alarm = f"{unenforcing.name}: accepts plaintext although auth is enabled"
+            return any(alarm in text for text in found) and "plaintext accepted" in unenforcing.log
 
         await eventually(is_reported, "the status and the log report the member")
         await root.disable_auth()
@@ -338,6 +338,8 @@ async def test_plaintext_follower_blocks_enabling_auth_and_raises_an_alarm(tmp_p
         async def is_rejected_for_plaintext() -> bool:
             with pytest.raises(InvalidRequest) as rejected:
                 await root.enable_auth()
-            return f"{lax.name} still accepts connections without TLS" in str(rejected.value)
+            return f"{unenforcing.name} still accepts connections without TLS" in str(
+                rejected.value
+            )
 
         await eventually(is_rejected_for_plaintext, "the error names the member")

@@ -148,8 +148,8 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
 def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:
     huge = tmp_path / "huge"
     huge.write_bytes(bytes(50_000_000))
-    for verb, limit in ((("txn",), "8 MiB"), (("put", "huge"), "2 MiB")):
-        line = kvorum(*verb, "--file", str(huge), code=5)
+    for subcommand, limit in ((("txn",), "8 MiB"), (("put", "huge"), "2 MiB")):
+        line = kvorum(*subcommand, "--file", str(huge), code=5)
         assert line == f"kvorum: {huge} is too large: the limit is {limit}\n"
     huge.write_bytes(bytes(1_000_000))
     line = kvorum("txn", "--file", str(huge), code=2)
@@ -253,8 +253,8 @@ def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     command = [*PROGRAM, "up", "--detach", "--data", str(data), "--nodes", "1", "--base-port", port]
     both = [subprocess.Popen(command, stderr=subprocess.DEVNULL) for _ in range(2)]
     codes = [process.wait(PATIENCE_SECONDS) for process in both]
-    as_another_shell_may_spell_it = data / ".." / "data"
-    assert run(["down", "--data", str(as_another_shell_may_spell_it)]) == 0
+    equivalent_path = data / ".." / "data"
+    assert run(["down", "--data", str(equivalent_path)]) == 0
     assert sorted(codes) == [0, 5], "the second command finds the cluster running"
 
 

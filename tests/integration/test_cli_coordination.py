@@ -50,8 +50,8 @@ def test_leases(kvorum: Shell) -> None:
     assert {one["private"] for one in listed} == {True, False}
     assert kvorum("lease", "revoke", lease) == f"lease {lease} has ended; deleted 1 key\n"
     assert kvorum("get", "service/1", code=1) == "kvorum: key 'service/1' not found\n"
-    for verb in ("revoke", "info", "keep-alive"):
-        assert lease in kvorum("lease", verb, lease, code=1)
+    for subcommand in ("revoke", "info", "keep-alive"):
+        assert lease in kvorum("lease", subcommand, lease, code=1)
     assert f"lease {lease}" in kvorum("put", "a", "1", "--lease", lease, code=1)
 
 
@@ -174,8 +174,8 @@ async def test_elect_again_campaigns_after_an_outage(tmp_path: Path) -> None:
             first = int(await asyncio.to_thread(line_of, candidate))
             node.signal(signal.SIGSTOP)
             assert candidate.stderr is not None
-            told = await asyncio.to_thread(candidate.stderr.readline)
-            assert told.startswith("kvorum: the leadership of 'scheduler' could not be renewed")
+            notice = await asyncio.to_thread(candidate.stderr.readline)
+            assert notice.startswith("kvorum: the leadership of 'scheduler' could not be renewed")
             node.signal(signal.SIGCONT)
             assert int(await asyncio.to_thread(line_of, candidate)) > first
 

@@ -63,12 +63,12 @@ async def test_status_watch_follows_membership_and_survives_an_outage(tmp_path: 
             await shows(watching, "n2")
 
 
-TELL = "echo $KVORUM_ENDPOINTS"
+PRINT_ENDPOINTS = "echo $KVORUM_ENDPOINTS"
 
 
 async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
-        typed, command = cluster.endpoints, ("--ttl", "600", "--", "sh", "-c", TELL)
+        typed, command = cluster.endpoints, ("--ttl", "600", "--", "sh", "-c", PRINT_ENDPOINTS)
         lock, leadership = kv.lock("L", ttl=600), kv.election("E", ttl=600).campaign("test")
         assert await lock.acquire()
         assert await leadership.acquire()
@@ -77,7 +77,9 @@ async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: 
             started(typed, "lock", "L", *command) as locking,
             started(typed, "elect", "E", *command) as electing,
             started(typed, "queue", "pop", "Q", *command) as popping,
-            started(typed, "watch", "key", "--from", str(first), "--exec", TELL) as watching,
+            started(
+                typed, "watch", "key", "--from", str(first), "--exec", PRINT_ENDPOINTS
+            ) as watching,
         ):
 
             async def all_wait() -> bool:
@@ -97,7 +99,7 @@ async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: 
 
 async def test_elect_again_campaigns_on_new_members(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
-        typed, script = cluster.endpoints, f"{TELL}; exec sleep 1000"
+        typed, script = cluster.endpoints, f"{PRINT_ENDPOINTS}; exec sleep 1000"
         with started(typed, "elect", "E", "--again", "--", "sh", "-c", script) as leader:
             assert await asyncio.to_thread(line_of, leader) == typed
             new = await join(cluster, tmp_path)
@@ -105,5 +107,5 @@ async def test_elect_again_campaigns_on_new_members(tmp_path: Path) -> None:
             async with cluster.client() as kv:
                 for lease in await kv.leases():
                     await kv.revoke_lease(lease.id)
-            told = await asyncio.wait_for(asyncio.to_thread(line_of, leader), PATIENCE_SECONDS)
-            assert told == f"{typed},{new.address}"
+            output = await asyncio.wait_for(asyncio.to_thread(line_of, leader), PATIENCE_SECONDS)
+            assert output == f"{typed},{new.address}"

@@ -39,7 +39,7 @@ OF_TEAM = (
 """Commands for a user with read and write permission in its namespace."""
 
 REVOKE_LEASE = "lease revoke 1"
-OF_ANYBODY = (
+UNRESTRICTED = (
     "lease info 1",
     "lease keep-alive 1",
     "whoami",
@@ -135,7 +135,7 @@ def typed(
 
 
 def test_every_subcommand_is_covered() -> None:
-    lines = (*OF_TEAM, *OF_ANYBODY, REVOKE_LEASE, *(line for _, line in OF_CAPABILITIES))
+    lines = (*OF_TEAM, *UNRESTRICTED, REVOKE_LEASE, *(line for _, line in OF_CAPABILITIES))
     paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
     assert set(paths) - tried == OF_THIS_MACHINE
@@ -143,21 +143,21 @@ def test_every_subcommand_is_covered() -> None:
 
 @pytest.mark.parametrize("line", OF_TEAM)
 def test_data_command_succeeds_in_the_granted_namespace(typed: Typed, line: str) -> None:
-    code, said = typed("team", line, "--namespace", "team")
-    assert code == 0, said
+    code, output = typed("team", line, "--namespace", "team")
+    assert code == 0, output
 
 
 @pytest.mark.parametrize("line", OF_TEAM)
 def test_data_command_without_a_grant_is_rejected(typed: Typed, line: str) -> None:
-    code, said = typed("nothing", line, "--namespace", "team")
-    assert (code, said.count("\n")) == (Exit.REFUSED, 1), said
-    assert "none of your roles" in said
+    code, output = typed("nothing", line, "--namespace", "team")
+    assert (code, output.count("\n")) == (Exit.REFUSED, 1), output
+    assert "none of your roles" in output
 
 
-@pytest.mark.parametrize("line", OF_ANYBODY)
+@pytest.mark.parametrize("line", UNRESTRICTED)
 def test_unrestricted_command_needs_no_permission(typed: Typed, line: str) -> None:
-    code, said = typed("nothing", line)
-    assert code in (0, Exit.NOT_FOUND), said
+    code, output = typed("nothing", line)
+    assert code in (0, Exit.NOT_FOUND), output
 
 
 def test_lease_revoke_requires_some_write_permission(typed: Typed) -> None:
@@ -167,11 +167,11 @@ def test_lease_revoke_requires_some_write_permission(typed: Typed) -> None:
 
 @pytest.mark.parametrize(("user", "line"), OF_CAPABILITIES)
 def test_capability_is_necessary_and_sufficient(typed: Typed, user: str, line: str) -> None:
-    code, said = typed("nothing", line)
-    assert code in (Exit.REFUSED, Exit.UNWELL), said
-    assert "none of your roles" in said
-    said = typed(user, line)[1]
-    assert "none of your roles" not in said
+    code, output = typed("nothing", line)
+    assert code in (Exit.REFUSED, Exit.UNWELL), output
+    assert "none of your roles" in output
+    output = typed(user, line)[1]
+    assert "none of your roles" not in output
 
 
 def documented_commands() -> list[tuple[str, str]]:
@@ -195,12 +195,12 @@ def test_access_table_row_admits_exactly_the_documented_users(
     typed: Typed, command: str, takes: str
 ) -> None:
     assert typed("root", "auth enable")[0] == 0, "another test disables auth"
-    lines = (*OF_ANYBODY, *(line for _, line in OF_CAPABILITIES))
+    lines = (*UNRESTRICTED, *(line for _, line in OF_CAPABILITIES))
     line = next(line for line in lines if f"{line} ".startswith(f"{command} "))
     implied = ("members", "backup") if takes == "status" else ()
     for user in ("nothing", "team", *CAPABILITIES):
-        code, said = typed(user, line)
+        code, output = typed(user, line)
         if takes in ("any user", "nobody in particular", user) or user in implied:
-            assert code == 0, (user, said)
+            assert code == 0, (user, output)
         else:
-            assert (code, "none of your roles" in said) == (Exit.REFUSED, True), (user, said)
+            assert (code, "none of your roles" in output) == (Exit.REFUSED, True), (user, output)

@@ -55,8 +55,8 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: As) -> None:
     kvorum("root", "user", "add", "dan", "--role", "billing", "--new-password-file", file)
     assert kvorum("dan", "--namespace", "billing", "put", "a", "1").startswith("revision")
     assert kvorum("dan", "--namespace", "billing", "lock", "nightly", "--", "true") == ""
-    refusal = kvorum("dan", "put", "a", "1", code=5)
-    assert refusal == "kvorum: put 'a': none of your roles may write the key 'a'\n"
+    rejection = kvorum("dan", "put", "a", "1", code=5)
+    assert rejection == "kvorum: put 'a': none of your roles may write the key 'a'\n"
     assert "billing/..." in kvorum("root", "role", "list")
     assert "dan" in kvorum("root", "user", "list")
     kvorum("root", "role", "revoke", "billing", "--from", "dan")
@@ -86,9 +86,9 @@ def test_invalid_input_prints_a_one_line_error(
     kvorum: As, arguments: tuple[str, ...], code: int, line: str
 ) -> None:
     user = "team" if arguments[0] == "auth" else "root"
-    said = kvorum(user, *arguments, code=code)
-    assert line in said
-    assert said.count("\n") == 1
+    output = kvorum(user, *arguments, code=code)
+    assert line in output
+    assert output.count("\n") == 1
 
 
 def test_revoking_a_permission_that_was_not_granted_fails(kvorum: As) -> None:
@@ -119,9 +119,9 @@ def test_auth_enable_creates_the_administrator(kvorum: As) -> None:
 
 
 def test_missing_credentials_error_lists_login_options(kvorum: As) -> None:
-    said = kvorum("", "get", "a", code=5)
-    assert "authentication is required: give a user and password, or a certificate" in said
-    assert "(--user and --password-file, or --tls-certificate and --tls-key)" in said
+    output = kvorum("", "get", "a", code=5)
+    assert "authentication is required: give a user and password, or a certificate" in output
+    assert "(--user and --password-file, or --tls-certificate and --tls-key)" in output
 
 
 def test_grant_of_empty_prefix_warns_with_the_range(kvorum: As) -> None:

@@ -31,19 +31,19 @@ def begin(kvorum: Shell) -> str:
 
 
 def test_watch_prints_one_line_per_change(kvorum: Shell, begin: str) -> None:
-    told = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3")
-    assert lines(told) == [["put", KEY, "blue"], ["put", KEY, "gr\\ten"], ["delete", KEY]]
-    told = kvorum("watch", KEY, "--from", begin, "--limit", "3", "--previous")
-    assert [line[3:] for line in lines(told)] == [[], ["blue"], ["gr\\ten"]]
-    revisions = [int(line.split("\t")[0]) for line in told.splitlines()]
+    output = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3")
+    assert lines(output) == [["put", KEY, "blue"], ["put", KEY, "gr\\ten"], ["delete", KEY]]
+    output = kvorum("watch", KEY, "--from", begin, "--limit", "3", "--previous")
+    assert [line[3:] for line in lines(output)] == [[], ["blue"], ["gr\\ten"]]
+    revisions = [int(line.split("\t")[0]) for line in output.splitlines()]
     assert kvorum("watch", "--from", str(revisions[1]), "--limit", "1").startswith(
         f"{revisions[1]}\tput\t{KEY}\t"
     )
 
 
 def test_watch_json_prints_one_object_per_change(kvorum: Shell, begin: str) -> None:
-    told = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3", "-o", "json")
-    first, second, third = map(json.loads, told.splitlines())
+    output = kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "3", "-o", "json")
+    first, second, third = map(json.loads, output.splitlines())
     assert (first["kind"], first["value"], first["version"]) == ("put", "blue", 1)
     assert second["create_revision"] == first["revision"] == first["mod_revision"]
     assert third == {"kind": "delete", "revision": third["revision"], "key": KEY}
@@ -169,7 +169,7 @@ async def test_a_watch_survives_the_node_that_served_it(tmp_path: Path) -> None:
         with started(cluster.endpoints, "watch", "--prefix", "k/", "--from", "1") as watch:
             for number, node in enumerate((*cluster.nodes, cluster.nodes[0])):
                 await kv.put(f"k/{number}", "here")
-                told = await asyncio.to_thread(line_of, watch)
-                assert told.split("\t")[1:] == ["put", f"k/{number}", "here"]
+                output = await asyncio.to_thread(line_of, watch)
+                assert output.split("\t")[1:] == ["put", f"k/{number}", "here"]
                 node.kill()
                 node.start()

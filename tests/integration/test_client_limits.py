@@ -89,7 +89,7 @@ async def test_deeply_nested_txn_is_rejected_without_affecting_other_calls(
     kv: AsyncClient,
 ) -> None:
     await kv.put("small", "1")
-    for depth, complaint in ((5, "transaction_depth_max"), (32, "deep"), (5000, "deep")):
+    for depth, message in ((5, "transaction_depth_max"), (32, "deep"), (5000, "deep")):
         operation: Operation = Put("deep", "1")
         for _ in range(depth):
             operation = Txn(then=[operation])
@@ -97,7 +97,7 @@ async def test_deeply_nested_txn_is_rejected_without_affecting_other_calls(
             kv.txn(then=[operation]), kv.put("small", "2"), return_exceptions=True
         )
         assert type(refused) is LimitExceeded
-        assert complaint in str(refused)
+        assert message in str(refused)
         assert type(put) is PutResult
 
 

@@ -65,7 +65,7 @@ async def read(watch: Watch, count: int) -> list[Event]:
     return [await anext(watch) for _ in range(count)]
 
 
-def told(events: list[Event]) -> Written:
+def as_writes(events: list[Event]) -> Written:
     """Return the revision, key and value of each event."""
     return [(event.revision, event.key, event.value) for event in events]
 
@@ -92,9 +92,9 @@ async def serving(cluster: Cluster, watch: Watch) -> NodeProcess:
     return node
 
 
-@pytest.mark.parametrize("blow", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGSTOP])
 async def test_watch_delivers_each_event_once_when_nodes_fail(
-    tmp_path: Path, blow: signal.Signals
+    tmp_path: Path, signal_number: signal.Signals
 ) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         writers = Writers(kv, "load/")
@@ -110,14 +110,14 @@ async def test_watch_delivers_each_event_once_when_nodes_fail(
                 for _ in range(3):
                     await writers.wrote(300)
                     victim = await serving(cluster, watch)
-                    victim.signal(blow)
+                    victim.signal(signal_number)
                     await writers.wrote(300)
 
                     async def is_elsewhere(victim: NodeProcess = victim) -> bool:
                         return server_of(cluster, watch) not in (None, victim)
 
                     await eventually(is_elsewhere, "another node serves the watch")
-                    if blow is signal.SIGKILL:
+                    if signal_number is signal.SIGKILL:
                         victim.wait()
                         victim.start()
                     else:
@@ -128,7 +128,7 @@ async def test_watch_delivers_each_event_once_when_nodes_fail(
 
             await eventually(has_all, "all events are delivered")
             following.cancel()
-        assert told(events) == sorted(writers.written)
+        assert as_writes(events) == sorted(writers.written)
 
 
 async def test_a_watch_survives_the_restart_of_all_nodes(tmp_path: Path) -> None:

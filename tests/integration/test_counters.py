@@ -62,16 +62,16 @@ async def test_update_retries_after_a_conflict(cluster: Cluster, kv: AsyncClient
         assert (item.value, seen) == (b"2+", [None, b"1", b"2"])
         assert (contended.attempts, contended.conflicts) == (3, 2)
 
-        async def hopeless(old: bytes | None) -> bytes:
+        async def always_conflicts(old: bytes | None) -> bytes:
             await other.increment("hopeless")
             return b"mine"
 
         with pytest.raises(Conflict, match="each of 2 attempts") as caught:
-            await kv.update("hopeless", hopeless, attempts_max=2)
+            await kv.update("hopeless", always_conflicts, attempts_max=2)
         assert caught.value.current == await kv.get("hopeless")
         # The outcome is unknown if the timeout expires while a write is in flight.
         with pytest.raises((DeadlineExceeded, UnknownOutcome)):
-            await kv.update("hopeless", hopeless, timeout=0.3)
+            await kv.update("hopeless", always_conflicts, timeout=0.3)
         with pytest.raises(InvalidRequest, match="at least 1"):
             kv.optimistic("hopeless", attempts_max=0)
 

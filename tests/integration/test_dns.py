@@ -97,12 +97,12 @@ async def named_cluster(
 
 
 async def named(
-    cluster: NamedCluster, asked: Sequence[NodeProcess], expected: Sequence[NodeProcess]
+    cluster: NamedCluster, queried: Sequence[NodeProcess], expected: Sequence[NodeProcess]
 ) -> None:
-    """Wait until each node in `asked` lists exactly the `expected` nodes."""
+    """Wait until each node in `queried` lists exactly the `expected` nodes."""
 
     def answers() -> bool:
-        for node in asked:
+        for node in queried:
             try:
                 found = cluster.resolver([node]).resolve(f"nodes.{ZONE}", "A", lifetime=1.0)
             except dns.exception.DNSException:
@@ -209,20 +209,20 @@ async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
             await kv.get("ready", max_staleness=60)
             rounds[key] += 1
 
-    async def all_get_on() -> None:
+    async def all_progress() -> None:
         before = rounds.copy()
 
-        async def have_got_on() -> bool:
+        async def have_progressed() -> bool:
             return len(rounds - before) == len(workers)
 
-        await eventually(have_got_on, "every worker has finished another round")
+        await eventually(have_progressed, "every worker has finished another round")
 
     async with asyncio.TaskGroup() as group:
         for key, kv in workers.items():
             group.create_task(work(key, kv))
-        await all_get_on()
+        await all_progress()
         yield
-        await all_get_on()
+        await all_progress()
         is_over.set()
 
 

@@ -75,8 +75,8 @@ def test_commands_printed_by_up_work_in_another_shell(local: LocalTls) -> None:
 
 
 def test_client_without_tls_options_gets_a_hint(local: LocalTls) -> None:
-    told = in_shell(f"kvorum get greeting --endpoints {local.endpoints}")
-    assert "this node speaks TLS only: give the CA of its nodes; --tls-ca" in told
+    output = in_shell(f"kvorum get greeting --endpoints {local.endpoints}")
+    assert "this node speaks TLS only: give the CA of its nodes; --tls-ca" in output
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])

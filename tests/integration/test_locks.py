@@ -64,7 +64,7 @@ async def test_lock_is_exclusive_and_granted_in_request_order(cluster: Cluster) 
     tasks = []
     for number in range(12):
         tasks.append(asyncio.create_task(work(number)))
-        await in_line(clients[0], number + 2)
+        await wait_for_contenders(clients[0], number + 2)
     await first.release()
     await asyncio.gather(*tasks)
     assert order == list(range(12))
@@ -80,13 +80,13 @@ async def test_lock_on_an_unreachable_cluster_raises_unavailable() -> None:
             await kv.lock("nightly", timeout=0.1).acquire()
 
 
-async def in_line(kv: AsyncClient, count: int) -> None:
+async def wait_for_contenders(kv: AsyncClient, count: int) -> None:
     """Wait until `count` clients hold or wait for a lock. Each has one lease."""
 
-    async def has_come() -> bool:
+    async def are_queued() -> bool:
         return len(await kv.leases()) == count
 
-    await eventually(has_come, f"{count} contenders are queued")
+    await eventually(are_queued, f"{count} contenders are queued")
 
 
 async def test_the_lock_of_a_dead_process_is_free_after_its_ttl(
@@ -198,13 +198,13 @@ async def test_try_acquire_does_not_wait_behind_another_task(kv: AsyncClient) ->
 
 def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cluster) -> None:
     """The handler would deadlock, waiting behind the thread that it interrupted."""
-    told: list[str] = []
+    losses: list[str] = []
     with Client(cluster.endpoints) as kv, Client(cluster.endpoints) as other:
 
         def handler(*_: object) -> None:
             with pytest.raises(InvalidRequest) as refused:
                 kv.lock("behind itself").acquire()
-            told.append(str(refused.value))
+            losses.append(str(refused.value))
             raise TimeoutError
 
         def alarm() -> None:
@@ -224,7 +224,7 @@ def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cl
             assert kv.lock("behind itself").try_acquire(), "no waiter may remain in the queue"
         finally:
             signal.signal(signal.SIGUSR1, before)
-    assert told == ["the same thread waits for the lock 'behind itself' already"]
+    assert losses == ["the same thread waits for the lock 'behind itself' already"]
 
 
 async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:
@@ -275,11 +275,11 @@ def test_lock_works_with_the_blocking_client(cluster: Cluster) -> None:
 async def test_cancelled_waiter_leaves_the_queue(kv: AsyncClient) -> None:
     async with kv.lock("left"):
         waiters = [asyncio.create_task(kv.lock("left").acquire()) for _ in range(3)]
-        await in_line(kv, 4)
+        await wait_for_contenders(kv, 4)
         waiters[0].cancel()
         waiters[1].cancel()
         await asyncio.wait(waiters[:2])
-        await in_line(kv, 2)
+        await wait_for_contenders(kv, 2)
         prefix = recipe_prefix("lock", "left")
         assert await WaitQueue(kv._recipes, prefix, [prefix]).first(ttl_ms=9000) is None
     assert await waiters[2] > 0

@@ -117,7 +117,7 @@ async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
 
     async with cluster.client() as elsewhere:
         outer, inner = (kv.lock("shared", ttl=TTL, reentrant=True) for _ in range(2))
-        lost, taken, told = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        lost, taken, notified = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
         async def lose() -> None:
             async with outer:
@@ -129,13 +129,13 @@ async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
                         lost.set()
                         await taken.wait()
                 finally:
-                    told.set()
+                    notified.set()
 
         async def take() -> None:
             await lost.wait()
             async with inner:
                 taken.set()
-                await told.wait()
+                await notified.wait()
                 assert inner.held
                 assert not await elsewhere.lock("shared").try_acquire()
 

@@ -87,8 +87,8 @@ async def settled(cluster: Cluster, *expected: str) -> None:
 
     async def holds() -> bool:
         now = await membership(cluster)
-        came = not now.expected and [one.name for one in now.members] == list(expected)
-        return came and now.settled
+        joined = not now.expected and [one.name for one in now.members] == list(expected)
+        return joined and now.settled
 
     await eventually(holds, f"the members are {expected}, in every group")
 
@@ -286,9 +286,9 @@ async def test_removed_node_exits_when_restarted(tmp_path: Path) -> None:
         await done(cluster, "member", "remove", node.name)
         await gone(cluster, node.name)
         rest = sorted(await identities(cluster))
-        told = node.log.count("removed from the cluster")
+        notices = node.log.count("removed from the cluster")
         node.start()
         assert await asyncio.to_thread(node.wait) == 0, "a removed node exits after a restart"
-        assert node.log.count("removed from the cluster") == told + 1
+        assert node.log.count("removed from the cluster") == notices + 1
         await cluster.ready()
         assert sorted(await identities(cluster)) == rest

@@ -38,12 +38,12 @@ async def test_namespaces_are_isolated(
     team: AsyncClient, neighbour: AsyncClient, kv: AsyncClient
 ) -> None:
     await kv.put("team-a", "no key of the namespace")
-    async with neighbour.watch() as heard, team.view() as view:
+    async with neighbour.watch() as watch, team.view() as view:
         await team.put_many({"x": "1", "y": "2", "{t}z": "3"})
         await neighbour.put("x", "other")
         await view.wait_for()
         assert sorted(view) == [b"x", b"y", b"{t}z"]
-        event = await heard.next(timeout=10)
+        event = await watch.next(timeout=10)
         assert event is not None
         assert (event.key, event.value) == (b"x", b"other")
     assert [item.key async for item in team.scan(reverse=True, page_size=1)] == [
@@ -139,8 +139,8 @@ def test_blocking_client_and_cli_support_namespaces(
     with Client(cluster.endpoints, namespace="team-a/web") as kv:
         kv.put("x", "1")
     assert kvorum("--namespace", "team-a", "get", "web/x") == "1\n"
-    told = f"printf %s $KVORUM_NAMESPACE > {tmp_path}/env"
-    kvorum("--namespace", "team-a", "lock", "nightly", "--", "sh", "-c", told)
+    script = f"printf %s $KVORUM_NAMESPACE > {tmp_path}/env"
+    kvorum("--namespace", "team-a", "lock", "nightly", "--", "sh", "-c", script)
     assert (tmp_path / "env").read_text() == "team-a"
     monkeypatch.setenv("KVORUM_NAMESPACE", "team-a/web")
     assert kvorum("get", "x") == "1\n"

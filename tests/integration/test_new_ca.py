@@ -23,7 +23,7 @@ def options(place: Path) -> list[str]:
     return [word for name, file in files.items() for word in (f"--tls-{name}", str(place / file))]
 
 
-async def can_ask(address: str, tls: TLS) -> bool:
+async def can_query(address: str, tls: TLS) -> bool:
     """Return whether the node at `address` and a client with `tls` accept each other."""
     async with AsyncClient(address, tls=tls, timeout=5) as kv:
         try:
@@ -32,10 +32,10 @@ async def can_ask(address: str, tls: TLS) -> bool:
             return False
 
 
-async def all_can_be_asked(cluster: Cluster, tls: TLS, what: str) -> None:
+async def wait_until_all_respond(cluster: Cluster, tls: TLS, what: str) -> None:
     """Wait until every node and a client with `tls` accept each other's certificates."""
     for node in cluster.nodes:
-        await eventually(partial(can_ask, node.address, tls), f"{node.name} {what}")
+        await eventually(partial(can_query, node.address, tls), f"{node.name} {what}")
 
 
 async def all_are_connected(kv: AsyncClient) -> bool:
@@ -76,7 +76,7 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
             install(authorities, place / "ca.pem")
 
     async def is_forgotten() -> bool:
-        return not any([await can_ask(node.address, before) for node in cluster.nodes])
+        return not any([await can_query(node.address, before) for node in cluster.nodes])
 
     trust(old / "ca.pem")
     certify(old)
@@ -85,11 +85,11 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
             node.start(*options(place))
         async with AsyncClient(cluster.endpoints, tls=before, timeout=PATIENCE_SECONDS) as kv:
             await kv.put("step", "all know the old CA")
-            assert not await can_ask(cluster.nodes[0].address, after)
+            assert not await can_query(cluster.nodes[0].address, after)
             trust(both)
-            await all_can_be_asked(cluster, after, "trusts both CAs")
+            await wait_until_all_respond(cluster, after, "trusts both CAs")
             certify(new)
-            await all_can_be_asked(cluster, only_new, "has a new certificate")
+            await wait_until_all_respond(cluster, only_new, "has a new certificate")
             trust(new / "ca.pem")
             await eventually(is_forgotten, "no node trusts the old CA")
             await kv.put("step", "done")

@@ -39,11 +39,11 @@ def discovering(directory: Path, names: Sequence[str], server: str) -> list[Node
 async def says(node: NodeProcess, words: str) -> None:
     """Wait until the log of `node` contains `words`."""
 
-    async def has_said() -> bool:
+    async def is_logged() -> bool:
         assert node.running, node.log
         return words in node.log
 
-    await eventually(has_said, f"{node.name} logs {words!r}")
+    await eventually(is_logged, f"{node.name} logs {words!r}")
 
 
 async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> None:

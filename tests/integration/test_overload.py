@@ -96,7 +96,7 @@ async def _stopped(node: NodeProcess, seconds: float) -> None:
     node.signal(signal.SIGCONT)
 
 
-async def _writes_go_on(cluster: Cluster, count: int) -> None:
+async def _assert_writes_succeed(cluster: Cluster, count: int) -> None:
     async with cluster.client() as kv:
         for number in range(count):
             await kv.put(b"k", b"%d" % number)
@@ -107,7 +107,7 @@ async def test_paused_follower_causes_no_election(tmp_path: Path) -> None:
         before = await settled(cluster)
         leaders = [await cluster.leader(group) for group in (0, 1)]
         follower = next(node for node in cluster.nodes if node not in leaders)
-        await asyncio.gather(_stopped(follower, 4.0), _writes_go_on(cluster, 100))
+        await asyncio.gather(_stopped(follower, 4.0), _assert_writes_succeed(cluster, 100))
         index = await cluster.applied(leaders[1])
 
         async def caught_up() -> bool:
@@ -124,7 +124,7 @@ async def test_leader_paused_below_the_election_timeout_stays_leader(
     async with running_cluster(tmp_path, options=PATIENT) as cluster:
         before = await settled(cluster)
         leader = await cluster.leader()
-        await asyncio.gather(_stopped(leader, 0.3), _writes_go_on(cluster, 50))
+        await asyncio.gather(_stopped(leader, 0.3), _assert_writes_succeed(cluster, 50))
         assert await settled(cluster) == before
 
 

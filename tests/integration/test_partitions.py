@@ -37,9 +37,9 @@ def test_cli_watch_resumes_where_its_command_failed(kvorum: Shell) -> None:
         what, hint = kvorum(*watch, code=1).split(" --from ")
         return what, hint[1 : hint.index("}") + 1]
 
-    told, place = fail("1")
+    message, place = fail("1")
     assert len(json.loads(place)) == PARTITIONS
-    assert fail(place)[0] == told
+    assert fail(place)[0] == message
 
 
 async def test_ranges_are_merged_from_all_partitions(kv: AsyncClient) -> None:

@@ -98,12 +98,12 @@ async def test_shell_and_python_walkthroughs_match_the_docs(
 def test_growth_walkthrough_matches_the_docs(tmp_path: Path) -> None:
     port = str(free_ports(5)[0])
     endpoints = ""
-    story = steps(
+    tutorial = steps(
         tour_block("docs/operate/partitions.md", "console", "growth").replace("7500", port)
     )
-    assert any("kvorum grow 5" in command for command, _ in story)
+    assert any("kvorum grow 5" in command for command, _ in tutorial)
     try:
-        for command, expected in story:
+        for command, expected in tutorial:
             if command.startswith("export KVORUM_ENDPOINTS="):
                 endpoints = command.partition("=")[2]
                 continue

@@ -37,14 +37,14 @@ from tests.kit.fork_server import SERVER
 SEGMENT_BYTES = 8192
 
 
-def refusal(node: NodeProcess) -> str:
+def startup_error(node: NodeProcess) -> str:
     """Wait for `node` to exit with an error, and return its one-line message."""
     code = node.wait()
     assert code in (1, 2), node.log
-    return the_line(node.log)
+    return error_line(node.log)
 
 
-def the_line(output: str) -> str:
+def error_line(output: str) -> str:
     assert "Traceback" not in output
     (line,) = [line for line in output.splitlines() if line.startswith("kvorum-server: ")]
     return line
@@ -55,7 +55,7 @@ def refused(*arguments: str) -> str:
     ended = run_program(SERVER, *arguments)
     assert ended.returncode in (1, 2)
     assert ended.stderr.count("\n") == 1, ended.stderr
-    return the_line(ended.stderr)
+    return error_line(ended.stderr)
 
 
 # --- Options and addresses ---
@@ -123,7 +123,7 @@ def test_failed_bootstrap_prints_one_line(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     place = ("--data", str(tmp_path), "--listen", address, "--initial-cluster", f"n1={address}")
     ended = run_program(SERVER, *place, "--partitions", str(2**32))
-    assert "partitions is 4294967296" in the_line(ended.stderr)
+    assert "partitions is 4294967296" in error_line(ended.stderr)
 
 
 def test_help_lists_every_option() -> None:
@@ -201,7 +201,7 @@ def value_at(node: NodeProcess, key: str) -> bytes | None:
 
 def test_changed_initial_cluster_is_rejected(node: NodeProcess) -> None:
     node.start("--initial-cluster", "n1=127.0.0.1:1,n2=127.0.0.1:2")
-    line = refusal(node)
+    line = startup_error(node)
     assert "initial_cluster disagrees with the data in" in line
     assert f"which began as n1={node.address}; name these nodes" in line
 
@@ -209,13 +209,13 @@ def test_changed_initial_cluster_is_rejected(node: NodeProcess) -> None:
 def test_changed_consensus_protocol_is_rejected(node: NodeProcess) -> None:
     node.start("--consensus", "paxos")
     line = f"consensus is paxos, but the cluster of {node.data} has raft, which cannot be changed"
-    assert line in refusal(node)
+    assert line in startup_error(node)
 
 
 def test_data_directory_of_another_node_is_rejected(node: NodeProcess, kept: Cluster) -> None:
     node.name = "n2"
     node.start("--initial-cluster", f"{kept.initial},n2=127.0.0.1:1")
-    assert "disagrees with the data in" in refusal(node)
+    assert "disagrees with the data in" in startup_error(node)
 
 
 def test_data_directory_in_use_is_rejected(node: NodeProcess, kept: Cluster) -> None:
@@ -235,7 +235,7 @@ def test_corrupt_log_is_reported_and_left_unchanged(node: NodeProcess) -> None:
     data[offset] ^= 1
     path.write_bytes(data)
     node.start()
-    line = refusal(node)
+    line = startup_error(node)
     assert re.search(rf"write-ahead log damaged: {path.name} at byte \d+", line)
     assert "start the node with --join and addresses of other members, or restore a backup" in line
     assert path.read_bytes() == data, "corrupt files must not be modified"
@@ -245,8 +245,9 @@ def test_missing_log_segment_is_reported(node: NodeProcess) -> None:
     missing = segments(node)[1]
     missing.unlink()
     node.start()
-    assert f"write-ahead log damaged: {missing.name} at byte 0: the segment is missing" in refusal(
-        node
+    assert (
+        f"write-ahead log damaged: {missing.name} at byte 0: the segment is missing"
+        in startup_error(node)
     )
 
 
@@ -274,7 +275,7 @@ def test_newer_log_format_is_rejected(node: NodeProcess) -> None:
     path.write_bytes(prefix + data[PREFIX_BYTES:])
     node.start()
     line = f"{path.name} has format {newer}, this program knows formats up to {LOG_FORMAT}"
-    assert line in refusal(node)
+    assert line in startup_error(node)
 
 
 def test_newer_state_format_is_rejected(node: NodeProcess) -> None:
@@ -283,7 +284,7 @@ def test_newer_state_format_is_rejected(node: NodeProcess) -> None:
     engine.flush()
     engine.close()
     node.start()
-    line = refusal(node)
+    line = startup_error(node)
     assert "state has format 2, this program knows formats up to 1" in line
     assert "upgrade" in line
 
@@ -291,7 +292,9 @@ def test_newer_state_format_is_rejected(node: NodeProcess) -> None:
 def test_deleted_state_is_reported(node: NodeProcess) -> None:
     shutil.rmtree(node.data / "state")
     node.start()
-    assert re.search(r"the state of group \d ends at entry 0, but a checkpoint at", refusal(node))
+    assert re.search(
+        r"the state of group \d ends at entry 0, but a checkpoint at", startup_error(node)
+    )
 
 
 async def test_full_disk_rejects_puts_but_allows_reads_and_deletes(node: NodeProcess) -> None:
@@ -332,7 +335,9 @@ async def test_node_exits_when_initial_clusters_differ(tmp_path: Path) -> None:
         for node in nodes:
             node.start()
         stopped = await one_stops(nodes)
-        assert "were started with different --initial-cluster texts; give all" in refusal(stopped)
+        assert "were started with different --initial-cluster texts; give all" in startup_error(
+            stopped
+        )
     finally:
         for node in nodes:
             node.end()
@@ -348,7 +353,7 @@ async def test_node_exits_when_identities_are_duplicated(tmp_path: Path) -> None
         shutil.copytree(first.data, second.data)
         cluster.start()
         stopped = await one_stops(cluster.nodes)
-        line = refusal(stopped)
+        line = startup_error(stopped)
         assert "have the same identity: one data directory is a copy of the other" in line
         assert "an empty --data directory" in line
     finally:
@@ -382,16 +387,16 @@ async def test_emptied_member_and_member_of_another_cluster_are_rejected(
         lost.kill()
         shutil.move(lost.data, tmp_path / "lost")
         lost.start()
-        line = await asyncio.to_thread(refusal, lost)
+        line = await asyncio.to_thread(startup_error, lost)
         assert "was it emptied or lost?" in line
         assert f"`kvorum member replace {lost.name}`" in line
         await client.put("meanwhile", "2")
 
         lost.log_path.unlink()
         shutil.rmtree(lost.data)
-        found_alone(lost, cluster, tmp_path)
+        bootstrap_alone(lost, cluster, tmp_path)
         lost.start()
-        assert "belongs to cluster" in await asyncio.to_thread(refusal, lost)
+        assert "belongs to cluster" in await asyncio.to_thread(startup_error, lost)
 
         lost.log_path.unlink()
         shutil.rmtree(lost.data)
@@ -405,7 +410,7 @@ async def test_emptied_member_and_member_of_another_cluster_are_rejected(
             assert item.value == value
 
 
-def found_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> None:
+def bootstrap_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> None:
     """Write a data directory for `node` from another cluster with the same initial members."""
     initial = InitialCluster.parse(cluster.initial)
     disk = FileDisk(node.data / "log")

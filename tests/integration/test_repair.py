@@ -49,10 +49,10 @@ async def fill(cluster: Cluster) -> None:
 
 
 async def in_log(node: NodeProcess, pattern: str) -> None:
-    async def said() -> bool:
+    async def is_logged() -> bool:
         return re.search(pattern, node.log) is not None
 
-    await eventually(said, f"{node.name} logs {pattern!r}")
+    await eventually(is_logged, f"{node.name} logs {pattern!r}")
 
 
 def joining(name: str, directory: Path, members: Iterable[NodeProcess]) -> NodeProcess:
@@ -131,18 +131,18 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
         damage(victim)
         victim.start()
 
-        async def says_how_to_come_back() -> bool:
+        async def logs_replacement_steps() -> bool:
             return "kvorum member replace n1" in victim.log
 
-        await eventually(says_how_to_come_back, "the node logs how to replace it")
+        await eventually(logs_replacement_steps, "the node logs how to replace it")
         assert "quarantine-1" in victim.log
         assert (victim.data / "quarantine-1/log").is_dir()
         assert "at byte" in (victim.data / "quarantine-1/damage.txt").read_text()
-        looked = await asyncio.to_thread(
+        inspected = await asyncio.to_thread(
             tool, "verify", "--data", str(victim.data / "quarantine-1")
         )
-        assert looked.returncode == 1
-        assert "damage: log/" in looked.stdout
+        assert inspected.returncode == 1
+        assert "damage: log/" in inspected.stdout
         async with cluster.client() as client:
             await client.replace_member("n1")
 

@@ -46,7 +46,7 @@ async def test_node_serves_valid_requests_and_rejects_invalid_ones(tmp_path: Pat
             await what_was_written_is_read(channel)
             await limits_are_typed(channel)
             await malformed_commands_are_typed(channel)
-            await strangers_are_refused(channel)
+            await assert_invalid_calls_are_rejected(channel)
             await a_bad_frame_ends_its_own_stream(channel)
             await health_and_reflection_answer(channel)
         await cluster.ready()
@@ -94,7 +94,7 @@ async def malformed_commands_are_typed(channel: grpc.aio.Channel) -> None:
         assert result.error.message
 
 
-async def strangers_are_refused(channel: grpc.aio.Channel) -> None:
+async def assert_invalid_calls_are_rejected(channel: grpc.aio.Channel) -> None:
     for request, reason in (
         (frame(put(b"k", b"v"), cluster_id=b"another"), "check the endpoints"),
         (frame(put(b"k", b"v"), wire_version=7), "client wire version 7; this node speaks 1"),

@@ -69,11 +69,11 @@ def tokens(guarded: GuardedCluster) -> dict[str, str]:
         finally:
             await opened.close()
 
-    async def story() -> dict[str, str]:
+    async def scenario() -> dict[str, str]:
         users = ("nothing", "members", "backup", "users", "status", "root")
         return {"": "", **{user: await log_in(user) for user in users}}
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 def expected(taken: object, user: str) -> str:
@@ -89,10 +89,10 @@ def expected(taken: object, user: str) -> str:
 
 
 IMPLIED = {("status", "members"), ("status", "backup")}
-WHO = ("", "nothing", "members", "backup", "status", "root")
+USERS = ("", "nothing", "members", "backup", "status", "root")
 
 
-@pytest.mark.parametrize("user", WHO)
+@pytest.mark.parametrize("user", USERS)
 @pytest.mark.parametrize("method", REQUESTS)
 @pytest.mark.parametrize("dial", [stream.dial, grpc_stream.dial], ids=["frames", "grpc"])
 async def test_each_method_enforces_its_permission(
@@ -114,7 +114,7 @@ async def test_each_method_enforces_its_permission(
 async def test_grpc_rejection_has_its_reason_regardless_of_timing(
     guarded: GuardedCluster,
 ) -> None:
-    async def speak(after: float) -> None:
+    async def send(after: float) -> None:
         opened = await grpc_stream.dial(guarded.nodes[0].address, "KV/Session", tls=guarded.tls)
         try:
             await asyncio.sleep(after)
@@ -125,7 +125,7 @@ async def test_grpc_rejection_has_its_reason_regardless_of_timing(
 
     for attempt in range(100):
         with pytest.raises(StreamBroken, match="authentication is required"):
-            await speak(attempt / 20_000)
+            await send(attempt / 20_000)
 
 
 def test_every_row_of_the_access_table_is_covered() -> None:
@@ -153,7 +153,7 @@ def fetch(
         return error.code, error.read().decode(), ""
 
 
-@pytest.mark.parametrize("user", WHO)
+@pytest.mark.parametrize("user", USERS)
 @pytest.mark.parametrize("path", PATHS)
 def test_each_http_path_enforces_its_permission(
     path: str, user: str, guarded: GuardedCluster, tokens: dict[str, str]
@@ -242,7 +242,7 @@ def test_documented_grpcurl_login_works_through_reflection(guarded: GuardedClust
         health = channel.unary_unary("/grpc.health.v1.Health/Check", None, None)
         assert health(b"", timeout=10), "the health check needs no credentials"
         for request, service, method in commands:
-            asked = request.replace("dan", "root").replace("...", PASSWORD)
-            (answer,) = told_by_reflection(channel, service, method, asked, metadata)
+            payload = request.replace("dan", "root").replace("...", PASSWORD)
+            (answer,) = told_by_reflection(channel, service, method, payload, metadata)
             metadata = (("authorization", f"Bearer {answer.get('token')}"),)
     assert "revision" in answer

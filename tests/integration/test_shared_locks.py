@@ -24,13 +24,13 @@ with kv.semaphore("api", permits=2, ttl=1.5).permit() as permit:
 """
 
 
-async def in_line(kv: AsyncClient, count: int) -> None:
+async def wait_for_contenders(kv: AsyncClient, count: int) -> None:
     """Wait until `count` clients hold or wait for a lock. Each has one lease."""
 
-    async def have_come() -> bool:
+    async def are_queued() -> bool:
         return len(await kv.leases()) == count
 
-    await eventually(have_come, f"{count} contenders are queued")
+    await eventually(are_queued, f"{count} contenders are queued")
 
 
 # --- Readers and writers ---
@@ -56,7 +56,7 @@ async def test_waiting_writer_precedes_later_readers(cluster: Cluster, kv: Async
             for count, name in enumerate(("w1", "r1", "r2", "w2", "r3"), 2):
                 client = (kv, other)[count % 2]
                 tasks.append(asyncio.create_task(visit(client, name)))
-                await in_line(kv, count)
+                await wait_for_contenders(kv, count)
             assert order == [], "readers wait for an earlier writer"
         await asyncio.gather(*tasks)
         assert (order[0], set(order[1:3]), order[3:]) == ("w1", {"r1", "r2"}, ["w2", "r3"])
@@ -137,7 +137,7 @@ async def test_holder_returns_the_earliest_contender(kv: AsyncClient) -> None:
     writing = kv.read_write_lock("held", owner="a writer").write()
     async with reading:
         waiting = asyncio.create_task(writing.acquire())
-        await in_line(kv, 2)
+        await wait_for_contenders(kv, 2)
         expected = Participant(b"a reader", reading.token)
         assert await reading.holder() == await writing.holder() == expected
     await waiting

@@ -61,7 +61,7 @@ def stop(cluster: Cluster) -> None:
         assert node.wait() == 0
 
 
-def last_words(node: NodeProcess) -> str:
+def last_log_line(node: NodeProcess) -> str:
     """Wait for `node` to exit with an error, and return its one-line message."""
     assert node.wait() == 1, node.log
     (line,) = [line for line in node.log.splitlines() if line.startswith("kvorum-server: ")]
@@ -81,7 +81,7 @@ async def test_unmounted_log_directory_stops_the_node_without_data_loss(cluster:
         (node.data / "log").mkdir()
         node.start()
     for node in cluster.nodes:
-        assert "has no write-ahead log: is a disk not mounted" in last_words(node)
+        assert "has no write-ahead log: is a disk not mounted" in last_log_line(node)
         (node.data / "log").rmdir()
         node.data.with_suffix(".away").rename(node.data / "log")
     cluster.start()
@@ -93,7 +93,7 @@ async def test_state_of_another_node_is_rejected(cluster: Cluster) -> None:
     (one.data / "state").rename(one.data / "own")
     shutil.copytree(other.data / "state", one.data / "state")
     one.start()
-    assert "is the state of node" in last_words(one)
+    assert "is the state of node" in last_log_line(one)
     shutil.rmtree(one.data / "state")
     (one.data / "own").rename(one.data / "state")
     cluster.start()
@@ -130,7 +130,7 @@ async def test_node_exits_when_its_directory_is_deleted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1, options=OPTIONS) as cluster:
         (node,) = cluster.nodes
         shutil.rmtree(node.data)
-        assert "was deleted, moved or mounted over while the node ran" in last_words(node)
+        assert "was deleted, moved or mounted over while the node ran" in last_log_line(node)
 
 
 @pytest.mark.parametrize("way", ["initial-cluster", "join"])
@@ -187,10 +187,10 @@ async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster:
     for node in cluster.nodes:
         node.start(*(["--advertise", first.address] if node is second else []))
 
-    async def is_told() -> bool:
+    async def is_logged() -> bool:
         return f"{first.address} is the address of {first.name}; give this node its" in second.log
 
-    await eventually(is_told, "the node logs the problem")
+    await eventually(is_logged, "the node logs the problem")
     async with cluster.client() as kv:
         assert {member.name: member.address for member in await kv.members()} == homes
 
@@ -198,13 +198,13 @@ async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster:
 @pytest.mark.slow
 async def test_the_address_of_a_dead_member_can_be_taken(cluster: Cluster) -> None:
     """The address is released after its owner has been unreachable for ten seconds."""
-    dead, heir, third = cluster.nodes
-    heir.start("--advertise", dead.address)
+    dead, successor, third = cluster.nodes
+    successor.start("--advertise", dead.address)
     third.start()
     async with AsyncClient(third.address, timeout=PATIENCE_SECONDS) as kv:
 
         async def is_taken() -> bool:
-            return (heir.name, dead.address) in {
+            return (successor.name, dead.address) in {
                 (one.name, one.address) for one in await kv.members()
             }
 
@@ -239,17 +239,17 @@ async def test_bootstrap_does_not_use_the_identity_of_a_departed_node(tmp_path: 
         first.start()
         third.start()
 
-        async def have_met() -> bool:
+        async def are_connected() -> bool:
             return "peer connected" in first.log
 
-        await eventually(have_met, "two nodes are connected")
+        await eventually(are_connected, "two nodes are connected")
         third.kill()
         second.start()
 
-        async def have_met_too() -> bool:
+        async def others_are_connected() -> bool:
             return first.log.count("peer connected") > 1
 
-        await eventually(have_met_too, "the other nodes are connected")
+        await eventually(others_are_connected, "the other nodes are connected")
         shutil.rmtree(third.data)
         third.start()
         await cluster.ready()

@@ -48,7 +48,7 @@ with kv.transaction(timeout=3) as t:
 
 
 @pytest.fixture(scope="module")
-def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def module_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run three nodes with four partitions."""
     directory = tmp_path_factory.mktemp("transactions")
     with lasting_cluster(directory, options=["--partitions", "4"]) as cluster:
@@ -56,9 +56,9 @@ def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def cluster(lasting: Cluster) -> Cluster:
+def cluster(module_cluster: Cluster) -> Cluster:
     """Return the module's cluster with all data deleted."""
-    return lasting.emptied()
+    return module_cluster.emptied()
 
 
 async def write_all(kv: AsyncClient, value: str) -> str:
@@ -252,11 +252,11 @@ async def test_outcome_can_be_queried_after_commit(kv: AsyncClient) -> None:
 async def test_cross_partition_transaction_requires_sessions(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
-    async with AsyncClient(cluster.endpoints, sessions=False) as careless:
-        async with careless.transaction() as t:
+    async with AsyncClient(cluster.endpoints, sessions=False) as sessionless:
+        async with sessionless.transaction() as t:
             t.put("alone", "1")
         with pytest.raises(InvalidRequest, match="leave out sessions=False"):
-            await write_all(careless, "1")
+            await write_all(sessionless, "1")
     assert {item.key async for item in kv.scan()} == {b"alone"}
 
 

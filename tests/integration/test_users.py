@@ -154,9 +154,9 @@ async def test_restored_backup_includes_users(tmp_path: Path) -> None:
     assert made.returncode == 0, made.stderr
     try:
         restored.start()
-        async with AsyncClient(restored.endpoints, tls=restored.ca) as nobody:
+        async with AsyncClient(restored.endpoints, tls=restored.ca) as anonymous:
             with pytest.raises(Unauthenticated):
-                await nobody.get("team/a")
+                await anonymous.get("team/a")
         async with restored.client_of("team") as team:
             item = await team.get("team/a")
             assert item is not None
@@ -228,9 +228,9 @@ async def test_survivor_reports_status_and_keeps_users_after_recovery(
             await team.put("team/a", "2", timeout=PATIENCE_SECONDS)
             with pytest.raises(PermissionDenied):
                 await team.get("other")
-        async with AsyncClient(survivor.address, tls=cluster.ca) as nobody:
+        async with AsyncClient(survivor.address, tls=cluster.ca) as anonymous:
             with pytest.raises(Unauthenticated):
-                await nobody.get("team/a")
+                await anonymous.get("team/a")
 
 
 async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
@@ -259,10 +259,10 @@ async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
                 before = await present()
                 await root.enable_auth()
 
-                async def goes_on(before: int = before) -> bool:
+                async def has_progressed(before: int = before) -> bool:
                     return await present() > before + 100
 
-                await eventually(goes_on, "the counter keeps increasing")
+                await eventually(has_progressed, "the counter keeps increasing")
         finally:
             is_over.set()
         assert sum(await asyncio.gather(*counting)) == await present()

@@ -16,15 +16,15 @@ WATCHES = 10_000
 
 
 class Stream:
-    """A watch stream. ``told`` holds the events received so far for each watch."""
+    """A watch stream. ``received`` holds the events received so far for each watch."""
 
     def __init__(self, call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
         self._call = call
-        self.told: dict[int, list[WatchEvent]] = {}
+        self.received: dict[int, list[WatchEvent]] = {}
         self.revision = 0
         """The revision up to which all watches have received every event."""
 
-    async def say(self, *created: WatchCreate, progress: Sequence[int] = ()) -> None:
+    async def send(self, *created: WatchCreate, progress: Sequence[int] = ()) -> None:
         """Send a frame that creates watches or requests progress notifications."""
         hello = ClientHello(wire_version=1)
         frame = WatchFrame(hello=hello, created=created, progress=progress)
@@ -39,7 +39,7 @@ class Stream:
         frame = WatchedFrame.FromString(data)
         assert not frame.ended
         for events in frame.events:
-            self.told.setdefault(events.watch, []).extend(events.events)
+            self.received.setdefault(events.watch, []).extend(events.events)
         for mark in frame.progress:
             self.revision = mark.revision
         return True
@@ -50,7 +50,7 @@ async def watching(node: NodeProcess, *created: WatchCreate) -> AsyncIterator[St
     """Open a stream with the `created` watches, and yield it once it is established."""
     async with grpc.aio.insecure_channel(node.address) as channel:
         stream = Stream(channel.stream_stream(WATCH, None, None)(None))
-        await stream.say(*created)
+        await stream.send(*created)
         while not stream.revision:
             assert await stream.listen()
         yield stream
@@ -66,16 +66,16 @@ async def test_watch_resumes_on_another_node_after_a_crash(tmp_path: Path) -> No
         async with watching(first, created) as stream:
             for number in range(1, 50):
                 await client.put("k", str(number))
-            while len(stream.told.get(1, ())) < 20:
+            while len(stream.received.get(1, ())) < 20:
                 assert await stream.listen()
-            seen += stream.told[1][:20]
+            seen += stream.received[1][:20]
             first.kill()
         created.from_revision = seen[-1].item.mod_revision + 1
         async with watching(second, created) as stream:
             await client.put("k", "50")
-            while len(stream.told.get(1, ())) < 31:
+            while len(stream.received.get(1, ())) < 31:
                 assert await stream.listen()
-            seen += stream.told[1]
+            seen += stream.received[1]
         assert [event.item.value for event in seen] == [b"%d" % number for number in range(51)]
 
 
@@ -94,10 +94,10 @@ async def test_stalled_reader_misses_no_events(tmp_path: Path) -> None:
         async with watching(node, WatchCreate(watch=1, group=GROUP, key=b"k")) as stream:
             for number in range(400):
                 await client.put("k", b"%d " % number + b"v" * 50_000)
-            while len(stream.told.get(1, ())) < 400:
+            while len(stream.received.get(1, ())) < 400:
                 assert await stream.listen()
-            told = [int(event.item.value.split()[0]) for event in stream.told[1]]
-            assert told == list(range(400))
+            received = [int(event.item.value.split()[0]) for event in stream.received[1]]
+            assert received == list(range(400))
 
 
 async def test_one_node_serves_ten_thousand_watches(tmp_path: Path) -> None:
@@ -114,10 +114,10 @@ async def test_one_node_serves_ten_thousand_watches(tmp_path: Path) -> None:
             for number in range(1, 201):
                 await client.put(f"k{number}", "own")
             revision = (await client.put("k", "all")).revision
-            await stream.say(progress=[GROUP])
+            await stream.send(progress=[GROUP])
             while stream.revision < revision:
                 assert await stream.listen()
-            assert {watch for watch, events in stream.told.items() if len(events) == 1} == set(
+            assert {watch for watch, events in stream.received.items() if len(events) == 1} == set(
                 range(1, 201)
             )
-            assert len(stream.told[WATCHES]) == 201
+            assert len(stream.received[WATCHES]) == 201

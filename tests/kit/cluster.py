@@ -46,9 +46,9 @@ def free_ports(count: int) -> range:
             return ports
 
 
-_deaf = socket.socket()
-_deaf.bind(("", free_ports(1)[0]))
-NOBODY = f"127.0.0.1:{_deaf.getsockname()[1]}"
+_unlistened = socket.socket()
+_unlistened.bind(("", free_ports(1)[0]))
+NOBODY = f"127.0.0.1:{_unlistened.getsockname()[1]}"
 """An address that refuses connections, because this process binds it but does not listen."""
 
 

@@ -84,7 +84,7 @@ class ForkServer:
         """Start SERVER or KVORUM, appending its output to the files `output` and `errors`."""
         request = [program, arguments, environment, str(output), str(errors or output)]
         with self._lock:
-            return Forked(self, self._ask(request))
+            return Forked(self, self._request(request))
 
     def run(
         self, program: str, *arguments: str, **variables: str
@@ -102,9 +102,9 @@ class ForkServer:
     def code_of(self, ended: Forked) -> int:
         """Return the exit code of a process that has exited."""
         with self._lock:
-            return self._ask(ended.pid) if ended.returncode is None else ended.returncode
+            return self._request(ended.pid) if ended.returncode is None else ended.returncode
 
-    def _ask(self, request: object) -> int:
+    def _request(self, request: object) -> int:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(request) + "\n")

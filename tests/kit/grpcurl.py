@@ -24,9 +24,9 @@ def told_by_reflection(
     """Send the JSON `request` and yield each response as a dictionary."""
     pool = DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
     described = pool.FindServiceByName(service).methods_by_name[method]
-    asked = json_format.Parse(request, GetMessageClass(described.input_type)())
+    message = json_format.Parse(request, GetMessageClass(described.input_type)())
     make = GetMessageClass(described.output_type).FromString
     call = channel.unary_stream(f"/{service}/{method}", None, make)
-    answers = call(asked.SerializeToString(), timeout=PATIENCE_SECONDS, metadata=metadata)
+    answers = call(message.SerializeToString(), timeout=PATIENCE_SECONDS, metadata=metadata)
     for answer in answers:
         yield json_format.MessageToDict(answer)

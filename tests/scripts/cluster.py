@@ -100,7 +100,7 @@ class Node:
 
 
 class Cluster:
-    """The replicas and their network. ``tell`` receives a line for each notable event."""
+    """The replicas and their network. ``report`` receives a line for each notable event."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class Cluster:
         config: Config,
         randomness: Callable[[ReplicaId], Randomness],
         protocol: str = "raft",
-        tell: Callable[[str, str], None] = lambda kind, line: None,
+        report: Callable[[str, str], None] = lambda kind, line: None,
     ) -> None:
         self.config = config
         self.protocol = protocol
@@ -120,7 +120,7 @@ class Cluster:
         self.snapshot_targets: list[tuple[ReplicaId, ReplicaId]] = []
         self.reads: list[ReadReady] = []
         self._randomness = randomness
-        self._tell = tell
+        self._report = report
 
     def add(self, replica: ReplicaId, disk: Disk) -> None:
         """Add a replica with the contents of `disk`, and start it."""
@@ -168,7 +168,7 @@ class Cluster:
         node.installed = None
         lost = sum(not write.is_empty for write in node.writes)
         node.writes.clear()
-        self._tell("crash", f"n{replica} crashed, {lost} unsynced writes lost")
+        self._report("crash", f"n{replica} crashed, {lost} unsynced writes lost")
 
     # --- Turns ---
 
@@ -188,10 +188,10 @@ class Cluster:
             self.reads += ready.reads
             for read in ready.reads:
                 outcome = "refused" if read.index is None else f"at {read.index}"
-                self._tell("read", f"n{replica} read {read.token} {outcome}")
+                self._report("read", f"n{replica} read {read.token} {outcome}")
             for target in ready.snapshot_targets:
                 self.snapshot_targets.append((replica, target))
-                self._tell("snapshot", f"n{replica} wants a snapshot sent to n{target}")
+                self._report("snapshot", f"n{replica} wants a snapshot sent to n{target}")
             if not node.held:
                 self.sync(replica)
             while node.writes and node.writes[0].is_empty:
@@ -225,7 +225,7 @@ class Cluster:
             assert not node.applied or entry.index == node.applied[-1].index + 1
             assert not node.lost, "an entry was applied to a lost state"
             node.applied.append(entry)
-            self._tell("commit", f"n{node.replica} applies {entry.index}@{entry.term}")
+            self._report("commit", f"n{node.replica} applies {entry.index}@{entry.term}")
             node.consensus.applied(entry.index)
 
     def _transition(
@@ -237,17 +237,17 @@ class Cluster:
             for entry in self.committed.values():
                 assert node.disk.holds(entry), f"the leader of term {term} lacks {entry}"
         following = f" of n{leader}" if leader not in (None, node.replica) else ""
-        self._tell("role", f"n{node.replica}@{term} {role.value}{following}: {reason}")
+        self._report("role", f"n{node.replica}@{term} {role.value}{following}: {reason}")
 
     # --- The network ---
 
     def send(self, source: ReplicaId, target: ReplicaId, message: ConsensusMessage) -> None:
         """Add a message to the network, unless that direction is blocked."""
         if (source, target) in self.blocked:
-            self._tell("lost", f"n{source} ✗ n{target} {describe(message)}")
+            self._report("lost", f"n{source} ✗ n{target} {describe(message)}")
             return
         self.network.append((source, target, message))
-        self._tell("send", f"n{source} → n{target} {describe(message)}")
+        self._report("send", f"n{source} → n{target} {describe(message)}")
 
     def deliver(self, sent: Sent) -> None:
         """Deliver a message. It is dropped if the target is down or does not exist."""
@@ -267,11 +267,11 @@ class Cluster:
 
     def partition(self, *sides: set[ReplicaId]) -> None:
         """Block all messages except those between replicas on the same side."""
-        everybody = set(self.nodes)
+        all_members = set(self.nodes)
         self.blocked = {
             (source, target)
-            for source in everybody
-            for target in everybody
+            for source in all_members
+            for target in all_members
             if not any(source in side and target in side for side in sides)
         }
 

@@ -120,10 +120,10 @@ class Runner:
 
     def run(self, command: list[str]) -> list[str]:
         """Run `command` and return its output lines."""
-        verb, *words = command[0].split(" ")
-        match verb:
+        name, *words = command[0].split(" ")
+        match name:
             case "get" | "range" | "lease" | "leases":
-                return [f"{command[0]} -> {shown(self.harness.read(query(verb, words)))}"]
+                return [f"{command[0]} -> {shown(self.harness.read(query(name, words)))}"]
             case "restart":
                 self.harness.restart()
                 return ["restarted"]
@@ -272,10 +272,10 @@ def compare(words: list[str]) -> Compare:
 
 def operation(words: list[str], lines: list[str]) -> Operation:
     """Parse an operation and the options that follow it."""
-    verb, *rest = words
+    name, *rest = words
     options = dict(word.split("=", 1) for word in rest if is_option(word))
     plain = [word for word in rest if not is_option(word)]
-    match verb:
+    match name:
         case "put":
             key, value, *flags = plain
             put = Put(key=raw(key), value=raw(value))
@@ -305,7 +305,7 @@ def operation(words: list[str], lines: list[str]) -> Operation:
         case "txn":
             return Operation(txn=transaction(lines))
         case _:
-            raise ValueError(f"no such command: {verb}")
+            raise ValueError(f"no such command: {name}")
 
 
 def set_flags(message: Put | DeleteRange | Range, flags: list[str]) -> None:
@@ -314,7 +314,7 @@ def set_flags(message: Put | DeleteRange | Range, flags: list[str]) -> None:
         setattr(message, flag, True)
 
 
-def query(verb: str, words: list[str]) -> Query:
+def query(name: str, words: list[str]) -> Query:
     """Parse a query in one of these forms:
 
     * ``get key [at=]``
@@ -325,12 +325,12 @@ def query(verb: str, words: list[str]) -> Query:
     options = dict(word.split("=", 1) for word in words if is_option(word))
     plain = [word for word in words if not is_option(word)]
     revision, limit = int(options.get("at", 0)), int(options.get("limit", 0))
-    if verb == "get":
+    if name == "get":
         return Query(get=Get(key=raw(plain[0]), revision=revision))
-    if verb == "lease":
+    if name == "lease":
         first = raw(options.get("key", "-"))
         return Query(lease=LeaseQuery(lease=int(plain[0]), limit=limit, key=first))
-    if verb == "leases":
+    if name == "leases":
         return Query(leases=LeasesQuery(after=int(options.get("after", 0)), limit=limit))
     found = Range(key=raw(plain[0]), range_end=raw(plain[1]), revision=revision, limit=limit)
     set_flags(found, plain[2:])
@@ -372,8 +372,10 @@ def shown(result: Result) -> str:
         case "range":
             page = result.range
             items = [f"{text(one.key)}={item(one)}" for one in page.items]
-            goes_on = f"; continues at {text(page.next_key)}" if page.next_key else ""
-            return f"{page.count} at revision {page.revision}: {', '.join(items) or '-'}{goes_on}"
+            continuation = f"; continues at {text(page.next_key)}" if page.next_key else ""
+            return (
+                f"{page.count} at revision {page.revision}: {', '.join(items) or '-'}{continuation}"
+            )
         case "put":
             previous = result.put.previous
             was = f", was {item(previous)}" if result.put.HasField("previous") else ""
@@ -385,9 +387,9 @@ def shown(result: Result) -> str:
             return f"revision {result.delete.revision}, {done}{', was ' + was if was else ''}"
         case "delete_range":
             answer = result.delete_range
-            goes_on = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
+            continuation = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
             were = "".join(f", {text(one.key)} was {item(one)}" for one in answer.previous)
-            return f"revision {answer.revision}, {answer.deleted} deleted{were}{goes_on}"
+            return f"revision {answer.revision}, {answer.deleted} deleted{were}{continuation}"
         case "increment":
             return f"revision {result.increment.revision}, {result.increment.value}"
         case "txn":
@@ -423,8 +425,8 @@ def shown_lease(answer: LeaseResult) -> str:
     if not answer.HasField("lease"):
         return "not found"
     keys = f": {' '.join(map(text, answer.keys))}" if answer.keys else ""
-    goes_on = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
-    return f"{lease(answer.lease)}{keys}{goes_on}"
+    continuation = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
+    return f"{lease(answer.lease)}{keys}{continuation}"
 
 
 def nested(result: Result, indent: str) -> list[str]:

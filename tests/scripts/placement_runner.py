@@ -26,9 +26,9 @@ class PlacementRunner:
 
     def run(self, command: list[str]) -> list[str]:
         """Run `command` and return its output lines."""
-        verb, *words = command[0].split(" ")
+        name, *words = command[0].split(" ")
         cluster = self.cluster
-        match verb:
+        match name:
             case "bootstrap":
                 nodes, partitions = map(int, words)
                 self.cluster = PlannedCluster(nodes, partitions)
@@ -37,7 +37,7 @@ class PlacementRunner:
             case "remove":
                 cluster.roster.remove(words[0], cluster.next())
             case "drain" | "fill":
-                cluster.drain(words[0], undo=verb == "fill")
+                cluster.drain(words[0], undo=name == "fill")
             case "away":
                 cluster.away.add(identity(words[0]))
             case "lost":
@@ -55,7 +55,7 @@ class PlacementRunner:
             case "voters":
                 return [f"{group}: {names(held)}" for group, held in self.held()]
             case _:
-                raise AssertionError(f"unknown script command: {verb!r}")
+                raise AssertionError(f"unknown script command: {name!r}")
         return []
 
     def held(self) -> Iterable[tuple[GroupId, list[NodeId]]]:
@@ -69,9 +69,11 @@ class PlacementRunner:
         for change in self.cluster.plan():
             before = dict(self.held())[change.group]
             after = [seat.identity for seat in change.seats]
-            come = [f"+{names([one])}" for one in after if one not in before]
-            go = [f"-{names([one])}" for one in before if one not in after]
-            lines.append(f"plan -> {change.group}: {' '.join([*come, *go]) or names(after[:1])}")
+            added = [f"+{names([one])}" for one in after if one not in before]
+            removed = [f"-{names([one])}" for one in before if one not in after]
+            lines.append(
+                f"plan -> {change.group}: {' '.join([*added, *removed]) or names(after[:1])}"
+            )
             self.cluster.roster.place(change, self.cluster.next())
         return lines
 

@@ -61,9 +61,9 @@ def configuration_of(
 ) -> Configuration:
     """Return a configuration in which replica n is on node 10 + n."""
     halves = numbers(voters), numbers(outgoing), numbers(learners)
-    everybody = sorted({replica for half in halves for replica in half})
-    members = tuple(Member(replica, 10 + replica) for replica in everybody)
-    next_replica = max(everybody, default=0) + 1
+    all_members = sorted({replica for half in halves for replica in half})
+    members = tuple(Member(replica, 10 + replica) for replica in all_members)
+    next_replica = max(all_members, default=0) + 1
     return Configuration(*halves, members, next_replica, write_quorum=int(write_quorum))
 
 
@@ -88,18 +88,18 @@ class Runner:
         options = dict(word.split("=", 1) for word in words if "=" in word)
         if "from" in options:
             options["from_"] = options.pop("from")
-        verb: Callable[..., None] = getattr(self, name.replace("-", "_"))
-        verb(*arguments, **options)
+        method: Callable[..., None] = getattr(self, name.replace("-", "_"))
+        method(*arguments, **options)
         for node in self._cluster.running():
             self._cluster.drain(node.replica)
         return self._lines
 
     def _new_cluster(self, config: Config) -> Cluster:
         return Cluster(
-            config=config, randomness=ByReplica, protocol=self._protocol, tell=self._tell
+            config=config, randomness=ByReplica, protocol=self._protocol, report=self._report
         )
 
-    def _tell(self, kind: str, line: str) -> None:
+    def _report(self, kind: str, line: str) -> None:
         self._changes += kind == "role"
         if kind in self._shown:
             self._lines.append(line)

@@ -15,10 +15,10 @@ RUNNERS: dict[str, Callable[[], Teller]] = {
     "placement": PlacementRunner,
     "watch": WatchRunner,
 }
-STORIES = sorted(path for name in RUNNERS for path in Path(__file__).parent.glob(f"{name}/*.txt"))
+SCRIPTS = sorted(path for name in RUNNERS for path in Path(__file__).parent.glob(f"{name}/*.txt"))
 
 
-@pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_golden_script_output_matches(path: Path) -> None:
     expected = path.read_text()
     happened = run_script(expected, RUNNERS[path.parent.name]())
@@ -29,4 +29,4 @@ def test_golden_script_output_matches(path: Path) -> None:
 
 
 def test_golden_scripts_are_found() -> None:
-    assert len(STORIES) >= 10
+    assert len(SCRIPTS) >= 10

@@ -26,8 +26,8 @@ class WatchRunner(Runner):
         self.harness.machine.changes.listen()
 
     def run(self, command: list[str]) -> list[str]:
-        verb, *words = command[0].split(" ")
-        match verb:
+        name, *words = command[0].split(" ")
+        match name:
             case "watch":
                 self.watch(*words)
                 return []
@@ -52,11 +52,13 @@ class WatchRunner(Runner):
         options = dict(word.split("=", 1) for word in words if is_option(word))
         flags = {"previous", "without_puts", "without_deletes"}.intersection(words)
         ends = [word for word in words if not is_option(word) and word not in flags]
-        wish = WatchFilter(raw(key), raw(ends[0]) if ends else b"", **dict.fromkeys(flags, True))
+        watch_filter = WatchFilter(
+            raw(key), raw(ends[0]) if ends else b"", **dict.fromkeys(flags, True)
+        )
         position = self.harness.machine.changes.next_position
         if "since" in options:
             position = (int(options["since"]), 0)
-        watch = self.named[name] = GroupWatch(1, len(self.named), wish, position)
+        watch = self.named[name] = GroupWatch(1, len(self.named), watch_filter, position)
         self.watches.begin(watch)
         self.watches.join(watch)
 
@@ -64,18 +66,18 @@ class WatchRunner(Runner):
         """Advance all watches and return the events that each one receives."""
         names = {watch: name for name, watch in self.named.items()}
         changes = self.harness.machine.changes
-        told = []
+        delivered = []
         for watch in self.watches.too_old(changes):
             self.watches.end(watch)
             del self.named[names[watch]]
-            told.append(f"{names[watch]}: compacted below {changes.oldest_revision}")
+            delivered.append(f"{names[watch]}: compacted below {changes.oldest_revision}")
         self.watches.advance(changes, effort)
         for watch, events in self.watches.take_told():
             shown = ", ".join(map(event, WatchEvents.FromString(events).events))
-            told.append(f"{names[watch]}: {shown}")
+            delivered.append(f"{names[watch]}: {shown}")
         changes.listen()
         self.watches.check_invariants()
-        return " | ".join(told) or "nothing"
+        return " | ".join(delivered) or "nothing"
 
     def where(self) -> str:
         """Format the watch groups, ordered by position."""
@@ -90,10 +92,10 @@ class WatchRunner(Runner):
         )
 
 
-def event(told: WatchEvent) -> str:
+def event(delivered: WatchEvent) -> str:
     """Format an event."""
-    item = told.item
-    before = f" [{text(told.previous.value)}]" if told.HasField("previous") else ""
+    item = delivered.item
+    before = f" [{text(delivered.previous.value)}]" if delivered.HasField("previous") else ""
     if not item.version:
         return f"delete {text(item.key)} @{item.mod_revision}{before}"
     return f"put {text(item.key)}={text(item.value)} @{item.mod_revision}{before}"

@@ -101,16 +101,16 @@ def test_keys_are_private_and_certificates_world_readable(directory: Path) -> No
 def test_existing_file_is_overwritten_only_with_force(
     directory: Path, tmp_path: Path, name: str
 ) -> None:
-    precious = tmp_path / "precious"
-    precious.write_text("mine")
-    (directory / name).symlink_to(precious)
+    existing = tmp_path / "precious"
+    existing.write_text("mine")
+    (directory / name).symlink_to(existing)
     with pytest.raises(Stop, match=f"{name} exists: --force replaces it"):
         make_user(directory, "ann")
     assert sorted(path.name for path in directory.iterdir()) == sorted(
         ["ca.key", "ca.pem", name, "precious"]
     )
     make_user(directory, "ann", force=True)
-    assert precious.read_text() == "mine"
+    assert existing.read_text() == "mine"
     assert not (directory / name).is_symlink()
 
 
@@ -177,7 +177,7 @@ def test_intermediate_ca_can_sign(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "complaint"),
+    ("arguments", "code", "message"),
     [
         (["node", "a" * 64], Exit.USAGE, "part must have 1 to 63 characters"),
         (["node", "a..b"], Exit.USAGE, "cannot be used in a certificate"),
@@ -197,14 +197,14 @@ def test_invalid_arguments_fail_without_writing_files(
     directory: Path,
     arguments: list[str],
     code: Exit,
-    complaint: str,
+    message: str,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     before = sorted(directory.iterdir())
     assert run(["cert", *arguments, "--directory", str(directory)]) == code
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert complaint in captured.err
+    assert message in captured.err
     assert sorted(directory.iterdir()) == before
 
 
@@ -272,14 +272,14 @@ def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
     ends = make_user(directory, "ann").certificate.ends.timestamp()
     path = directory / "ann.pem"
 
-    def told_before(days: int) -> list[str]:
+    def warnings_at(days: int) -> list[str]:
         found = of_own_certificate(path, ends - days * DAY_SECONDS)
         assert all("'kvorum cert client ann --force'" in problem.remedy for problem in found)
         return [f"{problem.severity}: {problem.text}" for problem in found]
 
-    assert told_before(31) == []
-    assert told_before(20) == [f"warning: your certificate {path} expires in 20 days"]
-    assert told_before(-1) == [f"critical: your certificate {path} has expired"]
+    assert warnings_at(31) == []
+    assert warnings_at(20) == [f"warning: your certificate {path} expires in 20 days"]
+    assert warnings_at(-1) == [f"critical: your certificate {path} has expired"]
     path.unlink()
     assert "cannot read" in of_own_certificate(path, ends)[0].text
 
@@ -301,7 +301,7 @@ def test_replacing_a_certificate_prints_the_old_serial(
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "complaint"),
+    ("arguments", "code", "message"),
     [
         ("", Exit.USAGE, "either FILE or --serial"),
         ("{}/ca.pem --serial 01", Exit.USAGE, "either FILE or --serial"),
@@ -311,11 +311,11 @@ def test_replacing_a_certificate_prints_the_old_serial(
     ],
 )
 def test_revoke_with_invalid_arguments_fails_before_connecting(
-    arguments: str, code: Exit, complaint: str, directory: Path, capsys: pytest.CaptureFixture[str]
+    arguments: str, code: Exit, message: str, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = [word.format(directory) for word in arguments.split()]
     assert run(["--endpoints", NOBODY, "cert", "revoke", *words]) == code
-    assert complaint in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 def test_output_shows_created_files_and_next_step(

@@ -79,9 +79,9 @@ def test_write_quorum_is_shown_only_if_not_majority() -> None:
 def test_moves_list_joining_and_leaving_replicas() -> None:
     node = replace(NODE, members=MEMBERS, groups=(CATALOG, HELD))
     assert moves([node]) == [Move(1, ("n3",), ("n2",), 0.5, "n3 must catch up first")]
-    lasting = replace(MEMBERS[2], learner=True)
+    permanent = replace(MEMBERS[2], learner=True)
     settled = replace(HELD, replicas=HELD.replicas[::2], waiting="")
-    assert moves([replace(node, members=(*MEMBERS[:2], lasting), groups=(settled,))]) == []
+    assert moves([replace(node, members=(*MEMBERS[:2], permanent), groups=(settled,))]) == []
     assert moves([replace(node, groups=(replace(HELD, role="follower"),))]) == []
 
 

@@ -38,15 +38,15 @@ def test_stopped_node_is_ignored_for_balance() -> None:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "code", "complaint"),
+    ("nodes", "code", "message"),
     [("5", 5, "is not running; 'kvorum up --data"), ("x", 2, "'x' is not"), ("99", 2, "99")],
 )
 def test_invalid_grow_request_is_rejected(
-    nodes: str, code: int, complaint: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    nodes: str, code: int, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     LocalCluster(tmp_path, Wanted().manifest()).record()
     assert run(["grow", nodes, "--data", str(tmp_path)]) == code
-    assert complaint in capsys.readouterr().err
+    assert message in capsys.readouterr().err
     assert run(["--endpoints", NOBODY, "grow", "5"]) == 2
     assert run(["grow", "5", "--data", str(tmp_path / "none")]) == 1
 

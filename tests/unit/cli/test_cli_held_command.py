@@ -276,16 +276,16 @@ def test_command_is_killed_when_holder_is_paused() -> None:
 def test_killed_watchdog_is_restarted() -> None:
     with running("sh", "-c", SLEEPER, ttl="3") as (process, pid):
         left = read_pids(process)
-        (first,) = wardens_of(pid)
+        (first,) = watchdogs_of(pid)
         os.kill(first, signal.SIGKILL)
         deadline = time.monotonic() + TIMEOUT_SECONDS
-        while wardens_of(pid) in ([], [first]):
+        while watchdogs_of(pid) in ([], [first]):
             assert time.monotonic() < deadline, "the watchdog was not restarted"
         process.kill()
         expect_gone(left)
 
 
-def wardens_of(pid: int) -> list[int]:
+def watchdogs_of(pid: int) -> list[int]:
     """Return the PIDs of the watchdogs that process `pid` started."""
     listed = subprocess.run(
         ["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], capture_output=True, text=True, check=True

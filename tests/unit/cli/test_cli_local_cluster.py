@@ -49,7 +49,7 @@ def write_manifest(directory: Path, nodes: int = 3) -> None:
     (directory / MANIFEST).write_text(json.dumps(content))
 
 
-def refusal(action: object) -> tuple[int, str]:
+def failure_of(action: object) -> tuple[int, str]:
     """Call `action`, which must raise `Stop`, and return the exit code and message."""
     assert callable(action)
     with pytest.raises(Stop) as raised:
@@ -76,7 +76,7 @@ def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "complaint"),
+    ("wanted", "message"),
     [
         (Wanted(nodes=3), "--nodes 5, not 3: omit --nodes"),
         (Wanted(nodes=7), "has 5 nodes: start it without --nodes, then 'kvorum grow 7' adds some"),
@@ -88,12 +88,12 @@ def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
     ],
 )
 def test_options_conflicting_with_existing_cluster_are_rejected(
-    tmp_path: Path, wanted: Wanted, complaint: str
+    tmp_path: Path, wanted: Wanted, message: str
 ) -> None:
     write_manifest(tmp_path, nodes=5)
-    code, line = refusal(lambda: LocalCluster.prepare(tmp_path, wanted))
+    code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, wanted))
     assert code == Exit.USAGE
-    assert complaint in line
+    assert message in line
 
 
 def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "complaint"),
+    ("wanted", "message"),
     [
         (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
         (Wanted(base_port=65_534), "3 nodes from port 65534 go beyond port 65535"),
@@ -117,13 +117,13 @@ def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_impossible_configuration_is_rejected(wanted: Wanted, complaint: str) -> None:
-    assert refusal(wanted.manifest) == (Exit.USAGE, complaint)
+def test_impossible_configuration_is_rejected(wanted: Wanted, message: str) -> None:
+    assert failure_of(wanted.manifest) == (Exit.USAGE, message)
 
 
 def test_data_without_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "n2").mkdir()
-    code, line = refusal(lambda: LocalCluster.prepare(tmp_path, Wanted()))
+    code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, Wanted()))
     assert code == Exit.REFUSED
     assert "holds n2 but no cluster.json" in line
 
@@ -131,18 +131,20 @@ def test_data_without_manifest_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize("content", ["{", "[]", '{"format": 1}', '{"format": 1, "nodes": [{}]}'])
 def test_corrupt_manifest_is_rejected(tmp_path: Path, content: str) -> None:
     (tmp_path / MANIFEST).write_text(content)
-    code, line = refusal(lambda: load_manifest(tmp_path))
+    code, line = failure_of(lambda: load_manifest(tmp_path))
     assert code == Exit.REFUSED
     assert "is not what 'kvorum up' wrote" in line
 
 
 def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / MANIFEST).write_text('{"format": 2}')
-    assert "has format 2, but this kvorum supports 1" in refusal(lambda: load_manifest(tmp_path))[1]
+    assert (
+        "has format 2, but this kvorum supports 1" in failure_of(lambda: load_manifest(tmp_path))[1]
+    )
 
 
 def test_directory_without_cluster_is_not_found(tmp_path: Path) -> None:
-    code, line = refusal(lambda: LocalCluster.find(tmp_path))
+    code, line = failure_of(lambda: LocalCluster.find(tmp_path))
     assert (code, line) == (Exit.NOT_FOUND, f"{tmp_path} holds no cluster of 'kvorum up'")
 
 
@@ -293,7 +295,7 @@ def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
     command = cluster.command_of(manifest.nodes[2])
     assert command[command.index("--join") + 1] == "127.0.0.1:7410,127.0.0.1:7411"
     assert "--initial-cluster" not in command
-    code, line = refusal(lambda: Wanted(base_port=65_530).manifest().grown(9))
+    code, line = failure_of(lambda: Wanted(base_port=65_530).manifest().grown(9))
     assert (code, line) == (Exit.USAGE, "6 more nodes go beyond port 65535")
 
 
@@ -311,12 +313,12 @@ def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:
 
 def test_removed_initial_member_stays_in_initial_cluster(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=3, base_port=7410).manifest())
-    founded = cluster.manifest.initial_cluster
+    initial = cluster.manifest.initial_cluster
     cluster.forget(cluster.manifest.nodes[1])
     assert cluster.manifest.endpoints == "127.0.0.1:7410,127.0.0.1:7412"
     cluster.manifest = cluster.manifest.grown(4)
     assert [node.name for node in cluster.manifest.nodes] == ["n1", "n3", "n4", "n5"]
-    assert sorted(cluster.manifest.initial_cluster.split(",")) == sorted(founded.split(","))
+    assert sorted(cluster.manifest.initial_cluster.split(",")) == sorted(initial.split(","))
 
 
 def test_port_in_use_error_states_remedy() -> None:
@@ -324,7 +326,7 @@ def test_port_in_use_error_states_remedy() -> None:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        code, line = refusal(lambda: require_port(address))
+        code, line = failure_of(lambda: require_port(address))
     assert code == Exit.REFUSED
     assert line.startswith(f"cannot listen on {address}: address already in use; stop what")
     require_port(address)
@@ -338,7 +340,7 @@ def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     directory = tmp_path / "file" / "below"
     cluster = LocalCluster(directory, Manifest((LocalNode("n1", "127.0.0.1:0"),)))
-    code, line = refusal(lambda: cluster.start(()))
+    code, line = failure_of(lambda: cluster.start(()))
     assert (code, line) == (Exit.REFUSED, f"cannot write {directory}: Not a directory")
 
 
@@ -395,8 +397,8 @@ def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
 def test_suggested_data_option_is_shell_quoted(tmp_path: Path, name: str) -> None:
     cluster = LocalCluster(tmp_path / name, Wanted(nodes=1).manifest())
     suggested = str(Stop(Exit.REFUSED, f"printf %s{cluster.data_option}"))
-    said = subprocess.run(["bash", "-c", suggested], capture_output=True, check=True).stdout
-    assert said == b"--data" + os.fsencode(tmp_path / name)
+    output = subprocess.run(["bash", "-c", suggested], capture_output=True, check=True).stdout
+    assert output == b"--data" + os.fsencode(tmp_path / name)
 
 
 @pytest.mark.usefixtures("slow_nodes")

@@ -92,7 +92,7 @@ def test_help_lists_commands_in_declared_order(
 ) -> None:
     run(["--help"])
     listed = re.findall(r"^  ([a-z]+)  ", capsys.readouterr().out, re.MULTILINE)
-    assert listed == list(VERBS) == [verb.name for verb in cli.commands.values()]
+    assert listed == list(VERBS) == [subcommand.name for subcommand in cli.commands.values()]
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["get", "--version"]])
@@ -111,7 +111,7 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("pu a 1", "unknown command 'pu'; did you mean 'put' or 'up'?"),
         (
@@ -158,12 +158,12 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
     ],
 )  # fmt: skip
 def test_usage_error_is_one_line_with_help_hint(
-    typed: str, told: str, capsys: pytest.CaptureFixture[str]
+    typed: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line = line_of(capsys, *typed.split(), code=Exit.USAGE)
-    mistake, where_to_read = re.split(r"; see |(?<=\?) See ", line)
-    assert mistake == told
-    assert re.fullmatch(r"'kvorum[a-z ]* --help'", where_to_read)
+    problem, help_hint = re.split(r"; see |(?<=\?) See ", line)
+    assert problem == message
+    assert re.fullmatch(r"'kvorum[a-z ]* --help'", help_hint)
 
 
 def test_unreadable_file_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
@@ -240,13 +240,19 @@ def test_holder_identity_names_user_host_and_pid() -> None:
 # --- Without a cluster ---
 
 
-@pytest.mark.parametrize("verb", ["get x", "put x 1", "scan", "incr x", "member list"])
+@pytest.mark.parametrize("subcommand", ["get x", "put x 1", "scan", "incr x", "member list"])
 def test_unreachable_cluster_fails_with_one_line_within_timeout(
-    verb: str, capsys: pytest.CaptureFixture[str]
+    subcommand: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     started = time.monotonic()
     line = line_of(
-        capsys, *verb.split(), "--endpoints", NOBODY, "--timeout", "0.6", code=Exit.UNAVAILABLE
+        capsys,
+        *subcommand.split(),
+        "--endpoints",
+        NOBODY,
+        "--timeout",
+        "0.6",
+        code=Exit.UNAVAILABLE,
     )
     assert time.monotonic() - started < 5
     assert f"{NOBODY} connection refused" in line
@@ -256,8 +262,8 @@ def test_unavailable_default_endpoints_error_suggests_up(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     error = kvorum.Unavailable("no endpoint could serve get")
-    told = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
-    assert told == (
+    message = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
+    assert message == (
         "no endpoint could serve get; 'kvorum up' starts a cluster, --endpoints names another one"
     )
     assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == str(error)

@@ -123,8 +123,8 @@ def test_invalid_arguments_fail_before_connecting(
 def test_unreachable_cluster_reports_one_line_error(
     arguments: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    nobody = ["--endpoints", NOBODY, "--timeout", "0.05"]
-    assert run(["member", *arguments.split(), *nobody]) == Exit.UNAVAILABLE
+    unreachable = ["--endpoints", NOBODY, "--timeout", "0.05"]
+    assert run(["member", *arguments.split(), *unreachable]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
     assert captured.out == ""
     assert len(captured.err.splitlines()) == 1

@@ -7,12 +7,12 @@ from kvorum_cli.signals import handling_signals
 
 
 def test_signal_is_handled_inside_block_unless_ignored() -> None:
-    heard: list[int] = []
+    received: list[int] = []
     ignored = signal.signal(signal.SIGUSR2, signal.SIG_IGN)
     before = signal.getsignal(signal.SIGUSR1)
 
     async def body() -> None:
-        with handling_signals((signal.SIGUSR1, signal.SIGUSR2), heard.append):
+        with handling_signals((signal.SIGUSR1, signal.SIGUSR2), received.append):
             signal.raise_signal(signal.SIGUSR2)
             signal.raise_signal(signal.SIGUSR1)
             await asyncio.sleep(0)
@@ -22,4 +22,4 @@ def test_signal_is_handled_inside_block_unless_ignored() -> None:
         asyncio.run(body())
     finally:
         signal.signal(signal.SIGUSR2, ignored)
-    assert heard == [signal.SIGUSR1]
+    assert received == [signal.SIGUSR1]

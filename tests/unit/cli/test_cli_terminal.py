@@ -130,8 +130,8 @@ def test_jobs_of_inner_shell_are_killed_with_holder(shell: Shell) -> None:
     holder = int(re.findall(r"(\d+)\r\n", shell.expect(r"\d+\r\n"))[-1])
     shell.expect(PROMPT)
     shell.type("trap '' TERM; sleep 1000 & echo job $! of $$.")
-    told = shell.expect(r"job \d+ of \d+\.")
-    job, inner = map(int, re.findall(r"job (\d+) of (\d+)\.", told)[0])
+    output = shell.expect(r"job \d+ of \d+\.")
+    job, inner = map(int, re.findall(r"job (\d+) of (\d+)\.", output)[0])
     assert os.getpgid(job) == job, "a job has its own process group"
     assert groups_below(inner) == {inner, job}
     os.kill(holder, signal.SIGKILL)

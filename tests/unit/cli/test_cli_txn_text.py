@@ -106,7 +106,7 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "complaint"),
+    ("text", "line", "message"),
     [
         ("", 1, "the txn does nothing: put operations under 'then'"),
         ("when\n absent a", 1, "the txn does nothing: put operations under 'then'"),
@@ -144,7 +144,7 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
          "'put' is not a condition; add the line 'then' before it"),
     ],
 )  # fmt: skip
-def test_syntax_error_reports_line_number(text: str, line: int, complaint: str) -> None:
+def test_syntax_error_reports_line_number(text: str, line: int, message: str) -> None:
     with pytest.raises(TxnSyntaxError) as raised:
         parse(text)
-    assert (raised.value.line, str(raised.value)) == (line, complaint)
+    assert (raised.value.line, str(raised.value)) == (line, message)

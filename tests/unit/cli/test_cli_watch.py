@@ -25,12 +25,12 @@ def test_event_formats_as_line(event: Event, alone: str, with_previous: str) -> 
 
 
 def test_event_formats_as_json() -> None:
-    told = json_event(PUT, previous=True)
-    assert {name: told[name] for name in ("kind", "revision", "value", "lease")} == {
+    encoded = json_event(PUT, previous=True)
+    assert {name: encoded[name] for name in ("kind", "revision", "value", "lease")} == {
         "kind": "put", "revision": 4, "value": "new\n", "lease": 7,
     }  # fmt: skip
-    assert isinstance(told["previous"], dict)
-    assert told["previous"]["value"] == "old"
+    assert isinstance(encoded["previous"], dict)
+    assert encoded["previous"]["value"] == "old"
     assert json_event(CREATE, previous=True)["previous"] is None
     assert json_event(DELETE, previous=False) == {"kind": "delete", "revision": 5, "key": "a"}
 

@@ -64,16 +64,16 @@ class Interrupt:
         if event == "call":
             frame.f_trace_opcodes, frame.f_trace_lines = True, False
             self._caller = None
-            self._look(frame)
+            self._inspect(frame)
         elif event == "opcode":
             operation = _operations(frame.f_code)[frame.f_lasti]
             has_called = self._caller is frame
             self._caller = frame if operation in CALLS else None
             if operation == LOOPS or has_called:
-                self._look(frame)
+                self._inspect(frame)
         return self._trace
 
-    def _look(self, frame: FrameType) -> None:
+    def _inspect(self, frame: FrameType) -> None:
         self._left -= 1
         if not self._left:
             self.place = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"
@@ -90,22 +90,22 @@ class Interrupt:
 
 
 def each_interrupt(
-    story: Callable[[], object],
+    scenario: Callable[[], object],
     handler: Callable[[], object] = raise_timeout,
     *,
     twice: bool = False,
 ) -> Iterator[str]:
-    """Run `story` once per interruption point and yield the location of each point."""
+    """Run `scenario` once per interruption point and yield the location of each point."""
     number = 1
     while True:
         interrupt = Interrupt(handler, number, twice=twice)
-        is_told = False
+        is_reported = False
         try:
             with interrupt:
-                story()
+                scenario()
         except TimeoutError:
-            is_told = True
-        assert is_told or not interrupt.place or handler is not raise_timeout, interrupt.place
+            is_reported = True
+        assert is_reported or not interrupt.place or handler is not raise_timeout, interrupt.place
         if not interrupt.place:
             return
         yield interrupt.place

@@ -138,8 +138,8 @@ async def test_cluster_changes_are_sent_with_replies() -> None:
             await asyncio.sleep(0)
     task.cancel()
     await asyncio.wait([task])
-    told = [list(one.hello.addresses) for one in context.frames() if one.HasField("hello")]
-    assert told == [[], ["n4:7400"]], "a change is sent once"
+    announced = [list(one.hello.addresses) for one in context.frames() if one.HasField("hello")]
+    assert announced == [[], ["n4:7400"]], "a change is sent once"
 
 
 async def test_cluster_changes_are_announced_to_idle_client() -> None:
@@ -164,8 +164,8 @@ async def test_cluster_changes_are_announced_to_idle_client() -> None:
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    told = [list(one.hello.addresses) for one in idle.frames()]
-    assert told == [[], ["n4:7400"]], "a change is sent once"
+    announced = [list(one.hello.addresses) for one in idle.frames()]
+    assert announced == [[], ["n4:7400"]], "a change is sent once"
     assert silent.written == [], "nothing is sent before the client's hello"
 
 
@@ -193,8 +193,8 @@ async def test_handler_exception_is_reported_as_failure() -> None:
 @pytest.mark.parametrize("size", [FRAME_BYTES_MAX - 100, CLIENT_MESSAGE_BYTES_MAX - 200])
 async def test_large_replies_are_split_below_client_frame_limit(size: int) -> None:
     large = wire.Result(get=wire.GetResult(item=wire.Item(value=b"v" * size))).SerializeToString()
-    roomy = Config(client_outbox_bytes_max=1 << 30)
-    node, context = Node(roomy), Context(frame(*[put(b"a")] * 20), leaves=False)
+    large_outbox = Config(client_outbox_bytes_max=1 << 30)
+    node, context = Node(large_outbox), Context(frame(*[put(b"a")] * 20), leaves=False)
     node.answer = lambda event: (
         Reply(event.connection, 1, list(event.ids), [OK, large] * 10, 3, 100, 2)
         if isinstance(event, Proposed)

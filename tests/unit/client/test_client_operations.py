@@ -201,10 +201,16 @@ def test_txn_results_match_operation_types() -> None:
             wire.Result(txn=wire.TxnResult(revision=5, succeeded=False)),
         ],
     )
-    asked: list[Operation] = [Put("a", "1"), Get("c"), Get("x"), Scan(prefix="c"), Increment("n")]
-    asked += [DeleteRange(prefix="y"), Txn()]
+    operations: list[Operation] = [
+        Put("a", "1"),
+        Get("c"),
+        Get("x"),
+        Scan(prefix="c"),
+        Increment("n"),
+    ]
+    operations += [DeleteRange(prefix="y"), Txn()]
     found = Item(b"c", b"3", 2, 3, 2)
-    result = txn_result(answer, Txn(then=asked))
+    result = txn_result(answer, Txn(then=operations))
     assert result.results == (
         PutResult(5),
         found,

@@ -45,10 +45,10 @@ async def answering(
 
     Yield its address and the list of received preambles.
     """
-    begun: list[bytes] = []
+    preambles: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        begun.append(await reader.readline())
+        preambles.append(await reader.readline())
         writer.write(answer)
         await reader.read()
         writer.close()
@@ -56,20 +56,20 @@ async def answering(
     context = Tls(files).server() if files is not None else None
     server = await asyncio.start_server(serve, host, 0, ssl=context)
     try:
-        yield f"{host}:{server.sockets[0].getsockname()[1]}", begun
+        yield f"{host}:{server.sockets[0].getsockname()[1]}", preambles
     finally:
         server.close()
 
 
 async def test_request_uses_tls(certificates: Path) -> None:
     connector = Connector(tls=Tls(files_of(certificates, "ann")))
-    async with answering(files_of(certificates, "n1"), "127.0.0.1") as (address, begun):
+    async with answering(files_of(certificates, "n1"), "127.0.0.1") as (address, preambles):
         assert await request(connector, address, "Cluster/Status", b"", 5) == b"ok"
-        assert begun == [b"kvorum/1 Cluster/Status\n"]
+        assert preambles == [b"kvorum/1 Cluster/Status\n"]
 
 
 @pytest.mark.parametrize(
-    ("certificate", "ca", "complaint"),
+    ("certificate", "ca", "message"),
     [
         ("n1", "other/ca.pem", "is of an unknown CA: KVORUM_TLS_CA must name the CA of this"),
         ("n1", "ca.pem", "is not for this host: use a name that it lists, or create one with"),
@@ -78,16 +78,16 @@ async def test_request_uses_tls(certificates: Path) -> None:
     ],
 )
 async def test_tls_error_states_cause_and_remedy(
-    certificates: Path, certificate: str, ca: str, complaint: str
+    certificates: Path, certificate: str, ca: str, message: str
 ) -> None:
     files = files_of(certificates, certificate) if certificate else None
     async with (
         answering(files, ELSEWHERE) as (address, _),
         AsyncClient(address, tls=certificates / ca if ca else False) as kv,
     ):
-        with pytest.raises(Unavailable, match=re.escape(complaint)):
+        with pytest.raises(Unavailable, match=re.escape(message)):
             await kv.status(address)
-        with pytest.raises(Unavailable, match=re.escape(complaint)):
+        with pytest.raises(Unavailable, match=re.escape(message)):
             await kv.get("key", timeout=1)
 
 
@@ -104,13 +104,13 @@ async def test_certificate_may_match_dns_discovery_name(certificates: Path) -> N
     connector = Connector(tls=Tls(files_of(certificates, "ann")))
     async with answering(files_of(certificates, "n1"), ELSEWHERE) as (address, _):
 
-        async def ask(_: DnsName) -> Answer:
+        async def lookup(_: DnsName) -> Answer:
             return Answer((Record(address, target="db1.example"),), 60)
 
         with pytest.raises(StreamBroken, match="is not for this host"):
             await connector(address, "Cluster/Status")
         for name in ("kvorum.example", "_kvorum._tcp.kvorum.example", "elsewhere.example"):
-            assert await connector.look_up(DnsName("srv", name), ask) == await ask(
+            assert await connector.look_up(DnsName("srv", name), lookup) == await lookup(
                 DnsName("srv", name)
             )
             assert await request(connector, address, "Cluster/Status", b"", 5) == b"ok"
@@ -121,12 +121,12 @@ async def test_srv_target_is_not_trusted_with_system_cas(certificates: Path) -> 
     connector = Connector(tls=Tls(TlsFiles()))
     record = Record("10.0.0.7:7400", target="evil.example")
 
-    async def ask(_: DnsName) -> Answer:
+    async def lookup(_: DnsName) -> Answer:
         return Answer((record,), 60)
 
-    await connector.look_up(DnsName("srv", "_kvorum._tcp.kvorum.example"), ask)
+    await connector.look_up(DnsName("srv", "_kvorum._tcp.kvorum.example"), lookup)
     assert connector.names_of(record.address) == ("kvorum.example", "")
-    await connector.look_up(DnsName("srv", "_kvorum._tcp"), ask)
+    await connector.look_up(DnsName("srv", "_kvorum._tcp"), lookup)
     assert connector.names_of(record.address) == ("",)
 
 
@@ -153,7 +153,7 @@ def test_tls_settings_come_from_argument_or_environment(certificates: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("tls", "complaint"),
+    ("tls", "message"),
     [
         ("", "tls is empty; name a file, or True for the CAs of the system"),
         ("nowhere/ca.pem", "cannot read nowhere/ca.pem: No such file"),
@@ -161,7 +161,7 @@ def test_tls_settings_come_from_argument_or_environment(certificates: Path) -> N
         (__file__, "as CA: no PEM file"),
     ],
 )
-def test_unusable_tls_files_are_rejected_by_constructor(tls: Security, complaint: str) -> None:
+def test_unusable_tls_files_are_rejected_by_constructor(tls: Security, message: str) -> None:
     for kind in (AsyncClient, Client):
-        with pytest.raises(InvalidRequest, match=complaint):
+        with pytest.raises(InvalidRequest, match=message):
             kind(tls=tls)

@@ -70,15 +70,15 @@ class Adversary:
         self.group = Group()
         self.now = 0.0
         self.leader = "n1:1"
-        self.calm = False
+        self.faults_stopped = False
         self.arrivals: list[Arrival] = []
         self.answers: list[Answer] = []
         self.streams: dict[Link, int] = {}
         self.outcomes: dict[bytes, Outcome] = {}
 
     def chance(self, probability: float) -> bool:
-        """Return whether to inject a fault now; always false once `calm` is set."""
-        return not self.calm and self.random.random() < probability
+        """Return whether to inject a fault now; always false once `faults_stopped` is set."""
+        return not self.faults_stopped and self.random.random() < probability
 
     def start_call(self, timeout: float) -> None:
         """Start an increment of a new key."""
@@ -108,11 +108,11 @@ class Adversary:
         due = sorted((arrival for arrival in self.arrivals if arrival[0] <= self.now), key=_time)
         self.arrivals = [arrival for arrival in self.arrivals if arrival[0] > self.now]
         for _, link, stream, number, submission in due:
-            result = self.judge(link.address, submission)
+            result = self.execute(link.address, submission)
             if not self.chance(0.05):
                 self.answers.append((self.now + self.delay(), link, stream, number, result))
 
-    def judge(self, address: str, submission: wire.Submission) -> wire.Result:
+    def execute(self, address: str, submission: wire.Submission) -> wire.Result:
         """Return the result of sending `submission` to the node at `address`."""
         if address != self.leader:
             hint = self.random.choice(["", self.leader, *NODES])
@@ -161,7 +161,7 @@ def test_no_increment_is_lost_or_counted_twice(seed: int) -> None:
         for _ in range(adversary.random.choice([0, 0, 1, 3])):
             adversary.start_call(adversary.random.choice([0.1, 0.5, 2.0, 5.0]))
         adversary.step()
-    adversary.calm = True
+    adversary.faults_stopped = True
     adversary.start_call(5.0)
     for _ in range(1500):
         adversary.step()

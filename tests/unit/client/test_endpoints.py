@@ -42,7 +42,7 @@ def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         ("n1", "'n1' has no port"),
         (":7400", "has no port"),
@@ -57,8 +57,8 @@ def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
         ("srv://10.0.0.1:x/a", "names no DNS server"),
     ],
 )
-def test_invalid_endpoint_is_rejected(text: str, complaint: str) -> None:
-    with pytest.raises(InvalidRequest, match=complaint):
+def test_invalid_endpoint_is_rejected(text: str, message: str) -> None:
+    with pytest.raises(InvalidRequest, match=message):
         parse_endpoints(f"n1:1,{text}")
 
 

@@ -9,8 +9,8 @@ from kvorum import LockLost
 from kvorum._kv.guard import LossGuard
 
 
-class Ground:
-    """A guarded resource that replaces a lock or a lease."""
+class Resource:
+    """A guarded resource that simulates a lock or a lease."""
 
     def __init__(self, guard: LossGuard) -> None:
         self._guard = guard
@@ -32,7 +32,7 @@ class Ground:
 
 async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
     """Wait for `body` inside a guarded block."""
-    async with Ground(guard):
+    async with Resource(guard):
         await body
 
 
@@ -97,7 +97,7 @@ async def test_is_set_detects_loss_while_loop_is_blocked() -> None:
 
     async def body() -> None:
         nonlocal reason
-        async with Ground(guard):
+        async with Resource(guard):
             guard.lost.reason = lambda: reason
             assert not guard.lost.is_set()
             reason = "it was asleep"

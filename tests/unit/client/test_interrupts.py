@@ -89,11 +89,11 @@ def room(client: Client) -> BlockingRoom:
 
 
 def test_interrupted_with_block_always_releases(room: BlockingRoom) -> None:
-    def story() -> None:
+    def scenario() -> None:
         with room:
             assert room._original.inside == 1
 
-    for place in each_interrupt(story):
+    for place in each_interrupt(scenario):
         assert room._original.inside == 0, place
 
 
@@ -115,11 +115,11 @@ def test_interrupted_iterator_loses_no_items(room: BlockingRoom) -> None:
     numbers = room.numbers()
     found: list[int] = []
 
-    def story() -> None:
+    def scenario() -> None:
         for number in numbers:
             found.append(number)
 
-    for place in each_interrupt(story):
+    for place in each_interrupt(scenario):
         found += numbers
         assert found == [0, 1, 2, 3], place
         found.clear()
@@ -137,39 +137,39 @@ def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
     with Client("n1:7400") as kv, kv.watch("k") as watch:
         kv._thread.run(lambda: until(lambda: node.watches))
-        told, read = 10, [10]
+        delivered, read = 10, [10]
 
-        def tell() -> None:
-            nonlocal told
-            told += 2
-            news = put(told - 1), put(told)
-            kv._thread.post(lambda: node.tell(*news))
+        def produce() -> None:
+            nonlocal delivered
+            delivered += 2
+            events = put(delivered - 1), put(delivered)
+            kv._thread.post(lambda: node.tell(*events))
 
-        def story() -> None:
-            while read[-1] < told:
-                event = watch.next() if told % 4 else next(watch)
+        def scenario() -> None:
+            while read[-1] < delivered:
+                event = watch.next() if delivered % 4 else next(watch)
                 assert event is not None
                 read.append(event.revision)
 
-        tell()
-        for place in each_interrupt(story):
-            story()
-            assert read == list(range(10, told + 1)), place
-            tell()
+        produce()
+        for place in each_interrupt(scenario):
+            scenario()
+            assert read == list(range(10, delivered + 1)), place
+            produce()
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_second_signal_stops_waiting_but_release_completes(room: BlockingRoom) -> None:
     """The exception is when both signals arrive before the release has started."""
 
-    def story() -> None:
+    def scenario() -> None:
         with room:
             pass
 
     async def settled() -> None:
         await until(lambda: len(room._thread.calls) == 1)  # only this call remains
 
-    for place in each_interrupt(story, twice=True):
+    for place in each_interrupt(scenario, twice=True):
         room._thread.run(settled)
         if room._original.inside and place.startswith(BEFORE_GIVING):
             room.leave()
@@ -211,7 +211,7 @@ def test_acquire_abandoned_at_completion_is_released_once(room: BlockingRoom) ->
 
 
 def test_handler_can_use_interrupted_client(room: BlockingRoom) -> None:
-    def story() -> None:
+    def scenario() -> None:
         with room:
             assert list(room.numbers()) == [0, 1, 2, 3]
 
@@ -219,14 +219,14 @@ def test_handler_can_use_interrupted_client(room: BlockingRoom) -> None:
         with room:
             assert room.ask(lambda: 42) == 42
 
-    for place in each_interrupt(story, handler):
+    for place in each_interrupt(scenario, handler):
         assert room._original.inside == 0, place
 
 
 def test_handler_can_close_interrupted_client() -> None:
     clients: list[Client] = []
 
-    def story() -> None:
+    def scenario() -> None:
         clients.append(Client(NOBODY))
         with suppress(ClientClosed), clients[-1] as kv:
             BlockingRoom(Room(), kv._thread).ask(lambda: 42)
@@ -235,7 +235,7 @@ def test_handler_can_close_interrupted_client() -> None:
         for kv in clients[-1:]:
             kv.close()
 
-    for _ in each_interrupt(story, handler):
+    for _ in each_interrupt(scenario, handler):
         clients[-1].close()
     assert len(clients) > 50
 
@@ -291,10 +291,12 @@ def test_threads_may_share_an_iterator(room: BlockingRoom) -> None:
 
 
 def test_error_of_abandoned_call_is_not_logged(room: BlockingRoom) -> None:
-    told: list[object] = []
+    delivered: list[object] = []
 
     async def listen() -> None:
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: delivered.append(context)
+        )
 
     async def fail() -> None:
         try:
@@ -302,11 +304,11 @@ def test_error_of_abandoned_call_is_not_logged(room: BlockingRoom) -> None:
         finally:
             raise ValueError
 
-    def story() -> None:
+    def scenario() -> None:
         with suppress(ValueError):
             room._thread.run(fail)
 
     room._thread.run(listen)
-    for _ in each_interrupt(story):
+    for _ in each_interrupt(scenario):
         gc.collect()
-    assert not told
+    assert not delivered

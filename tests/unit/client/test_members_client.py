@@ -47,7 +47,7 @@ async def test_member_change_without_cluster_raises_unavailable() -> None:
 
 async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyPatch) -> None:
     async with AsyncClient(NOBODY) as kv:
-        caller, told = kv._caller, []
+        caller, reported = kv._caller, []
 
         async def table(*_: object) -> None:
             """Act as if the partition table had been received."""
@@ -55,7 +55,7 @@ async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyP
         def start(route: Any, batch: Any, decoder: Any, _: object) -> Outcome:
             outcome = Outcome()
             call = CommandCall(route, batch, decoder, outcome, 5.0, 5.0)
-            told.append(str(failure_at_deadline(call, "n1:1 connected", True)))
+            reported.append(str(failure_at_deadline(call, "n1:1 connected", True)))
             outcome.set_result(None)
             return outcome
 
@@ -67,4 +67,4 @@ async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(caller, "finish", finish)
         await kv.remove_member("n1")
         await kv.raise_level(2)
-        assert [text.split(" was ")[0] for text in told] == ["remove_member", "raise_level"]
+        assert [text.split(" was ")[0] for text in reported] == ["remove_member", "raise_level"]

@@ -69,10 +69,10 @@ def test_quorum_without_leader_is_reported_as_no_leader() -> None:
 def test_several_problems_of_one_node_are_all_reported() -> None:
     groups = (group(0, "follower"), replace(group(1, "follower"), lag=12_345))
     alarms = ("disk full: writes are refused", "group 1: differs")
-    sick = node(
+    unhealthy = node(
         3, alarms=alarms, disk_free_bytes=5 << 20, loop_lag_ms=700.0, groups=groups, version="0.9",
     )  # fmt: skip
-    found = told(node(1), node(2), sick)
+    found = told(node(1), node(2), unhealthy)
     assert found[:2] == [
         "critical: n3: group 1: differs",
         "warning: n3: disk full: writes are refused",

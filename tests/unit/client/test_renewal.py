@@ -8,11 +8,15 @@ class Holder:
 
     def __init__(self) -> None:
         self.renewals = Renewals()
-        self.told: list[tuple[int, str]] = []
+        self.reported: list[tuple[int, str]] = []
 
     def keep(self, lease: int, *, ttl: float, since: float) -> KeptAliveLease:
         kept_lease = KeptAliveLease(
-            1, lease, ttl=ttl, since=since, ended=lambda reason: self.told.append((lease, reason))
+            1,
+            lease,
+            ttl=ttl,
+            since=since,
+            ended=lambda reason: self.reported.append((lease, reason)),
         )
         self.renewals.keep(kept_lease)
         return kept_lease
@@ -46,11 +50,11 @@ def test_ttl_counts_from_send_time_so_client_expires_first() -> None:
     assert holder.due(104.0) == [7]
     assert holder.renewals.wake_at == 109.0
     holder.renewals.end_overdue(108.9)
-    assert not holder.told
+    assert not holder.reported
     holder.renewals.end_overdue(109.0)
-    assert holder.told == [(7, "it could not be renewed within its ttl of 9 s")]
+    assert holder.reported == [(7, "it could not be renewed within its ttl of 9 s")]
     holder.renewals.answered([kept_lease], [0], 104.0)
-    assert len(holder.told) == 1, "a loss is reported once"
+    assert len(holder.reported) == 1, "a loss is reported once"
 
 
 def test_failed_renewal_is_retried_soon() -> None:
@@ -77,6 +81,6 @@ def test_dropped_lease_is_neither_renewed_nor_reported() -> None:
     assert not holder.renewals.drop(kept_lease)
     holder.renewals.end_overdue(200.0)
     assert holder.due(200.0) == []
-    assert not holder.told
+    assert not holder.reported
     assert not holder.renewals
     assert holder.renewals.wake_at == float("inf")

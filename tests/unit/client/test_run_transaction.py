@@ -12,19 +12,19 @@ from tests.kit.cluster import NOBODY
 async def test_later_step_gets_remaining_timeout() -> None:
     left: list[float] = []
 
-    async def look(t: Transaction) -> None:
+    async def read(t: Transaction) -> None:
         await asyncio.sleep(0.05)
         left.append(t._timeout)
 
     async with AsyncClient(NOBODY) as kv:
-        await kv.run_transaction(look, timeout=1.0)
+        await kv.run_transaction(read, timeout=1.0)
     assert 0.0 < left[0] <= 0.95
 
 
 async def test_timeout_after_conflict_raises_conflict() -> None:
     attempts = 0
 
-    async def come_too_late(_: Transaction) -> None:
+    async def miss_deadline(_: Transaction) -> None:
         nonlocal attempts
         attempts += 1
         if attempts == 1:
@@ -34,7 +34,7 @@ async def test_timeout_after_conflict_raises_conflict() -> None:
 
     async with AsyncClient(NOBODY) as kv:
         with pytest.raises(Conflict, match="others were faster") as refused:
-            await kv.run_transaction(come_too_late, timeout=0.2)
+            await kv.run_transaction(miss_deadline, timeout=0.2)
         assert isinstance(refused.value.__cause__, DeadlineExceeded)
         with pytest.raises(DeadlineExceeded):
-            await kv.run_transaction(come_too_late, timeout=0.1)
+            await kv.run_transaction(miss_deadline, timeout=0.1)

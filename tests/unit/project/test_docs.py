@@ -67,12 +67,12 @@ def test_write_quorum_table_matches_code() -> None:
     assert mark
     rows = re.findall(r"^\| (\d) \| (\d)( \(majority\))? \| (.+) \|$", rest, re.MULTILINE)
     assert len(rows) == 7
-    for nodes, chosen, is_majority, figures in rows:
+    for nodes, chosen, is_majority, measurements in rows:
         group = Configuration.initial(tuple(range(1, int(nodes) + 1)), write_quorum=int(chosen))
         writers = write_quorum(group, int(nodes))
         electors = election_quorum(group, int(nodes))
         kept, writes, elections = writers - 1, int(nodes) - writers, int(nodes) - electors
-        assert figures == f"{electors} | {kept} | {writes} | {elections}"
+        assert measurements == f"{electors} | {kept} | {writes} | {elections}"
         assert bool(is_majority) == (writers == majority(int(nodes)))
 
 
@@ -83,14 +83,16 @@ def test_permission_table_matches_code() -> None:
         "nobody in particular": Anybody.AT_ALL,
         "the certificate of a node": Anybody.WITH_NODE_CERTIFICATE,
     }
-    told: dict[str, object] = {}
+    documented: dict[str, object] = {}
     for calls, taken in re.findall(
         r"^\| (`.*?) \| (.*?) \|$", section.partition("\n### ")[0], re.M
     ):
         word = re.split("; ", taken)[0].strip("`")
-        told.update(dict.fromkeys(re.findall(r"`(.*?)`", calls), words.get(word, word)))
+        documented.update(dict.fromkeys(re.findall(r"`(.*?)`", calls), words.get(word, word)))
     # `tests/integration/test_cli_rights.py` runs the rows that name commands.
-    assert {call: one for call, one in told.items() if not call.startswith("kvorum ")} == TAKES
+    assert {
+        call: one for call, one in documented.items() if not call.startswith("kvorum ")
+    } == TAKES
 
 
 def test_client_environment_variables_are_documented() -> None:
@@ -165,11 +167,13 @@ def test_every_make_target_is_listed_by_help() -> None:
     assert {"up", "test", "check", "fix"} <= targets
 
 
-@pytest.mark.parametrize(("given", "asked"), [("CONSENSUS=paxos", " --consensus paxos"), ("", "")])
-def test_make_up_forwards_consensus_option(given: str, asked: str) -> None:
+@pytest.mark.parametrize(
+    ("given", "expected"), [("CONSENSUS=paxos", " --consensus paxos"), ("", "")]
+)
+def test_make_up_forwards_consensus_option(given: str, expected: str) -> None:
     command = ["make", "--no-print-directory", "--dry-run", "up", *filter(None, [given])]
     # An enclosing `make test ARGS=...` exports its variables, which `make up` would use too.
     inherited = ("ARGS", "CONSENSUS", "MAKEFLAGS")
     env = {name: value for name, value in os.environ.items() if name not in inherited}
     shown = subprocess.check_output(command, cwd=ROOT, env=env, text=True)
-    assert shown.splitlines()[-1].strip() == f".venv/bin/kvorum up{asked}"
+    assert shown.splitlines()[-1].strip() == f".venv/bin/kvorum up{expected}"

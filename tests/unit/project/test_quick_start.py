@@ -14,7 +14,7 @@ SLOW = (
 )
 """Large dependencies that few programs need at startup."""
 
-OF_ONE_VERB = ("kvorum_cli.commands.backup", "kvorum_cli.local", "kvorum_cli.guarded")
+SUBCOMMAND_ONLY = ("kvorum_cli.commands.backup", "kvorum_cli.local", "kvorum_cli.guarded")
 RARE_PARTS = (
     *("kvorum._blocking", "kvorum._cluster", "kvorum._recipes", "kvorum._transactions"),
     *("kvorum._kv.lease", "kvorum._kv.watch", "kvorum_proto.net.lookup"),
@@ -33,7 +33,7 @@ def loaded(program: str) -> set[str]:
     [
         (
             "from kvorum_cli.main import run; run(['get', '--help'])",
-            (*SLOW, *OF_ONE_VERB, "asyncio", "kvorum", "difflib"),
+            (*SLOW, *SUBCOMMAND_ONLY, "asyncio", "kvorum", "difflib"),
         ),
         (
             "from kvorum_cli.main import run; run(['--help']); run(['completion', 'zsh'])",
@@ -42,7 +42,7 @@ def loaded(program: str) -> set[str]:
         (
             "from kvorum_cli.main import run\n"
             f"run(['get', 'a', '--endpoints', {NOBODY!r}, '--timeout', '0.01'])",
-            (*SLOW, *OF_ONE_VERB, "kvorum_proto.net.lookup", "difflib"),
+            (*SLOW, *SUBCOMMAND_ONLY, "kvorum_proto.net.lookup", "difflib"),
         ),
         ("import kvorum", (*SLOW, *RARE_PARTS, "asyncio")),
     ],

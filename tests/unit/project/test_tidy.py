@@ -133,9 +133,9 @@ class Source:
                 names |= {base} | {f"{base}.{alias.name}" for alias in node.names}
         return names
 
-    def at(self, node: ast.AST | int, complaint: str) -> str:
+    def at(self, node: ast.AST | int, violation: str) -> str:
         line = node if isinstance(node, int) else getattr(node, "lineno", 1)
-        return f"{self.path}:{line}: {complaint}"
+        return f"{self.path}:{line}: {violation}"
 
 
 Rule = Callable[[Source], Iterator[str]]
@@ -171,7 +171,7 @@ def nothing_is_left_to_do(source: Source) -> Iterator[str]:
             )
 
 
-def module_says_what_it_is(source: Source) -> Iterator[str]:
+def module_has_docstring(source: Source) -> Iterator[str]:
     if source.tree.body and not ast.get_docstring(source.tree):
         yield source.at(1, "missing module docstring")
 
@@ -181,10 +181,10 @@ def exceptions_are_named(source: Source) -> Iterator[str]:
         if not isinstance(node, ast.ExceptHandler):
             continue
         caught = dotted(node.type) if node.type else "everything"
-        goes_on = not isinstance(node.body[-1], ast.Raise)
+        continues = not isinstance(node.body[-1], ast.Raise)
         comment = source.lines[node.lineno - 1].partition("#")[2]
         reason = re.sub(r"noqa: BLE001[ -]*", "", comment).strip()
-        if caught in {"everything", "Exception", "BaseException"} and goes_on and not reason:
+        if caught in {"everything", "Exception", "BaseException"} and continues and not reason:
             yield source.at(
                 node,
                 f"catches {caught} and continues: catch specific exceptions, re-raise, or explain "
@@ -245,23 +245,25 @@ def no_test_is_skipped(source: Source) -> Iterator[str]:
 def every_test_asserts(source: Source) -> Iterator[str]:
     if not source.path.name.startswith("test_"):
         return
-    judges = {function.name for function in source.functions if judges_itself(function)}
+    asserting = {function.name for function in source.functions if has_assertion(function)}
     called = [(function.name, calls(function)) for function in source.functions]
     while True:
-        found = {name for name, names in called if names & judges} - judges
+        found = {name for name, names in called if names & asserting} - asserting
         if not found:
             break
-        judges |= found
+        asserting |= found
     for function in source.functions:
-        if function.name.startswith("test_") and function.name not in judges:
+        if function.name.startswith("test_") and function.name not in asserting:
             yield source.at(function, f"{function.name} asserts nothing, so it cannot fail")
 
 
-def judges_itself(function: Function) -> bool:
+def has_assertion(function: Function) -> bool:
     if any(isinstance(node, ast.Assert) for node in ast.walk(function)):
         return True
-    judging = re.compile(r"(assert|check|expect|verify|raises|fail|run_script|eventually)(_|$)")
-    return any(judging.match(name) for name in calls(function))
+    assertion_call = re.compile(
+        r"(assert|check|expect|verify|raises|fail|run_script|eventually)(_|$)"
+    )
+    return any(assertion_call.match(name) for name in calls(function))
 
 
 def calls(function: Function) -> set[str]:
@@ -270,7 +272,7 @@ def calls(function: Function) -> set[str]:
     return {dotted(func).rpartition(".")[2] for func in made}
 
 
-def dependencies_are_at_home(source: Source) -> Iterator[str]:
+def dependencies_are_confined(source: Source) -> Iterator[str]:
     for dependency in sorted({name.partition(".")[0] for name in source.imports()} & set(HOMES)):
         homes = HOMES[dependency]
         if source.is_product and not any(is_within(source.module, home) for home in homes):
@@ -311,14 +313,14 @@ def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
 FILE_RULES: tuple[Rule, ...] = (
     functions_are_short,
     nothing_is_left_to_do,
-    module_says_what_it_is,
+    module_has_docstring,
     exceptions_are_named,
     nothing_sleeps,
     nothing_is_a_stub,
     nothing_is_mocked,
     no_test_is_skipped,
     every_test_asserts,
-    dependencies_are_at_home,
+    dependencies_are_confined,
 )
 TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_tested)
 
@@ -341,20 +343,20 @@ def project() -> tuple[Source, ...]:
 
 @pytest.mark.parametrize("rule", FILE_RULES, ids=lambda rule: rule.__name__)
 def test_every_file_follows_rule(rule: Rule) -> None:
-    complaints = [complaint for source in project() for complaint in rule(source)]
-    assert not complaints, "\n".join(["", *complaints])
+    violations = [violation for source in project() for violation in rule(source)]
+    assert not violations, "\n".join(["", *violations])
 
 
 @pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
 def test_project_follows_rule(rule: TreeRule) -> None:
-    complaints = list(rule(project()))
-    assert not complaints, "\n".join(["", *complaints])
+    violations = list(rule(project()))
+    assert not violations, "\n".join(["", *violations])
 
 
-OFFENCES: tuple[tuple[Rule, str, str], ...] = (
+VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (functions_are_short, "tests/x.py", "def f():\n" + "    x = 1\n" * 60),
     (nothing_is_left_to_do, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
-    (module_says_what_it_is, "tests/x.py", "x = 1"),
+    (module_has_docstring, "tests/x.py", "x = 1"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept: g()"),
     (nothing_sleeps, "tests/x.py", "time.sleep(1)"),
@@ -363,19 +365,23 @@ OFFENCES: tuple[tuple[Rule, str, str], ...] = (
     (nothing_is_mocked, "tests/x.py", "from unittest.mock import patch"),
     (no_test_is_skipped, "tests/x.py", "@pytest.mark.skip\ndef test_x(): assert x"),
     (every_test_asserts, "tests/unit/test_x.py", "def test_x():\n    f()\ndef f(): return 1"),
-    (dependencies_are_at_home, "server/kvorum_server/multigroup/replica_manager.py", "import grpc"),
+    (
+        dependencies_are_confined,
+        "server/kvorum_server/multigroup/replica_manager.py",
+        "import grpc",
+    ),
 )
 
 
 @pytest.mark.parametrize(
-    ("rule", "path", "text"), OFFENCES, ids=lambda value: getattr(value, "__name__", None)
+    ("rule", "path", "text"), VIOLATIONS, ids=lambda value: getattr(value, "__name__", None)
 )
 def test_file_rule_detects_violation(rule: Rule, path: str, text: str) -> None:
     assert list(rule(Source.of(path, text)))
 
 
 def test_every_file_rule_has_violation_example() -> None:
-    assert {rule for rule, _, _ in OFFENCES} == set(FILE_RULES)
+    assert {rule for rule, _, _ in VIOLATIONS} == set(FILE_RULES)
 
 
 def test_unused_and_untested_modules_are_detected() -> None:

@@ -77,7 +77,7 @@ async def serving(files: TlsFiles | None) -> AsyncIterator[tuple[str, Accepted]]
 
 
 @pytest.fixture(autouse=True)
-def nobody_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the close timeout so that a graceful close cannot finish by timing out."""
     monkeypatch.setattr(stream_module, "LEAVE_SECONDS_MAX", 1000.0)
 
@@ -162,10 +162,10 @@ async def test_invalid_server_certificate_reports_reason(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     tls = client(authority)
-    stranger = Authority(tmp_path / "other")
+    foreign = Authority(tmp_path / "other")
     for files, reason in (
         (authority.node("n1", days=-1), "the certificate has expired"),
-        (stranger.node("n1"), "the certificate is of an unknown CA"),
+        (foreign.node("n1"), "the certificate is of an unknown CA"),
     ):
         async with serving(files) as (address, _):
             with pytest.raises(StreamBroken, match=rf"^{reason}$"):
@@ -178,18 +178,18 @@ async def test_tls_plaintext_mismatch_is_reported(loop: str, authority: Authorit
         with pytest.raises(StreamBroken):
             await stream.read()
         await stream.close()
-    async with somebody(b"\x15\x03\x01\x00\x02\x02\x46") as address:
+    async with foreign_server(b"\x15\x03\x01\x00\x02\x02\x46") as address:
         stream = await dial(address, "Test/Echo")
         with pytest.raises(StreamBroken, match=r"^it wants TLS$"):
             await stream.read()
         await stream.close()
-    async with somebody(b"HTTP/1.1 400 Bad Request\r\n\r\n") as address:
+    async with foreign_server(b"HTTP/1.1 400 Bad Request\r\n\r\n") as address:
         with pytest.raises(StreamBroken, match=r"^it speaks no TLS$"):
             await dial(address, "Test/Echo", tls=client(authority))
 
 
 @contextlib.asynccontextmanager
-async def somebody(words: bytes) -> AsyncIterator[str]:
+async def foreign_server(words: bytes) -> AsyncIterator[str]:
     """Run a server that replies with `words` and disconnects; yield its address."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -207,9 +207,9 @@ async def somebody(words: bytes) -> AsyncIterator[str]:
 async def test_rejected_client_certificate_is_reported(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
-    stranger = Authority(tmp_path / "other").user("ann")
+    foreign = Authority(tmp_path / "other").user("ann")
     for files, reason in (
-        (TlsFiles(authority.ca, stranger.certificate, stranger.key), "it is of an unknown CA"),
+        (TlsFiles(authority.ca, foreign.certificate, foreign.key), "it is of an unknown CA"),
         (authority.user("bob", days=-1), "it has expired"),
     ):
         async with serving(authority.node("n1")) as (address, _):
@@ -257,9 +257,9 @@ async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_pat
             await grpc_stream.dial(
                 address, "Test/Echo", tls=client(authority), server_name=node_host("n2")
             )
-        stranger = Authority(tmp_path / "other")
+        foreign = Authority(tmp_path / "other")
         with pytest.raises(StreamBroken, match=r"^the certificate is of an unknown CA$"):
-            await grpc_stream.dial(address, "Test/Echo", tls=client(stranger))
+            await grpc_stream.dial(address, "Test/Echo", tls=client(foreign))
         with pytest.raises(StreamBroken, match=r"^it wants TLS$"):
             await grpc_stream.dial(address, "Test/Echo")
     finally:

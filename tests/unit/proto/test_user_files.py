@@ -42,14 +42,14 @@ def test_empty_file_decodes_to_empty_string(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "complaint"),
+    ("data", "message"),
     [
         ("a\nGröße".encode("cp1252"), "line 2 is not UTF-8; save the file as UTF-8"),
         ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-16; save the file as UTF-8"),
     ],
 )
-def test_undecodable_file_error_names_line(data: bytes, complaint: str) -> None:
-    with pytest.raises(ValueError, match=f"^{complaint}$"):
+def test_undecodable_file_error_names_line(data: bytes, message: str) -> None:
+    with pytest.raises(ValueError, match=f"^{message}$"):
         decode_text(data)
 
 

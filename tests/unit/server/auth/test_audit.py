@@ -78,9 +78,9 @@ def test_denials_are_logged_up_to_limit() -> None:
     error = wire.Error(code=wire.PERMISSION_DENIED, message="no")
     for _ in range(ACTS_MAX + 5):
         auditor.denied(7, Identity(2, "bob"), put(b"a"), error)
-    acts = auditor.take()
-    assert len(acts) == ACTS_MAX + 1
-    assert acts[-1].about == {"acts": 5}
+    actions = auditor.take()
+    assert len(actions) == ACTS_MAX + 1
+    assert actions[-1].about == {"acts": 5}
 
 
 def writing(*keys: bytes) -> list[wire.Operation]:
@@ -244,9 +244,9 @@ def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
     log.write(user="ann", address="", act="last", about={}, outcome="done")
     log.close()
     reading.join()
-    acts = [json.loads(line) for line in found]
-    assert acts[-1]["act"] == "last"
-    assert sum(one["about"]["lines"] for one in acts if one["act"] == "lost") == log.lost
+    actions = [json.loads(line) for line in found]
+    assert actions[-1]["act"] == "last"
+    assert sum(one["about"]["lines"] for one in actions if one["act"] == "lost") == log.lost
 
 
 def test_unwritable_path_is_rejected_immediately(tmp_path: Path) -> None:

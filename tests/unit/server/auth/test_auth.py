@@ -48,7 +48,7 @@ TO_THE_END = b"\x00"
 LEASE_KEYS = {1: [b"a"], 2: [b"a", b"secret"]}
 
 
-def rights(read: str = "", write: str = "", *capabilities: str) -> Permissions:
+def permissions(read: str = "", write: str = "", *capabilities: str) -> Permissions:
     """Return permissions for single-letter keys."""
     grants = [Grant(key=key.encode(), read=True) for key in read]
     grants += [Grant(key=key.encode(), write=True) for key in write]
@@ -75,8 +75,8 @@ def message_of(error: Error | None) -> str:
     return error.message
 
 
-def missing(whose: Permissions, command: Submission) -> str:
-    return message_of(authorize_command(whose, command, lease_keys))
+def missing(granted: Permissions, command: Submission) -> str:
+    return message_of(authorize_command(granted, command, lease_keys))
 
 
 def txn(*operations: Operation) -> Submission:
@@ -94,12 +94,12 @@ def test_adjacent_grants_are_merged() -> None:
         Grant(key=b"f", read=True),
         Grant(key=b"x", range_end=b"a", read=True),
     ]
-    whose = Permissions.of([Role(grants=[grant]) for grant in grants])
-    assert whose.may_read(b"b", b"d")
-    assert whose.may_read(b"a", b"f\x00")
-    assert not whose.may_read(b"a", b"g")
-    assert not whose.may_read(b"x")
-    assert not whose.may_write(b"b")
+    granted = Permissions.of([Role(grants=[grant]) for grant in grants])
+    assert granted.may_read(b"b", b"d")
+    assert granted.may_read(b"a", b"f\x00")
+    assert not granted.may_read(b"a", b"g")
+    assert not granted.may_read(b"x")
+    assert not granted.may_write(b"b")
 
 
 def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
@@ -151,7 +151,7 @@ def test_recipe_is_authorized_by_its_name(name: str, subject: bytes) -> None:
 def test_range_beyond_one_recipe_requires_access_to_all_keys(key: bytes, range_end: bytes) -> None:
     assert subject_of(key, range_end) == EVERYTHING
     assert ALL.may_read(key, range_end)
-    assert not rights(read="ab").may_read(key, range_end)
+    assert not permissions(read="ab").may_read(key, range_end)
 
 
 # --- Indirect access ---
@@ -160,9 +160,9 @@ def test_range_beyond_one_recipe_requires_access_to_all_keys(key: bytes, range_e
 def test_nested_txn_is_authorized_recursively() -> None:
     inner = Txn(failure=[Operation(put=Put(key=b"secret"))])
     outer = txn(Operation(txn=Txn(failure=[Operation(txn=inner)])))
-    assert "write the key 'secret'" in missing(rights("a", "a"), outer)
+    assert "write the key 'secret'" in missing(permissions("a", "a"), outer)
     inner = Txn(compares=[Compare(key=b"secret", version=0)])
-    assert "read the key 'secret'" in missing(rights("a", "a"), txn(Operation(txn=inner)))
+    assert "read the key 'secret'" in missing(permissions("a", "a"), txn(Operation(txn=inner)))
     assert not missing(ALL, outer)
 
 
@@ -176,35 +176,35 @@ def test_nested_txn_is_authorized_recursively() -> None:
     ],
 )
 def test_write_returning_value_requires_read_permission(operation: Operation) -> None:
-    assert "may read" in missing(rights(write="a"), txn(operation))
-    assert not missing(rights("a", "a"), txn(operation))
+    assert "may read" in missing(permissions(write="a"), txn(operation))
+    assert not missing(permissions("a", "a"), txn(operation))
 
 
 def test_non_atomic_range_delete_in_txn_requires_read_permission() -> None:
-    whose = rights(write="a")
+    granted = permissions(write="a")
     several = DeleteRange(key=b"a", range_end=b"a\x00")
-    assert not missing(whose, Submission(delete_range=several))
-    assert "may read" in missing(whose, txn(Operation(delete_range=several)))
+    assert not missing(granted, Submission(delete_range=several))
+    assert "may read" in missing(granted, txn(Operation(delete_range=several)))
     several.atomic = True
-    assert not missing(whose, txn(Operation(delete_range=several)))
+    assert not missing(granted, txn(Operation(delete_range=several)))
 
 
 def test_open_ended_watch_requires_permission_for_whole_range() -> None:
-    whose = rights(read="a")
-    assert not authorize_watch(whose, WatchCreate(key=b"a"))
-    assert authorize_watch(whose, WatchCreate(key=b"a", range_end=TO_THE_END))
-    assert authorize_watch(whose, WatchCreate(key=b"a", range_end=b"b"))
+    granted = permissions(read="a")
+    assert not authorize_watch(granted, WatchCreate(key=b"a"))
+    assert authorize_watch(granted, WatchCreate(key=b"a", range_end=TO_THE_END))
+    assert authorize_watch(granted, WatchCreate(key=b"a", range_end=b"b"))
 
 
 def test_lease_query_does_not_reveal_unreadable_keys() -> None:
-    whose = rights(read="a")
-    assert not authorize_query(whose, Query(lease=LeaseQuery(lease=1, limit=9)), lease_keys)
-    refusal = message_of(
-        authorize_query(whose, Query(lease=LeaseQuery(lease=2, limit=9)), lease_keys)
+    granted = permissions(read="a")
+    assert not authorize_query(granted, Query(lease=LeaseQuery(lease=1, limit=9)), lease_keys)
+    rejection = message_of(
+        authorize_query(granted, Query(lease=LeaseQuery(lease=2, limit=9)), lease_keys)
     )
-    assert refusal
-    assert "secret" not in refusal
-    assert not authorize_query(whose, Query(lease=LeaseQuery(lease=2)), lease_keys)
+    assert rejection
+    assert "secret" not in rejection
+    assert not authorize_query(granted, Query(lease=LeaseQuery(lease=2)), lease_keys)
 
 
 def test_lease_revoke_requires_write_permission_for_all_its_keys() -> None:
@@ -212,11 +212,11 @@ def test_lease_revoke_requires_write_permission_for_all_its_keys() -> None:
         Submission(lease_revoke=LeaseRevoke(lease=2)),
         txn(Operation(lease_revoke=LeaseRevoke(lease=2))),
     ):
-        refusal = missing(rights("a", "a"), revoke)
-        assert refusal
-        assert "secret" not in refusal
+        rejection = missing(permissions("a", "a"), revoke)
+        assert rejection
+        assert "secret" not in rejection
         assert not missing(ALL, revoke)
-    assert not missing(rights(write="a"), Submission(lease_revoke=LeaseRevoke(lease=1)))
+    assert not missing(permissions(write="a"), Submission(lease_revoke=LeaseRevoke(lease=1)))
 
 
 def test_members_and_maintenance_need_their_capability() -> None:
@@ -229,8 +229,8 @@ def test_members_and_maintenance_need_their_capability() -> None:
     assert "members" in message_of(authorize_catalog_command(writer, add))
     assert missing(writer, hashing) == "none of your roles has the capability members"
     assert "backup" in missing(writer, everything)
-    assert "all keys" in missing(rights("a", "a", "members", "backup"), compact)
-    assert not authorize_catalog_command(rights("", "", "members"), add)
+    assert "all keys" in missing(permissions("a", "a", "members", "backup"), compact)
+    assert not authorize_catalog_command(permissions("", "", "members"), add)
     assert not missing(writer, compact)
     assert not missing(ALL, hashing)
     assert not missing(ALL, everything)
@@ -259,10 +259,10 @@ def test_each_command_has_permission_rule(arm: str) -> None:
     submission = Submission()
     getattr(submission, arm).SetInParent()
 
-    def authorize(whose: Permissions) -> str:
+    def authorize(granted: Permissions) -> str:
         if arm in CATALOG_COMMANDS:
-            return message_of(authorize_catalog_command(whose, submission))
-        return missing(whose, submission)
+            return message_of(authorize_catalog_command(granted, submission))
+        return missing(granted, submission)
 
     assert "is not allowed here" not in authorize(ALL), (
         "add a rule for this command to auth/permission_checks.py"
@@ -434,10 +434,10 @@ steps: st.SearchStrategy[Step] = st.recursive(
 
 @given(st.lists(st.lists(grants, max_size=3), max_size=3), steps)
 def test_command_authorization_matches_model(roles: list[list[Grant]], step: Step) -> None:
-    whose = Permissions.of([Role(grants=role) for role in roles])
+    granted = Permissions.of([Role(grants=role) for role in roles])
     model = Model([grant for role in roles for grant in role])
     operation, needs = step
-    assert (not missing(whose, txn(operation))) == model.allows(needs)
+    assert (not missing(granted, txn(operation))) == model.allows(needs)
 
 
 @given(st.lists(grants, max_size=4), ranges)

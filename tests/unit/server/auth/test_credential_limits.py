@@ -34,10 +34,10 @@ async def test_concurrent_guesses_are_delayed_even_if_the_password_is_cached() -
     node = Node()
     await node.logins.check("bob", "correct horse", FAR)
     guesses = [*(f"guess {number}" for number in range(100)), "correct horse"]
-    refusals = await asyncio.gather(*(node.refusal("bob", guess) for guess in guesses))
+    rejections = await asyncio.gather(*(node.refusal("bob", guess) for guess in guesses))
     # On a slow machine the delay of one more guess may pass meanwhile.
-    assert FAILURES_MAX <= sum(refusal.is_wrong for refusal in refusals) <= FAILURES_MAX + 2
-    assert refusals[-1].status is DELAYED
+    assert FAILURES_MAX <= sum(rejection.is_wrong for rejection in rejections) <= FAILURES_MAX + 2
+    assert rejections[-1].status is DELAYED
     assert (await node.logins.check("bob", "correct horse", ELSEWHERE)).name == "bob"
 
 
@@ -96,10 +96,10 @@ def test_password_version_rises_after_a_restore() -> None:
 
 
 class GuardedAtLevel4(Guarded):
-    def change(self, who: Identity | None = ANN, **command: object) -> wire.Error:
+    def change(self, caller: Identity | None = ANN, **command: object) -> wire.Error:
         if "raise_level" in command:
             command = {"raise_level": wire.RaiseLevel(level=4)}
-        return super().change(who, **command)
+        return super().change(caller, **command)
 
 
 def test_key_rotation_below_level_5_is_rejected() -> None:

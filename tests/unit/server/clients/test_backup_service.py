@@ -61,7 +61,7 @@ def chunks(context: Context) -> list[BackupChunk]:
     return list(map(BackupChunk.FromString, context.written))
 
 
-async def asked(node: Node, revision_min: int = 0, group: int = 1) -> list[BackupChunk]:
+async def request_backup(node: Node, revision_min: int = 0, group: int = 1) -> list[BackupChunk]:
     context = Context()
     await node.serve(context, revision_min, group)
     return chunks(context)
@@ -75,7 +75,7 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_stream_has_header_item_chunks_and_end_marker() -> None:
     node = Node()
     node.fill(7)
-    start, *parts, end = await asked(node)
+    start, *parts, end = await request_backup(node)
     assert start.start.header == HEADER
     assert (start.start.group.group, start.start.group.revision) == (1, 8)
     assert [part.count for part in parts] == [3, 3, 1]
@@ -118,18 +118,18 @@ async def test_lagging_node_waits_for_minimum_revision() -> None:
 async def test_node_that_stays_behind_returns_unavailable() -> None:
     node = Node()
     node.fill(1)
-    (refusal,) = await asked(node, revision_min=9)
-    assert refusal.error.code == UNAVAILABLE
-    assert "is at revision 2 and has not reached 9" in refusal.error.message
+    (rejection,) = await request_backup(node, revision_min=9)
+    assert rejection.error.code == UNAVAILABLE
+    assert "is at revision 2 and has not reached 9" in rejection.error.message
 
 
 async def test_absent_group_and_missing_cluster_are_rejected() -> None:
     node = Node()
-    (refusal,) = await asked(node, group=7)
-    assert refusal.error.code == WRONG_GROUP
+    (rejection,) = await request_backup(node, group=7)
+    assert rejection.error.code == WRONG_GROUP
     node.header = None
-    (refusal,) = await asked(node)
-    assert refusal.error.code == UNAVAILABLE
+    (rejection,) = await request_backup(node)
+    assert rejection.error.code == UNAVAILABLE
 
 
 async def test_backups_over_limit_return_busy() -> None:
@@ -140,9 +140,9 @@ async def test_backups_over_limit_return_busy() -> None:
     serving = asyncio.ensure_future(node.serve(first))
     await until(lambda: bool(node.views))
     await node.serve(second)
-    (refusal,) = chunks(second)
-    assert refusal.error.code == BUSY
-    assert refusal.error.retry_after_ms
+    (rejection,) = chunks(second)
+    assert rejection.error.code == BUSY
+    assert rejection.error.retry_after_ms
     first.takes_replies.set()
     await serving
     await node.serve(third)
@@ -158,7 +158,7 @@ async def test_stalled_client_is_aborted_and_view_is_closed() -> None:
         await node.serve(context)
     assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
     assert_closed(node.views[-1])
-    assert (await asked(node))[-1].last
+    assert (await request_backup(node))[-1].last
 
 
 async def test_client_disconnect_closes_view() -> None:
@@ -217,6 +217,6 @@ async def test_backup_from_level_5_has_lease_owners(
     node = Node()
     node.group.level, node.header = level, BackupHeader(partitions=1, level=level)
     node.group.do(Submission(principal=7, lease_grant=LeaseGrant(lease=5, ttl_ms=1000)))
-    payload = (await asked(node))[1].leases
+    payload = (await request_backup(node))[1].leases
     assert len(payload) == size
     assert LeasesBlock("test", 0, 1, payload).leases()[0].owner == owner

@@ -51,18 +51,18 @@ async def test_password_login_grants_user_permissions() -> None:
     assert identity is not None
     assert identity.name == "bob"
     assert node.guard.refuse("KV/Session", caller) is None
-    refusal = node.guard.refuse("Cluster/Backup", caller)
-    assert refusal is not None
-    assert refusal.code == wire.PERMISSION_DENIED
+    rejection = node.guard.refuse("Cluster/Backup", caller)
+    assert rejection is not None
+    assert rejection.code == wire.PERMISSION_DENIED
     assert node.notes == [("bob", "login", "done"), ("bob", "Cluster/Backup", "refused")]
 
 
 async def test_login_error_does_not_reveal_whether_user_exists() -> None:
     node = Node()
     wrong = await node.refusal("bob", "wrong")
-    nobody = await node.refusal("dan", "wrong")
+    unknown = await node.refusal("dan", "wrong")
     certified = await node.refusal("ann", "wrong")
-    assert str(wrong) == str(nobody) == str(certified)
+    assert str(wrong) == str(unknown) == str(certified)
     assert wrong.status is grpc.StatusCode.UNAUTHENTICATED
 
 
@@ -90,9 +90,9 @@ def test_certificate_authenticates_without_password() -> None:
     ann = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
     assert node.guard.refuse("Cluster/Backup", ann) is None
     dan = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="dan"))
-    refusal = node.guard.refuse("KV/Session", dan)
-    assert refusal is not None
-    assert refusal.message == "the certificate names 'dan', which is not a user of this cluster"
+    rejection = node.guard.refuse("KV/Session", dan)
+    assert rejection is not None
+    assert rejection.message == "the certificate names 'dan', which is not a user of this cluster"
 
 
 def test_node_certificate_allows_status_but_no_session() -> None:
@@ -111,8 +111,10 @@ def test_tracked_addresses_are_limited() -> None:
 
 
 def test_command_is_signed_with_its_user() -> None:
-    judge = Authorizer(Permissions.of([]), 7, 1, lambda _: (), lambda asked, error: None, Config())
-    assert judge.user_to_log(wire.Submission(put=wire.Put(key=b"a"))) == 7
+    authorizer = Authorizer(
+        Permissions.of([]), 7, 1, lambda _: (), lambda request, error: None, Config()
+    )
+    assert authorizer.user_to_log(wire.Submission(put=wire.Put(key=b"a"))) == 7
 
 
 async def test_token_key_removed_during_login_is_retryable() -> None:

@@ -264,7 +264,7 @@ async def test_cluster_is_bootstrapped_once_and_all_nodes_get_record(
     identities: tuple[int, int, int],
 ) -> None:
     async with network(*identities, bootstrapped=False) as nodes:
-        founder = nodes[0]
+        first_node = nodes[0]
         made: list[Bootstrap] = []
 
         def found(fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
@@ -273,7 +273,7 @@ async def test_cluster_is_bootstrapped_once_and_all_nodes_get_record(
             made.append(bootstrap_record(*nodes))
             return made[0]
 
-        founder.founds = found
+        first_node.founds = found
         await until(
             lambda: all(node.myself.bootstrap is not None for node in nodes),
             "all hold the bootstrap record",
@@ -282,16 +282,16 @@ async def test_cluster_is_bootstrapped_once_and_all_nodes_get_record(
 
 
 async def test_bootstrap_record_is_not_shared_before_it_is_durable() -> None:
-    async with network(1, 2, bootstrapped=False) as (founder, other):
-        made = bootstrap_record(founder, other)
-        founder.is_durable = False
-        founder.founds = lambda fresh: made if "n2" in fresh else None
-        await until(lambda: founder.saw(Bootstrapped(made)), "the cluster is bootstrapped")
-        await connected(founder, other)
-        founder.peers.send(2, [PING])
+    async with network(1, 2, bootstrapped=False) as (first_node, other):
+        made = bootstrap_record(first_node, other)
+        first_node.is_durable = False
+        first_node.founds = lambda fresh: made if "n2" in fresh else None
+        await until(lambda: first_node.saw(Bootstrapped(made)), "the cluster is bootstrapped")
+        await connected(first_node, other)
+        first_node.peers.send(2, [PING])
         await until(lambda: other.saw(Received(1, (PING,))), "the stream works")
         assert not other.saw(Bootstrapped(made))
-        founder.certify(made)
+        first_node.certify(made)
         await until(lambda: other.saw(Bootstrapped(made)), "the durable record arrives")
 
 
@@ -307,8 +307,8 @@ async def test_disconnect_and_reconnect_are_reported(identities: tuple[int, int]
         await until(lambda: first.saw(PeerConnected(second.myself.identity)), "the stream is back")
 
 
-@pytest.mark.parametrize("told", [("n3", "n2"), ("n3", "n3"), ("n2", "n2")])
-async def test_members_are_found_despite_wrong_addresses(told: tuple[str, str]) -> None:
+@pytest.mark.parametrize("addresses", [("n3", "n2"), ("n3", "n3"), ("n2", "n2")])
+async def test_members_are_found_despite_wrong_addresses(addresses: tuple[str, str]) -> None:
     """Two members have swapped addresses, or both are listed at the same address."""
 
     async with network(1, 2, 3) as (first, *others):
@@ -320,8 +320,8 @@ async def test_members_are_found_despite_wrong_addresses(told: tuple[str, str]) 
             node.myself = dataclasses.replace(node.myself, address=address)
         first._addresses = {
             "n1": right["n1"],
-            "n2": right[told[0]],
-            "n3": right[told[1]],
+            "n2": right[addresses[0]],
+            "n3": right[addresses[1]],
         }
         first.peers.refresh()
         for node in others:
@@ -330,9 +330,9 @@ async def test_members_are_found_despite_wrong_addresses(told: tuple[str, str]) 
         first.log.lines.clear()
         await asyncio.sleep(1.0)
         # If both sides dial concurrently, the stream of n1 replaces the other one.
-        said = [line.partition(":")[0] for line in first.log.lines]
+        events = [line.partition(":")[0] for line in first.log.lines]
         once = {f"peer {what} {name}" for what in ("connected", "lost") for name in ("n2", "n3")}
-        assert sorted(said) == sorted(once.intersection(said))
+        assert sorted(events) == sorted(once.intersection(events))
         await until(lambda: first.peers._streams.keys() == {2, 3}, "both peers stay connected")
 
 
@@ -418,7 +418,7 @@ async def test_old_directory_copy_is_rejected() -> None:
         assert "n1 is an old copy" in copied.expelled[0]
 
 
-def refusal_in(log: Log) -> bool:
+def has_rejection(log: Log) -> bool:
     return any("belongs to cluster" in line for line in log.lines)
 
 
@@ -429,18 +429,18 @@ async def test_node_that_is_never_dialled_dials_and_logs_rejection(
     monkeypatch.setattr("kvorum_server.peers.peer_streams.FALLBACK_DIAL_SECONDS", 0.02)
 
     async with network(5, 6, bootstrapped=False) as nodes:
-        for node, believed in zip(nodes, ((5, 1), (2, 6)), strict=True):
+        for node, assumed in zip(nodes, ((5, 1), (2, 6)), strict=True):
             await node.stop()
             members = [
                 InitialMember(identity=identity, name=other.name)
-                for identity, other in zip(believed, nodes, strict=True)
+                for identity, other in zip(assumed, nodes, strict=True)
             ]
             cluster = Bootstrap(cluster_id=node.name.encode(), members=members)
             node.myself = dataclasses.replace(node.myself, bootstrap=cluster)
         for node in nodes:
             await node.start()
         for node in nodes:
-            await until(partial(refusal_in, node.log), f"{node.name} logs the rejection")
+            await until(partial(has_rejection, node.log), f"{node.name} logs the rejection")
             assert not node.peers._streams.keys()
 
 
@@ -455,9 +455,9 @@ async def test_member_stops_only_when_rejected_by_most_members(
         await other.stop()
         await until(lambda: node.saw(PeerDisconnected(2)), "its stream has ended")
         node.events.clear()
-        speaker = dataclasses.replace(other.myself, identity=identity, boot=2)
+        sender = dataclasses.replace(other.myself, identity=identity, boot=2)
         stream = await dial(node._addresses["n1"], EXCHANGE)
-        await stream.write(PeerFrame(hello=speaker.hello()).SerializeToString())
+        await stream.write(PeerFrame(hello=sender.hello()).SerializeToString())
         await stream.read()
         await stream.write(PeerFrame(refusal="you are an old copy").SerializeToString())
         await until(lambda: node.saw(PeerDisconnected(identity)), "the stream has ended")
@@ -561,12 +561,12 @@ def test_votes_and_heartbeats_go_first_and_frames_stay_small() -> None:
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
 async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_path: Path) -> None:
     """n3 has the certificate of n4, and n4 has one from an untrusted CA."""
-    authority, stranger = Authority(tmp_path / "ours"), Authority(tmp_path / "other")
+    authority, foreign_ca = Authority(tmp_path / "ours"), Authority(tmp_path / "other")
     files = {
         "n1": authority.node("n1"),
         "n2": authority.node("n2"),
         "n3": authority.node("n4"),
-        "n4": stranger.node("n4"),
+        "n4": foreign_ca.node("n4"),
     }
 
     def with_tls(node: Node) -> None:
@@ -598,5 +598,5 @@ async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_p
             lambda: any("certificate is of an unknown CA" in line for line in foreign.log.lines),
             "n4 rejects the unknown CA",
         )
-        strangers = {wrong.myself.identity, foreign.myself.identity}
-        assert not strangers & (first.peers._streams.keys() | second.peers._streams.keys())
+        outsiders = {wrong.myself.identity, foreign.myself.identity}
+        assert not outsiders & (first.peers._streams.keys() | second.peers._streams.keys())

@@ -133,14 +133,14 @@ async def test_flooding_connection_gets_busy_while_another_is_served() -> None:
     await asyncio.wait(sessions)
     proposed = [event.connection for event in node.events if isinstance(event, Proposed)]
     assert proposed == [1] * 4 + [2]
-    refusals = [
+    rejections = [
         result.error
         for one in flood.frames()
         for replies in one.replies
         for result in replies.results
     ]
-    assert {refusal.code for refusal in refusals} == {wire.BUSY}
-    pauses = [refusal.retry_after_ms for refusal in refusals]
+    assert {rejection.code for rejection in rejections} == {wire.BUSY}
+    pauses = [rejection.retry_after_ms for rejection in rejections]
     assert pauses == sorted(pauses)
     assert pauses[-1] > pauses[0], "the retry delay grows with the number of rejections"
 

@@ -27,18 +27,18 @@ from kvorum_server.events import (
 from tests.unit.client.client_calls_setup import HELLO, Aborted, Context, Node, checked
 
 
-def asks(*created: WatchCreate, hello: bool = True, **wants: list[int]) -> bytes:
+def request_frame(*created: WatchCreate, hello: bool = True, **wants: list[int]) -> bytes:
     greeting = ClientHello(wire_version=WIRE_VERSION) if hello else None
     return WatchFrame(hello=greeting, created=created, **wants).SerializeToString()
 
 
 def events(*sizes: int) -> bytes:
     """Return encoded watch events, without the watch ID."""
-    told = [WatchEvent(item=Item(key=b"k", value=b"v" * size)) for size in sizes]
-    return WatchEvents(events=told).SerializeToString()
+    delivered = [WatchEvent(item=Item(key=b"k", value=b"v" * size)) for size in sizes]
+    return WatchEvents(events=delivered).SerializeToString()
 
 
-async def breathe() -> None:
+async def yield_to_loop() -> None:
     for _ in range(20):
         await asyncio.sleep(0)
 
@@ -46,10 +46,10 @@ async def breathe() -> None:
 async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[WatchedFrame]:
     """Run a stream through `steps` and return the frames that it wrote."""
     task = asyncio.create_task(node.calls.watch(None, checked(context)))
-    await breathe()
+    await yield_to_loop()
     for step in steps:
         step()
-        await breathe()
+        await yield_to_loop()
     task.cancel()
     await asyncio.wait([task])
     if not task.cancelled():
@@ -59,15 +59,17 @@ async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[
 
 async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     created = WatchCreate(watch=1, group=1, key=b"k")
-    node, context = Node(), Context(asks(created, cancelled=[7], progress=[1]))
+    node, context = Node(), Context(request_frame(created, cancelled=[7], progress=[1]))
     watched = Watched(1, [(1, events(1, 1))], {1: (9, 4)}, [(2, Error(code=COMPACTED))])
-    first, told, marks = await run(node, context, lambda: node.watches.deliver(watched))
+    first, delivered, marks = await run(node, context, lambda: node.watches.deliver(watched))
     assert first.hello == HELLO
-    assert [(one.watch, len(one.events)) for one in told.events] == [(1, 2)]
-    assert not told.progress, "progress follows the end notice, so that it excludes ended watches"
+    assert [(one.watch, len(one.events)) for one in delivered.events] == [(1, 2)]
+    assert not delivered.progress, (
+        "progress follows the end notice, so that it excludes ended watches"
+    )
     (mark,) = marks.progress
     assert (mark.group, mark.revision, mark.newest_watch) == (1, 9, 4)
-    assert [(end.watch, end.error.code) for end in told.ended] == [(2, COMPACTED)]
+    assert [(end.watch, end.error.code) for end in delivered.ended] == [(2, COMPACTED)]
     assert node.events == [WatchesRequested(1, (created,), (7,), (1,)), Disconnected(1)]
 
 
@@ -75,9 +77,9 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     ("frame", "reason"),
     [
         (b"\xff\xff", "not a watch frame"),
-        (asks(hello=False), "must carry a hello"),
-        (asks(WatchCreate(key=b"k")), "watch 0 after 0: ids must increase, from 1"),
-        (asks(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
+        (request_frame(hello=False), "must carry a hello"),
+        (request_frame(WatchCreate(key=b"k")), "watch 0 after 0: ids must increase, from 1"),
+        (request_frame(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
     ],
 )
 async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str) -> None:
@@ -90,36 +92,39 @@ async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str
 
 
 async def test_large_output_is_split_into_ordered_frames() -> None:
-    node, context = Node(), Context(asks())
+    node, context = Node(), Context(request_frame())
     sizes = [FRAME_BYTES_MAX // 3 + number for number in range(7)]
     watched = Watched(1, [(1 + size % 2, events(size)) for size in sizes])
     frames = await run(node, context, lambda: node.watches.deliver(watched))
     assert max(map(len, context.written)) < 2 * FRAME_BYTES_MAX
-    told = [
+    delivered = [
         (one.watch, len(event.item.value))
         for frame in frames
         for one in frame.events
         for event in one.events
     ]
-    assert told == [(1 + size % 2, size) for size in sizes]
+    assert delivered == [(1 + size % 2, size) for size in sizes]
     assert len(frames) > 2
 
 
 async def test_watches_of_slow_client_pause_until_it_reads() -> None:
-    node, context = Node(Config(client_outbox_bytes_max=400)), Context(asks(), leaves=False)
+    node, context = (
+        Node(Config(client_outbox_bytes_max=400)),
+        Context(request_frame(), leaves=False),
+    )
 
-    def tell() -> None:
+    def deliver() -> None:
         context.takes_replies.clear()
         for _ in range(5):
             node.watches.deliver(Watched(1, [(1, events(50))]))
 
-    await run(node, context, tell, tell, context.takes_replies.set)
+    await run(node, context, deliver, deliver, context.takes_replies.set)
     assert node.events[1:] == [BackpressureOn(1), BackpressureOff(1), Disconnected(1)]
 
 
 async def test_output_for_closed_stream_is_dropped() -> None:
     node = Node()
     frames = await run(
-        node, Context(asks()), lambda: node.watches.deliver(Watched(5, [(1, events(1))]))
+        node, Context(request_frame()), lambda: node.watches.deliver(Watched(5, [(1, events(1))]))
     )
     assert [frame.HasField("hello") for frame in frames] == [True]

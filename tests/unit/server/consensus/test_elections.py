@@ -25,7 +25,7 @@ from kvorum_server.types import (
 
 CONFIG = Config(heartbeat_ticks=2, election_ticks_min=10, election_ticks_max=20)
 THREE = Configuration.initial((11, 12, 13))
-NOBODY = Configuration((), (), (), (), 1)
+NO_MEMBERS = Configuration((), (), (), (), 1)
 
 both = pytest.mark.parametrize("elections", [Raft(), Paxos()], ids=["raft", "paxos"])
 
@@ -85,7 +85,7 @@ def test_voter_with_live_leader_ignores_vote_request(elections: Elections) -> No
 def test_empty_replica_rejects_vote_request(elections: Elections) -> None:
     """The replica may have lost its data, including an earlier vote."""
     term = elections.next_term(0, 2)
-    (answer,) = answers_to(voter(elections, NOBODY), 2, VoteRequest(term, 0, 0))
+    (answer,) = answers_to(voter(elections, NO_MEMBERS), 2, VoteRequest(term, 0, 0))
     assert answer == VoteResponse(term, False)
 
 

@@ -83,21 +83,21 @@ def a_leader(
     drain(raft)
     for voter in sorted(configuration.all_voters() - {1}):
         raft.step(voter, VoteResponse(1, True))
-    said = drain(raft)
+    output = drain(raft)
     assert role_of(raft) is Role.LEADER
-    return raft, said
+    return raft, output
 
 
 def test_new_leader_appends_no_op() -> None:
-    _, said = a_leader()
+    _, output = a_leader()
     no_op = Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")
     request = AppendRequest(1, 0, 0, (no_op,), 0)
-    assert said.messages == [(2, request), (3, request)]
+    assert output.messages == [(2, request), (3, request)]
 
 
 def test_followers_at_same_index_share_one_request() -> None:
-    _, said = a_leader()
-    (_, to_second), (_, to_third) = said.messages
+    _, output = a_leader()
+    (_, to_second), (_, to_third) = output.messages
     assert to_second is to_third, "a shared request is encoded once"
 
 
@@ -152,7 +152,7 @@ def test_responses_from_non_members_are_ignored() -> None:
     assert not raft.has_ready()
 
 
-def asked(raft: ConsensusCore) -> dict[int, ReadRound]:
+def read_rounds(raft: ConsensusCore) -> dict[int, ReadRound]:
     """Return the read round of the heartbeat sent to each follower."""
     sent = drain(raft).messages
     return {
@@ -169,20 +169,20 @@ def test_read_round_uses_fastest_follower_then_all_at_next_tick() -> None:
         raft.tick()
         drain(raft)
     assert raft.read(1)
-    rounds = asked(raft)
+    rounds = read_rounds(raft)
     assert set(rounds) == {2, 3}, "the fastest follower is not known yet"
     raft.step(3, HeartbeatResponse(1, rounds[3], 1))
     assert drain(raft).reads == [ReadReady(1, 1)]
     assert raft.read(2)
-    assert set(asked(raft)) == {3}
+    assert set(read_rounds(raft)) == {3}
     raft.connection_lost(3)
     raft.tick()
-    rounds = asked(raft)
+    rounds = read_rounds(raft)
     assert 2 in rounds, "replica 3 is slow or down"
     raft.step(2, HeartbeatResponse(1, rounds[2], 1))
     assert drain(raft).reads == [ReadReady(2, 1)]
     assert raft.read(3)
-    assert set(asked(raft)) >= {2}
+    assert set(read_rounds(raft)) >= {2}
 
 
 def test_leader_steps_down_on_higher_term_but_not_on_vote_request() -> None:
@@ -251,8 +251,8 @@ def test_watched_follower_gets_commit_notice_when_nothing_is_in_flight() -> None
 
 def test_uncommitted_entries_never_make_log_overlong() -> None:
     """Otherwise no log could be compacted, and followers would stop accepting entries."""
-    roomy = replace(CONFIG, log_inflight_bytes_max=1 << 20, log_bytes_max=1000)
-    raft, _ = a_leader(config=roomy)
+    large_window = replace(CONFIG, log_inflight_bytes_max=1 << 20, log_bytes_max=1000)
+    raft, _ = a_leader(config=large_window)
     while isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, b"x" * 100), Entry):
         assert not raft.log_is_overlong
     assert not raft.log_is_overlong

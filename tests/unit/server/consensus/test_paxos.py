@@ -84,9 +84,9 @@ def elected(*terms: int, end: tuple[int, int]) -> ConsensusCore:
 
 def test_every_term_belongs_to_one_replica() -> None:
     paxos = Paxos()
-    heard = random.Random(7)
+    generator = random.Random(7)
     for _ in range(1000):
-        term = heard.randrange(5 * REPLICAS_MAX)
+        term = generator.randrange(5 * REPLICAS_MAX)
         owners = {paxos.next_term(term, number): number for number in range(1, 8)}
         assert len(owners) == 7
         for mine, owner in owners.items():

@@ -26,11 +26,11 @@ def voters(*replicas: int, outgoing: tuple[int, ...] = (), write_quorum: int = 0
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7])
 def test_any_two_quorums_share_a_replica(size: int) -> None:
     configuration = voters(*range(1, size + 1))
-    everybody = range(1, size + 1)
+    all_members = range(1, size + 1)
     quorums = [
         set(chosen)
         for count in range(size + 1)
-        for chosen in combinations(everybody, count)
+        for chosen in combinations(all_members, count)
         if has_quorum(configuration, chosen)
     ]
     assert quorums
@@ -39,16 +39,16 @@ def test_any_two_quorums_share_a_replica(size: int) -> None:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7])
 def test_election_and_write_quorums_always_intersect(size: int) -> None:
-    everybody = range(1, size + 1)
+    all_members = range(1, size + 1)
     subsets = [
-        set(chosen) for count in range(size + 1) for chosen in combinations(everybody, count)
+        set(chosen) for count in range(size + 1) for chosen in combinations(all_members, count)
     ]
     for chosen in range(size + 2):
-        configuration = voters(*everybody, write_quorum=chosen)
+        configuration = voters(*all_members, write_quorum=chosen)
         writes = [one for one in subsets if has_quorum(configuration, one)]
         elections = [one for one in subsets if can_elect(configuration, one)]
-        assert set(everybody) in writes
-        assert set(everybody) in elections
+        assert set(all_members) in writes
+        assert set(all_members) in elections
         assert all(one & other for one in writes for other in elections)
         assert min(map(len, writes)) == write_quorum(configuration, size)
         assert min(map(len, elections)) == election_quorum(configuration, size)

@@ -30,7 +30,7 @@ from kvorum_server.types import (
 
 CONFIG = Config(heartbeat_ticks=2, election_ticks_min=10, election_ticks_max=20)
 THREE = Configuration.initial((11, 12, 13))
-NOBODY = Configuration((), (), (), (), 1)
+NO_MEMBERS = Configuration((), (), (), (), 1)
 
 
 def log_of(*terms: int) -> list[Entry]:
@@ -129,7 +129,7 @@ def test_a_pre_vote_changes_nothing() -> None:
 
 
 def test_empty_replica_grants_no_vote() -> None:
-    raft = replica(number=4, configuration=NOBODY)
+    raft = replica(number=4, configuration=NO_MEMBERS)
     assert raft.role is Role.LEARNER
     raft.step(1, PreVoteRequest(1, 5, 1))
     raft.step(1, VoteRequest(1, 5, 1))
@@ -156,8 +156,8 @@ def test_append_rejection_is_sent_immediately_with_hint() -> None:
     raft = replica(1, 1, hard_state=HardState(2, 0))
     raft.step(2, AppendRequest(2, 7, 2, (), 0))
     ready = drain(raft)
-    refusal = AppendResponse(2, False, refused_index=7, hint_index=2, hint_term=1)
-    assert ready.messages == [(2, refusal)]
+    rejection = AppendResponse(2, False, refused_index=7, hint_index=2, hint_term=1)
+    assert ready.messages == [(2, rejection)]
 
 
 def test_stale_leader_receives_current_term() -> None:

@@ -25,11 +25,11 @@ ZONE = "kvorum.test."
 SERVICE = f"_kvorum._tcp.{ZONE}"
 THREE = tuple(KnownNode(f"n{number}", f"10.0.0.{number}", 7400, number) for number in (1, 2, 3))
 TRIO = ZoneView(THREE, leader="n2")
-CROWD = ZoneView(tuple(KnownNode(f"node-{n:03}", f"10.0.1.{n}", 7400) for n in range(64)))
+LARGE_ZONE = ZoneView(tuple(KnownNode(f"node-{n:03}", f"10.0.1.{n}", 7400) for n in range(64)))
 """A cluster of the maximum size."""
 
 
-def ask(
+def lookup(
     name: str,
     kind: str = "A",
     *,
@@ -52,10 +52,10 @@ def texts(sets: list[dns.rrset.RRset]) -> list[str]:
 
 
 def test_names_resolve_to_healthy_nodes() -> None:
-    assert texts(ask(f"nodes.{ZONE}").answer) == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-    assert texts(ask(f"leader.{ZONE}").answer) == ["10.0.0.2"]
-    assert texts(ask(f"n3.node.{ZONE}").answer) == ["10.0.0.3"]
-    response = ask(SERVICE, "SRV", payload=UDP_BYTES_MAX)
+    assert texts(lookup(f"nodes.{ZONE}").answer) == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    assert texts(lookup(f"leader.{ZONE}").answer) == ["10.0.0.2"]
+    assert texts(lookup(f"n3.node.{ZONE}").answer) == ["10.0.0.3"]
+    response = lookup(SERVICE, "SRV", payload=UDP_BYTES_MAX)
     assert texts(response.answer) == [
         f"0 {number} 7400 n{number}.node.{ZONE}" for number in (1, 2, 3)
     ]
@@ -67,19 +67,19 @@ def test_names_resolve_to_healthy_nodes() -> None:
 
 def test_unhealthy_node_is_omitted_but_its_name_exists() -> None:
     view = ZoneView((KnownNode("n1", "10.0.0.1", 7400, is_healthy=False), *THREE[1:]), leader="n1")
-    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
-    assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
-    gone = ask(f"n1.node.{ZONE}", view=view)
+    assert texts(lookup(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
+    assert len(texts(lookup(SERVICE, "SRV", view=view).answer)) == 2
+    gone = lookup(f"n1.node.{ZONE}", view=view)
     assert (gone.rcode(), gone.answer) == (Rcode.NOERROR, [])
-    assert ask(f"leader.{ZONE}", view=view).rcode() == Rcode.SERVFAIL
+    assert lookup(f"leader.{ZONE}", view=view).rcode() == Rcode.SERVFAIL
 
 
 @pytest.mark.parametrize("host", ["fe80::1%eth0", "db..example.org", "x" * 64 + ".org"])
 def test_address_invalid_in_dns_does_not_hide_other_nodes(host: str) -> None:
     view = ZoneView((KnownNode("n1", host, 7400), *THREE[1:]), leader="n2")
-    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
-    assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
-    assert ask(f"n1.node.{ZONE}", "AAAA", view=view).rcode() == Rcode.NOERROR
+    assert texts(lookup(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2", "10.0.0.3"]
+    assert len(texts(lookup(SERVICE, "SRV", view=view).answer)) == 2
+    assert lookup(f"n1.node.{ZONE}", "AAAA", view=view).rcode() == Rcode.NOERROR
 
 
 def test_negative_response_has_one_second_ttl() -> None:
@@ -89,7 +89,7 @@ def test_negative_response_has_one_second_ttl() -> None:
         (ZONE, "A", Rcode.NOERROR),
         (f"n9.node.{ZONE}", "A", Rcode.NXDOMAIN),
     ):
-        response = ask(name, kind)
+        response = lookup(name, kind)
         assert (response.rcode(), response.answer) == (rcode, [])
         (authority,) = response.authority
         assert (authority.ttl, authority[0].minimum) == (1, 1)
@@ -97,17 +97,17 @@ def test_negative_response_has_one_second_ttl() -> None:
 
 def test_ipv4_and_ipv6_addresses_are_served() -> None:
     view = ZoneView((KnownNode("n1", "10.0.0.1", 7400), KnownNode("n2", "fd00::2", 7400)))
-    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.1"]
-    assert texts(ask(f"nodes.{ZONE}", "AAAA", view=view).answer) == ["fd00::2"]
-    assert len(texts(ask(SERVICE, "SRV", view=view).answer)) == 2
+    assert texts(lookup(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.1"]
+    assert texts(lookup(f"nodes.{ZONE}", "AAAA", view=view).answer) == ["fd00::2"]
+    assert len(texts(lookup(SERVICE, "SRV", view=view).answer)) == 2
 
 
 def test_external_host_name_is_srv_target_only() -> None:
     view = ZoneView(
         (KnownNode("n1", "kvorum-0.example.org", 7400), KnownNode("n..2", "10.0.0.2", 7400))
     )
-    assert texts(ask(SERVICE, "SRV", view=view).answer) == ["0 1 7400 kvorum-0.example.org."]
-    assert texts(ask(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2"], (
+    assert texts(lookup(SERVICE, "SRV", view=view).answer) == ["0 1 7400 kvorum-0.example.org."]
+    assert texts(lookup(f"nodes.{ZONE}", view=view).answer) == ["10.0.0.2"], (
         "n..2 has no valid name, only an address"
     )
 
@@ -118,31 +118,31 @@ def test_each_node_is_listed_first_equally_often() -> None:
     four = ZoneView(tuple(KnownNode(f"n{n}", f"10.0.0.{n}", 7400) for n in range(4)))
     first: Counter[str] = Counter()
     for _ in range(40):
-        first[texts(ask(f"nodes.{ZONE}", view=four, answers=answers).answer)[0]] += 1
-        ask(f"nodes.{ZONE}", "AAAA", view=four, answers=answers)
+        first[texts(lookup(f"nodes.{ZONE}", view=four, answers=answers).answer)[0]] += 1
+        lookup(f"nodes.{ZONE}", "AAAA", view=four, answers=answers)
     assert set(first.values()) == {10}
 
 
 def test_foreign_zone_and_zone_transfer_are_refused() -> None:
     for name, kind in (("example.org.", "A"), ("test.", "NS"), (ZONE, "AXFR"), (ZONE, "IXFR")):
-        response = ask(name, kind)
+        response = lookup(name, kind)
         assert (response.rcode(), response.answer) == (Rcode.REFUSED, [])
 
 
 def test_node_without_view_returns_servfail() -> None:
-    assert ask(f"nodes.{ZONE}", view=None).rcode() == Rcode.SERVFAIL
-    assert ask(f"leader.{ZONE}", view=ZoneView(THREE)).rcode() == Rcode.SERVFAIL
-    assert ask("example.org.", view=None).rcode() == Rcode.REFUSED
+    assert lookup(f"nodes.{ZONE}", view=None).rcode() == Rcode.SERVFAIL
+    assert lookup(f"leader.{ZONE}", view=ZoneView(THREE)).rcode() == Rcode.SERVFAIL
+    assert lookup("example.org.", view=None).rcode() == Rcode.REFUSED
 
 
 def test_the_zone_names_its_servers() -> None:
-    assert texts(ask(ZONE, "NS").answer) == [f"n{number}.node.{ZONE}" for number in (1, 2, 3)]
-    assert texts(ask(ZONE, "SOA").answer) == [f"n1.node.{ZONE} hostmaster.{ZONE} 1 60 60 60 1"]
-    assert texts(ask(ZONE, "ANY").answer) == ['"RFC8482" ""']
+    assert texts(lookup(ZONE, "NS").answer) == [f"n{number}.node.{ZONE}" for number in (1, 2, 3)]
+    assert texts(lookup(ZONE, "SOA").answer) == [f"n1.node.{ZONE} hostmaster.{ZONE} 1 60 60 60 1"]
+    assert texts(lookup(ZONE, "ANY").answer) == ['"RFC8482" ""']
 
 
 def test_names_are_case_insensitive_and_case_preserving() -> None:
-    response = ask("NoDeS.kvorum.TEST.")
+    response = lookup("NoDeS.kvorum.TEST.")
     assert str(response.answer[0].name) == "NoDeS.kvorum.TEST."
 
 
@@ -160,11 +160,11 @@ def test_unsupported_opcode_and_edns_version_are_rejected() -> None:
 def test_oversized_response_sets_truncation_flag(payload: int, size_max: int) -> None:
     answers = DnsResponder(ZONE)
     query = dns.message.make_query(SERVICE, "SRV", payload=payload, use_edns=0 if payload else None)
-    wire = answers.answer(query.to_wire(), CROWD)
+    wire = answers.answer(query.to_wire(), LARGE_ZONE)
     response = dns.message.from_wire(wire)
     assert size_max * 0.8 < len(wire) <= size_max
     assert response.flags & dns.flags.TC
-    whole = ask(SERVICE, "SRV", view=CROWD, over_tcp=True)
+    whole = lookup(SERVICE, "SRV", view=LARGE_ZONE, over_tcp=True)
     assert not whole.flags & dns.flags.TC
     assert len(texts(whole.answer)) == len(texts(whole.additional)) == 64
 
@@ -192,7 +192,7 @@ def test_invalid_query_is_malformed() -> None:
 
 
 SHARED = DnsResponder(ZONE)
-VIEWS = st.sampled_from([None, TRIO, CROWD, ZoneView(())])
+VIEWS = st.sampled_from([None, TRIO, LARGE_ZONE, ZoneView(())])
 
 
 def check(wire: bytes, view: ZoneView | None) -> None:

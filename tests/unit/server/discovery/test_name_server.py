@@ -99,16 +99,16 @@ async def test_non_dns_tcp_connection_is_closed(first: bytes) -> None:
 
 async def test_malformed_datagram_is_counted_and_ignored() -> None:
     async with name_server() as (server, port):
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-            stranger.sendto(b"GET / HTTP/1.1", ("127.0.0.1", port))
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+            sender.sendto(b"GET / HTTP/1.1", ("127.0.0.1", port))
 
             async def is_counted() -> bool:
                 return server.counts == Counts(malformed=1)
 
             await eventually(is_counted, "the datagram is counted")
-            stranger.setblocking(False)
+            sender.setblocking(False)
             with pytest.raises(BlockingIOError):
-                stranger.recv(512)
+                sender.recv(512)
 
 
 async def test_error_in_responder_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:

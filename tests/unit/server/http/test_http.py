@@ -24,15 +24,15 @@ pytestmark = pytest.mark.uvloop
 
 
 async def ask(
-    address: str, request: str, *, at_once: int = 4096
+    address: str, request: str, *, chunk_bytes: int = 4096
 ) -> tuple[int, dict[str, str], str]:
-    """Send a raw request in chunks of `at_once` bytes; return status, headers and body."""
+    """Send a raw request in chunks of `chunk_bytes` bytes; return status, headers and body."""
     host, port = address.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     data = f"{request}\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode()
-    for begin in range(0, len(data), at_once):
-        writer.write(data[begin : begin + at_once])
+    for begin in range(0, len(data), chunk_bytes):
+        writer.write(data[begin : begin + chunk_bytes])
         await writer.drain()
     answer = (await reader.read()).decode()
     writer.close()
@@ -46,7 +46,7 @@ async def test_one_port_serves_http_grpc_and_frames(tmp_path: Path) -> None:
         address = node.config.listen
         status, _, text = await ask(address, "GET /livez HTTP/1.1")
         assert (status, text) == (200, "ok\n")
-        assert (await ask(address, "GET /livez HTTP/1.1", at_once=1))[0] == 200
+        assert (await ask(address, "GET /livez HTTP/1.1", chunk_bytes=1))[0] == 200
         assert (await ask(address, "POST /livez HTTP/1.1"))[0] == 405
         assert (await ask(address, "PUT /nothing HTTP/1.1"))[0] == 404
         async with AsyncClient(address) as kv:
@@ -77,16 +77,16 @@ async def test_idle_keep_alive_connections_do_not_keep_probes_out(
         address = node.config.listen
         host, port = address.rsplit(":", 1)
         assert (await ask(address, "GET /livez HTTP/9.9"))[0] == 400
-        crowd = []
+        connections = []
         for _ in range(CONNECTIONS_MAX):
             reader, writer = await asyncio.open_connection(host, int(port))
             writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
             assert b"200" in await reader.readline()
-            crowd.append(writer)
+            connections.append(writer)
         assert (await ask(address, "GET /livez HTTP/1.1"))[0] == 200
         async with AsyncClient(address) as kv:
             await kv.put("a", "1")
-        for writer in crowd:
+        for writer in connections:
             writer.close()
 
     assert await running(config_of(tmp_path), scenario) == 0
@@ -115,14 +115,14 @@ async def test_idle_connections_do_not_block_probe_port(tmp_path: Path) -> None:
     probes = f"127.0.0.1:{port}"
 
     async def scenario(node: Node) -> None:
-        crowd = []
+        connections = []
         for number in range(CONNECTIONS_MAX + 1):
             _, writer = await asyncio.open_connection("127.0.0.1", port)
             if number % 2:
                 writer.write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
-            crowd.append(writer)
+            connections.append(writer)
         assert (await ask(probes, "GET /livez HTTP/1.1"))[0] == 200
-        for writer in crowd:
+        for writer in connections:
             writer.close()
 
     assert await running(config_of(tmp_path, http_listen=probes), scenario) == 0

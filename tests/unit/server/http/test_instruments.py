@@ -36,12 +36,12 @@ def test_requests_are_counted_by_operation_and_outcome() -> None:
 def test_write_records_time_of_each_stage() -> None:
     machine = alone()
     machine.propose(put(b"a"))
-    begun = machine.turns
+    turns_before = machine.turns
     machine.settle()
     (write,) = machine.served
     assert (write.group, write.example.WhichOneof("command")) == (GROUP, "put")
-    assert write.arrived_at == write.taken_at == begun
-    assert begun < write.durable_at <= write.agreed_at <= machine.turns
+    assert write.arrived_at == write.taken_at == turns_before
+    assert turns_before < write.durable_at <= write.agreed_at <= machine.turns
 
 
 def test_stages_add_up_to_request_duration() -> None:

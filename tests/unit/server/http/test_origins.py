@@ -39,6 +39,6 @@ def test_foreign_host_or_origin_is_rejected(host: str, origin: str) -> None:
 
 
 def test_rejection_has_json_reason() -> None:
-    with pytest.raises(web.HTTPForbidden) as refusal:
+    with pytest.raises(web.HTTPForbidden) as rejection:
         refuse(403, 'no "right"')
-    assert refusal.value.text == '{"error": "no \\"right\\""}'
+    assert rejection.value.text == '{"error": "no \\"right\\""}'

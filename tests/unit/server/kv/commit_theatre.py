@@ -38,13 +38,13 @@ CONFIG = Config(
     transaction_outcome_retention_ms=1000,
 )
 LIFETIME = 1500
-FOR_EVER = 10**9
+FOREVER = 10**9
 """A deadline that must be rejected, because the locks would outlive the client."""
 GREEDY_EVERY = 10
 """One in this many seeds has a client that requests FOR_EVER."""
 SUSPENDED_MAX = 10_000
 """Milliseconds of log time; much longer than the retention of outcomes."""
-CALM_ROUNDS = 5000
+FAULT_FREE_ROUNDS = 5000
 COUNTER = b"n"
 CLAIM = b"claim"
 
@@ -91,9 +91,9 @@ class Client:
             number=self.number, primary=GROUPS[0], not_after=self.not_after
         )
 
-    def ask_for_ever(self) -> None:
+    def request_excessive_deadline(self) -> None:
         """Request a deadline beyond the limit."""
-        self.identity.not_after = FOR_EVER
+        self.identity.not_after = FOREVER
 
     @property
     def key(self) -> bytes:
@@ -126,19 +126,19 @@ class Theatre:
         self.generator = random.Random(seed)
         self.groups = {group: Harness(CONFIG, group=group) for group in GROUPS}
         self.messages: list[Message] = []
-        self.under_way: dict[int, set[bytes]] = {group: set() for group in GROUPS}
+        self.in_flight: dict[int, set[bytes]] = {group: set() for group in GROUPS}
         self.claims = self.generator.random() < 0.5
         self.scans = self.generator.random() < 0.5
         self.storm = self.generator.random() < 0.7
         """Whether faults are injected. If not, only the order of messages is random."""
-        self.haste = self.generator.uniform(0.2, 0.6)
+        self.delivery_probability = self.generator.uniform(0.2, 0.6)
         """The probability that a step delivers a message."""
         self.clients = [self._client(b"%016d" % n, three_phases) for n in range(3)]
         if seed % GREEDY_EVERY == 0:
-            self.clients[0].ask_for_ever()
+            self.clients[0].request_excessive_deadline()
         self.suspended: list[Callable[[], None]] = []
         """The next actions of suspended clients."""
-        self.calm = False
+        self.faults_stopped = False
         self.counted = dict.fromkeys(GROUPS, 0)
         """The number of non-transactional increments per group."""
 
@@ -161,8 +161,8 @@ class Theatre:
             self._step()
         for client in self.clients:
             client.alive &= not self.storm or self.generator.random() < 0.5
-        self.calm = True
-        for _ in range(CALM_ROUNDS):
+        self.faults_stopped = True
+        for _ in range(FAULT_FREE_ROUNDS):
             self._step()
             if not self.messages and not any(self._open()):
                 if not self.suspended:
@@ -176,22 +176,22 @@ class Theatre:
         """Perform one random step."""
         draw = self.generator.random
         group = self.generator.choice(GROUPS)
-        if draw() < self.haste and self.messages:
+        if draw() < self.delivery_probability and self.messages:
             self._deliver(self.messages.pop(self.generator.randrange(len(self.messages))))
         elif draw() < 0.5:
             self._run_deferred_requests(group)
-        elif not self.storm and not self.calm:
+        elif not self.storm and not self.faults_stopped:
             return
         elif draw() < 0.4:
             # An idle leader proposes nothing, so the time takes effect with the next entry.
             self.groups[group].stamp += self.generator.randrange(400)
         elif draw() < 0.6:
-            self.under_way[group].clear()
+            self.in_flight[group].clear()
             if draw() < 0.5:
                 self.groups[group].restart()
         elif draw() < 0.6:
             self._count_plainly(group)
-        elif not self.calm:
+        elif not self.faults_stopped:
             self.generator.choice(self.clients).alive = False
 
     def _resume(self) -> None:
@@ -208,22 +208,22 @@ class Theatre:
             self.counted[group] += 1
 
     def _deliver(self, message: Message) -> None:
-        is_lost = self.storm and not self.calm and self.generator.random() < 0.15
+        is_lost = self.storm and not self.faults_stopped and self.generator.random() < 0.15
         if is_lost:
             return
         if not message.once and self.generator.random() < 0.2:
             self.messages.append(message)
         result = self.groups[message.group].do(message.command)
-        if self.calm or self.generator.random() < 0.9:
+        if self.faults_stopped or self.generator.random() < 0.9:
             message.answered(result)
 
     def _run_deferred_requests(self, group: int) -> None:
         """Do the work of a group's leader for one tick."""
-        harness, under_way = self.groups[group], self.under_way[group]
+        harness, in_flight = self.groups[group], self.in_flight[group]
         for forget in harness.machine.maintenance(harness.stamp):
             harness.do(forget)
-        for deferred in harness.machine.deferred_requests(harness.stamp, under_way):
-            under_way.add(deferred.name)
+        for deferred in harness.machine.deferred_requests(harness.stamp, in_flight):
+            in_flight.add(deferred.name)
 
             def conclude(result: Result, deferred: DeferredRequest = deferred) -> None:
                 command = deferred.conclude(result)

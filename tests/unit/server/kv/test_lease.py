@@ -161,9 +161,9 @@ def test_rejections_have_specific_error_codes() -> None:
         (lambda: leases.check_key(1, 0), ErrorCode.LIMIT_EXCEEDED),
         (lambda: leases.check_key(private, 1), ErrorCode.INVALID_REQUEST),
     ):
-        with pytest.raises(Refusal) as refusal:
+        with pytest.raises(Refusal) as rejection:
             refused()
-        assert refusal.value.error.code == code
+        assert rejection.value.error.code == code
     leases.check_key(1, 1)
     leases.end(1)
     with pytest.raises(Refusal, match="lease 1 is ending"):

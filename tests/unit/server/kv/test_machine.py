@@ -438,5 +438,5 @@ def test_meta_row_of_wrong_size_is_corruption() -> None:
 
 
 def test_a_refusal_carries_its_result() -> None:
-    refusal = Refusal(ErrorCode.COMPACTED, "gone", oldest_revision=7)
-    assert refusal.result().error.oldest_revision == 7
+    rejection = Refusal(ErrorCode.COMPACTED, "gone", oldest_revision=7)
+    assert rejection.result().error.oldest_revision == 7

@@ -74,8 +74,8 @@ def test_events_of_one_entry_share_one_row() -> None:
     harness = Harness()
     harness.apply(put(b"a", b"1"), put(b"b", b"2"), delete(b"a"), delete(b"a"))
     ((_, row),) = table(harness, Table.EVENT)
-    told = [(key, value_of(version), is_tombstone(version)) for _, key, version in events(row)]
-    assert told == [(b"a", b"1", False), (b"b", b"2", False), (b"a", b"", True)]
+    decoded = [(key, value_of(version), is_tombstone(version)) for _, key, version in events(row)]
+    assert decoded == [(b"a", b"1", False), (b"b", b"2", False), (b"a", b"", True)]
     assert [mod_revision(version) for _, _, version in events(row)] == [2, 3, 4]
     assert [previous for previous, _, _ in events(row)] == [0, 0, 2]
 
@@ -112,7 +112,7 @@ def test_transaction_reads_unwritten_versions_of_its_own_entry() -> None:
 
 def test_rejected_transaction_leaves_no_rows() -> None:
     harness, untouched = Harness(), Harness()
-    doomed = Txn(
+    failing = Txn(
         success=[
             Operation(put=Put(key=b"a", value=b"changed")),
             Operation(delete=Delete(key=b"b")),
@@ -122,7 +122,7 @@ def test_rejected_transaction_leaves_no_rows() -> None:
     )
     start = [put(b"a", b"1"), put(b"b", b"2"), put(b"c", b"no number")]
     end = [put(b"a", b"after"), put(b"b", b"after")]
-    results = harness.apply(*start, Submission(txn=doomed), *end)
+    results = harness.apply(*start, Submission(txn=failing), *end)
     untouched.apply(*start, *end)
     assert results[3].error.code == ErrorCode.NOT_AN_INTEGER
     assert harness.rows() == untouched.rows()

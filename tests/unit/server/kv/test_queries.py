@@ -33,7 +33,7 @@ def with_leases(count: int, config: Config) -> Harness:
     return harness
 
 
-def ask(harness: Harness, query: Query, log_time: int) -> Result:
+def run_query(harness: Harness, query: Query, log_time: int) -> Result:
     answer = harness.machine.read(query, log_time)
     assert isinstance(answer, Result)
     return answer
@@ -42,25 +42,27 @@ def ask(harness: Harness, query: Query, log_time: int) -> Result:
 @pytest.mark.parametrize(("log_time", "remaining_ms"), [(0, 2000), (1700, 1300), (9999, 0)])
 def test_remaining_time_uses_log_time_of_serving_replica(log_time: int, remaining_ms: int) -> None:
     harness = with_leases(1, Config())
-    one = ask(harness, Query(lease=LeaseQuery(lease=1)), log_time).lease
+    one = run_query(harness, Query(lease=LeaseQuery(lease=1)), log_time).lease
     assert one.lease.remaining_ms == remaining_ms
-    assert list(ask(harness, Query(leases=LeasesQuery()), log_time).leases.leases) == [one.lease]
+    assert list(run_query(harness, Query(leases=LeasesQuery()), log_time).leases.leases) == [
+        one.lease
+    ]
 
 
 def test_no_page_is_longer_than_the_limit_of_the_node() -> None:
     harness = with_leases(4, Config(scan_page_keys_max=3))
-    page = ask(harness, Query(leases=LeasesQuery(limit=100)), 0).leases
+    page = run_query(harness, Query(leases=LeasesQuery(limit=100)), 0).leases
     assert ([lease.lease for lease in page.leases], page.more) == ([1, 2, 3], True)
-    keys = ask(harness, Query(lease=LeaseQuery(lease=1, limit=100)), 0).lease
+    keys = run_query(harness, Query(lease=LeaseQuery(lease=1, limit=100)), 0).lease
     assert (list(keys.keys), keys.next_key) == ([b"1", b"2", b"3"], b"4")
 
 
 def test_unsupported_query_is_rejected() -> None:
     harness = Harness()
     queries: Queries = harness.machine._queries
-    with pytest.raises(Refusal) as refusal:
+    with pytest.raises(Refusal) as rejection:
         queries.answer(Query(), 0)
-    assert refusal.value.error.code == ErrorCode.MALFORMED
+    assert rejection.value.error.code == ErrorCode.MALFORMED
 
 
 @pytest.mark.parametrize("query", [Query(get=Get(key=b"plain")), Query(range=Range(key=b"plain"))])

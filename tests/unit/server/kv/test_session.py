@@ -237,7 +237,7 @@ def test_large_acknowledgement_jump_does_not_iterate_sequences() -> None:
 
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
 @given(
-    story=st.lists(
+    scenario=st.lists(
         st.one_of(
             st.lists(
                 st.tuples(st.integers(0, 3), st.integers(0, 9), st.integers(0, 6)), max_size=4
@@ -248,14 +248,14 @@ def test_large_acknowledgement_jump_does_not_iterate_sequences() -> None:
     )
 )
 def test_commands_run_once_and_restart_preserves_state(
-    story: list[list[tuple[int, int, int]] | str],
+    scenario: list[list[tuple[int, int, int]] | str],
 ) -> None:
     """Try any order of duplicates, acknowledgements, pauses and restarts on four sessions."""
     config = Config(session_window=4, session_idle_ms=100, session_bytes_max=20, sessions_max=4)
     crashing, steady = Harness(config), Harness(config)
     sessions: list[int] = []
     answers: dict[tuple[int, int], int] = {}
-    for step in story:
+    for step in scenario:
         if step == "restart":
             crashing.restart()
             continue
@@ -275,6 +275,6 @@ def test_commands_run_once_and_restart_preserves_state(
                 sessions.append(result.session_open.session)
             if result.HasField("increment"):
                 command = (submission.session, submission.sequence)
-                told = answers.setdefault(command, result.increment.value)
-                assert told == result.increment.value, "duplicates get the same result"
+                first_result = answers.setdefault(command, result.increment.value)
+                assert first_result == result.increment.value, "duplicates get the same result"
     assert sorted(answers.values()) == list(range(1, len(answers) + 1)), "each ran once"

@@ -78,20 +78,20 @@ def test_client_crash_between_phases_aborts() -> None:
     assert groups.end() == [None, None]
 
 
-@pytest.mark.parametrize("heard", [(), (OTHER,), (PRIMARY, OTHER)])
+@pytest.mark.parametrize("responding", [(), (OTHER,), (PRIMARY, OTHER)])
 def test_client_crash_in_second_phase_is_resolved_by_groups(
-    heard: tuple[int, ...],
+    responding: tuple[int, ...],
 ) -> None:
     groups = Groups()
     groups.round()
-    for group in heard:
+    for group in responding:
         groups.groups[group].do(groups.coordinator.messages()[group])
     with pytest.raises(UnknownOutcome) as unknown:
         groups.coordinator.answered({PRIMARY: LOST, OTHER: LOST})
     assert unknown.value.transaction == text_of(IDENTITY)
-    everybody = len(heard) == 2
-    assert groups.end() == ([b"1", b"2"] if everybody else [None, None])
-    assert groups.outcome() == (COMMITTED if everybody else ABORTED)
+    all_responded = len(responding) == 2
+    assert groups.end() == ([b"1", b"2"] if all_responded else [None, None])
+    assert groups.outcome() == (COMMITTED if all_responded else ABORTED)
 
 
 def test_conflict_aborts_and_releases_all_locks() -> None:

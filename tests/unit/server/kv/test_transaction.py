@@ -88,14 +88,14 @@ def other() -> Harness:
     return Harness(CONFIG, group=OTHER)
 
 
-def run_errands(asking: Harness, asked: Harness, log_time: int) -> int:
-    """Run the deferred requests of `asking` against `asked` and return their number."""
-    deferred_requests = list(asking.machine.deferred_requests(log_time, ()))
+def run_errands(sender: Harness, receiver: Harness, log_time: int) -> int:
+    """Run the deferred requests of `sender` against `receiver` and return their number."""
+    deferred_requests = list(sender.machine.deferred_requests(log_time, ()))
     for deferred in deferred_requests:
-        assert deferred.group == asked.group
-        conclusion = deferred.conclude(asked.do(deferred.question))
+        assert deferred.group == receiver.group
+        conclusion = deferred.conclude(receiver.do(deferred.question))
         if conclusion is not None:
-            asking.do(conclusion)
+            sender.do(conclusion)
     return len(deferred_requests)
 
 

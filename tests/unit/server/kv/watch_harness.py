@@ -96,5 +96,5 @@ def alone(config: Config = CONFIG) -> WatchedMachine:
     return lead_alone(WatchedMachine(11, config))
 
 
-def keys(told: Iterable[Told]) -> list[bytes]:
-    return [key for key, *_ in told]
+def keys(events: Iterable[Told]) -> list[bytes]:
+    return [key for key, *_ in events]

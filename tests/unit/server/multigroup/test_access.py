@@ -55,34 +55,34 @@ class Guarded:
         self.change(add_user=wire.AddUser(name="cat"))
         self.change(set_auth=wire.SetAuth(enabled=True))
 
-    def change(self, who: Identity | None = ANN, **command: object) -> wire.Error:
+    def change(self, caller: Identity | None = ANN, **command: object) -> wire.Error:
         """Submit a command to the catalog and return its error."""
-        return self.do(wire.Submission(**command), who, CATALOG_GROUP)  # type: ignore[arg-type]
+        return self.do(wire.Submission(**command), caller, CATALOG_GROUP)  # type: ignore[arg-type]
 
     def change_role(self, name: str, **changes: object) -> None:
         error = self.change(change_role=wire.ChangeRole(name=name, **changes))  # type: ignore[arg-type]
         assert not error.code, error
 
     def answer(
-        self, submission: wire.Submission, who: Identity | None, group: int = GROUP
+        self, submission: wire.Submission, caller: Identity | None, group: int = GROUP
     ) -> wire.Result:
         machine = self.machine
         ids = machine.request()
-        machine.turn(Proposed(CLIENT, group, ids, encoded(submission), identity=who))
+        machine.turn(Proposed(CLIENT, group, ids, encoded(submission), identity=caller))
         machine.settle()
         machine.tick()
         return machine.answers[ids[0]]
 
     def do(
-        self, submission: wire.Submission, who: Identity | None, group: int = GROUP
+        self, submission: wire.Submission, caller: Identity | None, group: int = GROUP
     ) -> wire.Error:
         """Submit a command and return its error, which is empty on success."""
-        return self.answer(submission, who, group).error
+        return self.answer(submission, caller, group).error
 
-    def ask(self, query: wire.Query, who: Identity | None, group: int = GROUP) -> wire.Error:
+    def ask(self, query: wire.Query, caller: Identity | None, group: int = GROUP) -> wire.Error:
         machine = self.machine
         ids = machine.request()
-        machine.turn(Queried(CLIENT, group, ids, (query,), identity=who))
+        machine.turn(Queried(CLIENT, group, ids, (query,), identity=caller))
         machine.settle()
         return machine.answers[ids[0]].error
 
@@ -101,9 +101,9 @@ def test_disabled_auth_requires_no_credentials() -> None:
 
 def test_command_requires_permission(node: Guarded) -> None:
     assert not node.do(put(b"a/x"), BOB).code
-    refusal = node.do(put(b"b/x"), BOB)
-    assert refusal.code == wire.PERMISSION_DENIED
-    assert refusal.message == "none of your roles may write the key 'b/x'"
+    rejection = node.do(put(b"b/x"), BOB)
+    assert rejection.code == wire.PERMISSION_DENIED
+    assert rejection.message == "none of your roles may write the key 'b/x'"
     assert node.do(put(b"a/x"), CAT).code == wire.PERMISSION_DENIED
     assert node.do(put(b"a/x"), None).code == wire.UNAUTHENTICATED
 
@@ -128,9 +128,9 @@ def test_member_and_user_changes_require_capability(node: Guarded) -> None:
 
 
 def test_denied_status_request_lists_sufficient_capabilities(node: Guarded) -> None:
-    refusal = node.machine.manager.access.refuse(BOB, "status")
-    assert refusal is not None
-    assert refusal.message.endswith("the capability status (members and backup include it)")
+    rejection = node.machine.manager.access.refuse(BOB, "status")
+    assert rejection is not None
+    assert rejection.message.endswith("the capability status (members and backup include it)")
 
 
 def test_idle_catalog_persists_time_for_token_expiry() -> None:
@@ -144,9 +144,9 @@ def test_idle_catalog_persists_time_for_token_expiry() -> None:
     assert catalog.applied[0] - entries < 10
     machine.start()
     machine.tick(machine.config.election_ticks_max + 1)
-    refusal = machine.manager.access.identify("", token)
-    assert isinstance(refusal, wire.Error)
-    assert "expired" in refusal.message
+    rejection = machine.manager.access.identify("", token)
+    assert isinstance(rejection, wire.Error)
+    assert "expired" in rejection.message
 
 
 def test_catalog_without_users_writes_no_timestamps() -> None:
@@ -227,9 +227,9 @@ def test_enabling_auth_with_a_follower_not_known_to_be_strict_is_rejected(
 # --- Watches ---
 
 
-def watch(node: Guarded, number: int, key: bytes, range_end: bytes, who: Identity) -> None:
+def watch(node: Guarded, number: int, key: bytes, range_end: bytes, caller: Identity) -> None:
     created = WatchCreate(watch=number, group=GROUP, key=key, range_end=range_end)
-    effects = node.machine.turn(WatchesRequested(CLIENT, (created,), identity=who))
+    effects = node.machine.turn(WatchesRequested(CLIENT, (created,), identity=caller))
     node.ended = [end for watched in effects.watched for end in watched.ended]  # type: ignore[attr-defined]
 
 
@@ -260,8 +260,8 @@ def test_watch_ends_when_permission_is_revoked(node: Guarded) -> None:
 # --- Ownership of sessions, leases and request IDs ---
 
 
-def open_session(node: Guarded, who: Identity) -> int:
-    opened = node.answer(wire.Submission(session_open=wire.SessionOpen()), who)
+def open_session(node: Guarded, caller: Identity) -> int:
+    opened = node.answer(wire.Submission(session_open=wire.SessionOpen()), caller)
     return opened.session_open.session
 
 
@@ -392,17 +392,17 @@ def test_node_with_stale_catalog_rejects_requests(node: Guarded) -> None:
     machine.manager.replicas[CATALOG_GROUP] = catalog
     assert access.refuse(ANN, "members") is None
     access._now = later + 1
-    refusal = access.refuse(ANN, "members")
-    assert refusal is not None
-    assert refusal.code == wire.UNAVAILABLE
+    rejection = access.refuse(ANN, "members")
+    assert rejection is not None
+    assert rejection.code == wire.UNAVAILABLE
     assert access.refuse(ANN, "status") is None, "status must stay available for diagnosis"
     assert access.refuse(BOB, "status") is not None
 
 
 def test_node_with_lost_catalog_state_rejects_all_users(node: Guarded) -> None:
     node.machine.manager.replicas[CATALOG_GROUP].consensus.lose_state()
-    for who in (None, CAT, ANN):
-        assert node.do(put(b"a/x"), who).code == wire.UNAVAILABLE
-        refusal = node.machine.manager.access.refuse(who, "status")
-        assert refusal is not None
-        assert refusal.code == wire.UNAVAILABLE
+    for caller in (None, CAT, ANN):
+        assert node.do(put(b"a/x"), caller).code == wire.UNAVAILABLE
+        rejection = node.machine.manager.access.refuse(caller, "status")
+        assert rejection is not None
+        assert rejection.code == wire.UNAVAILABLE

@@ -213,18 +213,18 @@ def test_failed_transfer_to_preferred_leader_backs_off() -> None:
     other = next(m for m in cluster.machines if m is not preferred and 1 in m.manager.replicas)
     preferred.turn(TransferRequested(1, other.identity))
     cluster.until(lambda: cluster.leader(1) is other)
-    asked: list[int] = []
+    requested: list[int] = []
 
     def without_the_lead(sent: list[Sent]) -> list[Sent]:
         handed = [one for one in sent if isinstance(one[2].message, TimeoutNow)]
-        asked.extend(other.now for _ in handed)
+        requested.extend(other.now for _ in handed)
         return [one for one in sent if one not in handed]
 
     cluster.fate = without_the_lead
     cluster.tick(600)
     # TimeoutNow is resent with every heartbeat during a transfer; a pause follows.
     heartbeat_ms = QUICK.heartbeat_ticks * QUICK.tick_ms
-    pauses = [later - one for one, later in pairwise(asked) if later - one > heartbeat_ms]
+    pauses = [later - one for one, later in pairwise(requested) if later - one > heartbeat_ms]
     assert len(pauses) >= 4
     assert all(later > 1.5 * one for one, later in pairwise(pauses))
     cluster.fate = lambda sent: sent

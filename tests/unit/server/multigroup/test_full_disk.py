@@ -179,13 +179,13 @@ def test_disk_full_alarms_are_raised_and_cleared() -> None:
     assert [alarms(machine.manager, joins=False) for machine in cluster.machines] == [[], [], []]
 
 
-@pytest.mark.parametrize("roomy", [1, 2])
-def test_full_leader_transfers_to_node_with_space(roomy: int) -> None:
+@pytest.mark.parametrize("with_space", [1, 2])
+def test_full_leader_transfers_to_node_with_space(with_space: int) -> None:
     cluster = trio(RESERVED)
     for machine in cluster.machines:
-        machine.free_bytes = PLENTY if machine is cluster.machines[roomy] else 0
+        machine.free_bytes = PLENTY if machine is cluster.machines[with_space] else 0
     cluster.tick(20)
-    assert cluster.machines[roomy].is_leader()
+    assert cluster.machines[with_space].is_leader()
 
 
 def test_the_members_can_be_changed_on_a_full_disk() -> None:

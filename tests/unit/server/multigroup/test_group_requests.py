@@ -125,7 +125,7 @@ def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
     nodes = {machine.identity: machine for machine in cluster.machines}
     refused = []
 
-    def refuse(sent: list[Sent]) -> list[Sent]:
+    def reject(sent: list[Sent]) -> list[Sent]:
         left = []
         for one in sent:
             sender, target, envelope = one
@@ -136,7 +136,7 @@ def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
             left.append(one)
         return left
 
-    cluster.fate = refuse
+    cluster.fate = reject
     commit(cluster, identity)
     assert refused == [cluster.machines[1].identity], "only the leader can handle the call"
     assert other_value(cluster) is None

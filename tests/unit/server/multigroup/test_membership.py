@@ -213,8 +213,8 @@ def test_removal_that_would_lose_quorum_is_rejected() -> None:
     cluster = trio()
     first = cluster.machines[0]
     first.manager.peers.discard(33)
-    refusal = submit(cluster, remove("n2"))
-    assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(refusal)
+    rejection = submit(cluster, remove("n2"))
+    assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(rejection)
     assert submit(cluster, remove("n3")).HasField("done")
 
 
@@ -316,8 +316,8 @@ def test_removing_voter_whose_state_is_needed_is_rejected() -> None:
         one for one in sent if not isinstance(one[2].message, SnapshotWanted | SnapshotChunk)
     ]
     cluster.tick(2)
-    refusal = submit(cluster, remove("n2"))
-    assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(refusal)
+    rejection = submit(cluster, remove("n2"))
+    assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(rejection)
     second.manager.peers.clear()
     assert submit(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)

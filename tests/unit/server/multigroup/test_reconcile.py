@@ -19,7 +19,7 @@ def placement(*voters: int, learners: tuple[int, ...] = (), version: int = 5) ->
     return Placement(group=1, version=version, seats=seats)
 
 
-def everybody(configuration: Configuration) -> set[int]:
+def all_members(configuration: Configuration) -> set[int]:
     return {member.replica for member in configuration.members}
 
 
@@ -29,7 +29,7 @@ def steps(
     """Yield each intermediate configuration, with all nodes connected."""
     for _ in range(20):
         learners = set(configuration.learners) if caught_up else set()
-        step = next_step(configuration, wanted, learners, everybody(configuration))
+        step = next_step(configuration, wanted, learners, all_members(configuration))
         if step.configuration is None:
             return
         configuration = step.configuration
@@ -63,8 +63,8 @@ def test_a_learner_that_lags_is_not_promoted() -> None:
 def test_voter_is_removed_via_joint_configuration() -> None:
     joint, final = steps(THREE, placement(11, 22))
     assert (joint.voters, joint.outgoing) == ((1, 2), (1, 2, 3))
-    assert everybody(joint) == {1, 2, 3}, "a leaving voter stays a member while it counts"
-    assert everybody(final) == {1, 2}
+    assert all_members(joint) == {1, 2, 3}, "a leaving voter stays a member while it counts"
+    assert all_members(final) == {1, 2}
     assert final.has_lost(3)
 
 
@@ -174,7 +174,7 @@ def test_random_placements_converge_with_intersecting_quorums(
         wanted = placement(*voters, learners=learners, version=version)
         for following in steps(configuration, wanted):
             assert_quorums_meet(configuration, following)
-            new = {member.replica for member in following.members} - everybody(configuration)
+            new = {member.replica for member in following.members} - all_members(configuration)
             assert not new & ids, "a replica ID is never reused"
             ids |= new
             configuration = following

@@ -329,10 +329,12 @@ def test_event_delivery_per_turn_is_bounded() -> None:
     turns = [machine.sync()]
     while turns[-1].again:
         turns.append(machine.turn())
-    most = max(sum(len(told) for one in turn.watched for _, told in one.events) for turn in turns)
+    most = max(
+        sum(len(events) for one in turn.watched for _, events in one.events) for turn in turns
+    )
     share = WATCHING_PER_TURN * CONFIG.apply_commands_max * EFFORT_BYTES
     assert 0 < most < share + 2 * 2000 * 1100, "at most one extra event per half"
-    assert {len(told) for told in machine.told.values()} == {100}
+    assert {len(events) for events in machine.told.values()} == {100}
 
 
 def test_groups_share_watch_delivery_fairly() -> None:

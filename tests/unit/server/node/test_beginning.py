@@ -13,7 +13,7 @@ from kvorum_server.placement.bootstrap import make_bootstrap
 
 THREE = InitialCluster.parse("n1=h1:7400,n2=h2:7400,n3=h3:7400")
 CONFIG = Config(name="n1", data=Path("data"))
-BORN = make_bootstrap(
+BOOTSTRAP = make_bootstrap(
     cluster_id=b"c",
     members=THREE.members,
     identities={"n1": 11, "n2": 22, "n3": 33},
@@ -26,7 +26,7 @@ BORN = make_bootstrap(
 )
 
 
-def told(**options: str | int) -> Config:
+def config_with(**options: str | int) -> Config:
     return dataclasses.replace(CONFIG, **options)  # type: ignore[arg-type]
 
 
@@ -34,10 +34,14 @@ def told(**options: str | int) -> Config:
     ("config", "cluster", "reason"),
     [
         (CONFIG, None, "initial_cluster is missing.*--initial-cluster n1=127.0.0.1:7400, or"),
-        (told(name="n4"), THREE, "name is 'n4', which initial_cluster does not name"),
-        (told(write_quorum=2), THREE, "a write quorum of 2 needs --consensus paxos"),
-        (told(write_quorum=1, consensus="paxos"), THREE, "a write quorum of 1 would lose"),
-        (told(write_quorum=4, consensus="paxos", replicas=5), THREE, "more than the 3 replicas"),
+        (config_with(name="n4"), THREE, "name is 'n4', which initial_cluster does not name"),
+        (config_with(write_quorum=2), THREE, "a write quorum of 2 needs --consensus paxos"),
+        (config_with(write_quorum=1, consensus="paxos"), THREE, "a write quorum of 1 would lose"),
+        (
+            config_with(write_quorum=4, consensus="paxos", replicas=5),
+            THREE,
+            "more than the 3 replicas",
+        ),
     ],
 )
 def test_first_start_with_invalid_cluster_options_is_rejected(
@@ -48,7 +52,11 @@ def test_first_start_with_invalid_cluster_options_is_rejected(
 
 
 def test_valid_write_quorum_is_accepted() -> None:
-    for config in (CONFIG, told(consensus="paxos"), told(consensus="paxos", write_quorum=2)):
+    for config in (
+        CONFIG,
+        config_with(consensus="paxos"),
+        config_with(consensus="paxos", write_quorum=2),
+    ):
         check_first_start(config, THREE)
 
 
@@ -62,13 +70,13 @@ def test_valid_write_quorum_is_accepted() -> None:
             "the data in data, which began as n1=h1:7400,n2=h2:7400,n3=h3:7400; name these nodes",
         ),
         (
-            told(consensus="raft"),
+            config_with(consensus="raft"),
             THREE,
             "n1",
             "consensus is raft, but the cluster of data has paxos, which cannot be changed; leave",
         ),
         (
-            told(write_quorum=2),
+            config_with(write_quorum=2),
             None,
             "n1",
             "write_quorum is 2, but the cluster of data has 3, which",
@@ -80,14 +88,14 @@ def test_options_conflicting_with_bootstrap_record_are_rejected(
     config: Config, cluster: InitialCluster | None, own_name: str, reason: str
 ) -> None:
     with pytest.raises(ConfigError, match=re.escape(reason)):
-        check_restart(config, cluster, BORN, own_name)
+        check_restart(config, cluster, BOOTSTRAP, own_name)
 
 
 def test_restart_with_same_or_omitted_options_is_accepted() -> None:
-    for config in (CONFIG, told(consensus="paxos"), told(write_quorum=3)):
+    for config in (CONFIG, config_with(consensus="paxos"), config_with(write_quorum=3)):
         for own_name in ("n1", ""):
-            check_restart(config, THREE, BORN, own_name)
-            check_restart(config, None, BORN, own_name)
+            check_restart(config, THREE, BOOTSTRAP, own_name)
+            check_restart(config, None, BOOTSTRAP, own_name)
 
 
 @pytest.mark.parametrize(
@@ -102,6 +110,6 @@ def test_restart_with_same_or_omitted_options_is_accepted() -> None:
 def test_listen_host_different_from_advertised_host_warns(
     listen: str, address: str, is_odd: bool
 ) -> None:
-    doubt = address_warning(told(listen=listen), address)
-    assert (f"start it with --advertise {listen}" in doubt) is is_odd
-    assert bool(doubt) is is_odd
+    warning = address_warning(config_with(listen=listen), address)
+    assert (f"start it with --advertise {listen}" in warning) is is_odd
+    assert bool(warning) is is_odd

@@ -15,7 +15,9 @@ class Log:
         self.lines: list[str] = []
 
     def info(self, event: str, /, **details: str | float) -> None:
-        self.lines.append(" ".join([event, *(f"{name}={told}" for name, told in details.items())]))
+        self.lines.append(
+            " ".join([event, *(f"{name}={logged}" for name, logged in details.items())])
+        )
 
     warning = error = info
 
@@ -68,10 +70,10 @@ def test_leaderless_groups_are_logged_once_a_minute_and_on_recovery() -> None:
 
 def test_flapping_quorum_does_not_flood_log() -> None:
     watched = Watched()
-    told = []
+    logged = []
     end = watched.now + REPEAT_SECONDS / 2
     while watched.now < end:
         for leader in (None, 1):
             watched.led(GROUP, by=leader)
-            told += watched.pass_time(2 * PATIENCE_SECONDS)
-    assert len(told) == 2
+            logged += watched.pass_time(2 * PATIENCE_SECONDS)
+    assert len(logged) == 2

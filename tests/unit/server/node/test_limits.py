@@ -42,11 +42,13 @@ def test_default_limits_need_no_adjustment() -> None:
 
 
 @given(configs)
-def test_adjustment_is_idempotent(told: dict[str, int]) -> None:
-    config, notes = that_work(Config(**told))  # type: ignore[arg-type]
+def test_adjustment_is_idempotent(options: dict[str, int]) -> None:
+    config, notes = that_work(Config(**options))  # type: ignore[arg-type]
     assert that_work(config) == (config, [])
     changed = {
-        name for name in NAMES if getattr(config, name) != told.get(name, getattr(Config(), name))
+        name
+        for name in NAMES
+        if getattr(config, name) != options.get(name, getattr(Config(), name))
     }
     assert {note.partition(" is ")[0] for note in notes} == changed
 

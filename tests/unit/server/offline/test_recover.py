@@ -190,10 +190,10 @@ def test_invalid_option_gives_one_line_error(
     arguments: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(arguments[0], arguments[1:]) == 2
-    said = capsys.readouterr().err
-    assert said.startswith("kvorum-server: ")
-    assert said.count("\n") == 1
-    assert line in said
+    output = capsys.readouterr().err
+    assert output.startswith("kvorum-server: ")
+    assert output.count("\n") == 1
+    assert line in output
 
 
 @pytest.mark.parametrize("tool", TOOLS)

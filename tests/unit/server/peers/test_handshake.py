@@ -24,13 +24,13 @@ RECOVERED = dataclasses.replace(
 def hello(own: Self = MEMBER, **changes: object) -> PeerHello:
     """Return a valid hello of n2 with `changes` applied."""
     node = dataclasses.replace(own, name="n2", identity=2)
-    said = node.hello()
+    output = node.hello()
     for name, value in changes.items():
         if isinstance(value, LogPosition):
-            getattr(said, name).CopyFrom(value)
+            getattr(output, name).CopyFrom(value)
         else:
-            setattr(said, name, value)
-    return said
+            setattr(output, name, value)
+    return output
 
 
 @pytest.mark.parametrize("own", [FRESH, MEMBER])
@@ -47,7 +47,7 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
 
 
 @pytest.mark.parametrize(
-    ("own", "said", "reason"),
+    ("own", "output", "reason"),
     [
         (MEMBER, hello(wire_version_min=2, wire_version_max=3), "n2 speaks wire versions 2 to 3"),
         (MEMBER, hello(wire_version_min=0, wire_version_max=0), "upgrade the older node"),
@@ -83,9 +83,9 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
         ),
     ],
 )
-def test_rejection_includes_remedy(own: Self, said: PeerHello, reason: str) -> None:
+def test_rejection_includes_remedy(own: Self, output: PeerHello, reason: str) -> None:
     with pytest.raises(HandshakeRejected, match=reason) as refused:
-        judge(own, said)
+        judge(own, output)
     assert "\n" not in str(refused.value)
 
 
@@ -96,36 +96,36 @@ def test_nodes_with_different_srv_records_wait() -> None:
         judge(own, hello(FRESH, initial_cluster_hash=b"x"))
 
 
-FOUNDER = dataclasses.replace(FRESH, choices={"consensus": "paxos", "write_quorum": "0"})
+FIRST_NODE = dataclasses.replace(FRESH, choices={"consensus": "paxos", "write_quorum": "0"})
 
 
 def test_node_without_consensus_options_accepts_those_of_cluster() -> None:
-    born = dataclasses.replace(MEMBER, choices=FOUNDER.choices)
-    for own in (FOUNDER, born):
+    bootstrapped = dataclasses.replace(MEMBER, choices=FIRST_NODE.choices)
+    for own in (FIRST_NODE, bootstrapped):
         judge(own, hello(FRESH))
-        judge(own, hello(FOUNDER))
-    judge(FRESH, hello(FOUNDER))
+        judge(own, hello(FIRST_NODE))
+    judge(FRESH, hello(FIRST_NODE))
     assert hello(FRESH).choices == {}
-    assert hello(FOUNDER).choices == FOUNDER.choices
+    assert hello(FIRST_NODE).choices == FIRST_NODE.choices
 
 
 def test_conflicting_consensus_options_are_rejected() -> None:
-    told = dataclasses.replace(FRESH, choices={"consensus": "raft"})
-    for own, other in ((FOUNDER, told), (told, FOUNDER)):
+    configured = dataclasses.replace(FRESH, choices={"consensus": "raft"})
+    for own, other in ((FIRST_NODE, configured), (configured, FIRST_NODE)):
         with pytest.raises(
             HandshakeRejected, match="started with different values of consensus; give"
         ):
             judge(own, hello(other))
-    born = dataclasses.replace(MEMBER, choices={"consensus": "paxos", "write_quorum": "2"})
+    bootstrapped = dataclasses.replace(MEMBER, choices={"consensus": "paxos", "write_quorum": "2"})
     with pytest.raises(
         HandshakeRejected, match="with consensus = raft, but the cluster of n1 has paxos"
     ):
-        judge(born, hello(told))
-    newcomer = dataclasses.replace(told, joining=True, choices={"write_quorum": "3"})
+        judge(bootstrapped, hello(configured))
+    newcomer = dataclasses.replace(configured, joining=True, choices={"write_quorum": "3"})
     with pytest.raises(
         HandshakeRejected, match="with write_quorum = 3, but the cluster of n1 has 2"
     ):
-        judge(born, hello(newcomer))
+        judge(bootstrapped, hello(newcomer))
 
 
 def test_old_directory_copy_is_detected_by_log_end() -> None:

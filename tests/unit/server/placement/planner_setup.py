@@ -22,8 +22,8 @@ class PlannedCluster:
             InitialMember(identity=11 * number, name=f"n{number}", address=f"n{number}:7400")
             for number in range(1, count + 1)
         ]
-        birth = Bootstrap(members=members, partitions=partitions, replicas=REPLICAS)
-        self.roster = Roster.from_bootstrap(birth)
+        bootstrap = Bootstrap(members=members, partitions=partitions, replicas=REPLICAS)
+        self.roster = Roster.from_bootstrap(bootstrap)
         self.version = 100
         self.away: set[NodeId] = set()
         self.lost: set[NodeId] = set()

@@ -26,7 +26,7 @@ from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
 
-BIRTH = Bootstrap(
+BOOTSTRAP = Bootstrap(
     members=[
         InitialMember(identity=identity, name=f"n{n}", address=f"127.0.0.1:{7400 + n}")
         for n, identity in enumerate((30, 10, 20), 1)
@@ -39,7 +39,7 @@ class Catalog:
 
     def __init__(self) -> None:
         self.engine = MemoryEngine()
-        self.restart(BIRTH)
+        self.restart(BOOTSTRAP)
 
     def restart(self, bootstrap: Bootstrap) -> None:
         self.overlay = Overlay(self.engine)
@@ -133,9 +133,9 @@ def test_recovery_leaves_one_member_and_is_not_admitted_from_clients() -> None:
     catalog = Catalog()
     survivor = MemberInfo(identity=10, name="n2", address="n2:1", supported_level=INITIAL_LEVEL)
     command = Submission(recover_cluster=RecoverCluster(survivor=survivor, groups=[0, 1]))
-    refusal = catalog.machine.admit(command)
-    assert refusal is not None
-    assert "only be run by `kvorum-server recover`" in refusal.message
+    rejection = catalog.machine.admit(command)
+    assert rejection is not None
+    assert "only be run by `kvorum-server recover`" in rejection.message
     for _ in range(2):
         assert catalog.do(command).HasField("done")
         assert catalog.names() == ["n2"]
@@ -185,7 +185,7 @@ def test_remove_drops_expected_node_before_member_of_same_name(level: int, leave
 def test_first_level_follows_the_bootstrap_record_only_if_no_older_release_reads_it(
     recorded: int, first: int
 ) -> None:
-    bootstrap = Bootstrap(members=BIRTH.members, level=recorded)
+    bootstrap = Bootstrap(members=BOOTSTRAP.members, level=recorded)
     machine = CatalogMachine(
         space=1, overlay=Overlay(MemoryEngine()), config=Config(), bootstrap=bootstrap
     )

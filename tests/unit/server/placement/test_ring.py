@@ -30,8 +30,8 @@ def nodes_of(count: int, *, zones: int = 1, weights: Sequence[int] = ()) -> list
 
 
 def initial_placement(nodes: Sequence[RingNode], partitions: int, replicas: int) -> Placed:
-    nobody: Placed = dict.fromkeys(range(1, partitions + 1), ())
-    return place(nobody, nodes, partitions=partitions, replicas=replicas)
+    unplaced: Placed = dict.fromkeys(range(1, partitions + 1), ())
+    return place(unplaced, nodes, partitions=partitions, replicas=replicas)
 
 
 def check_bounds(placed: Placed, nodes: Sequence[RingNode], replicas: int) -> None:

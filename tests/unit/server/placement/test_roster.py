@@ -12,7 +12,7 @@ from kvorum_server.state_machine import CatalogRejection
 IDENTITIES = {"n1": 11, "n2": 22, "n3": 33}
 
 
-def birth(count: int = 3) -> Roster:
+def initial_roster(count: int = 3) -> Roster:
     members = [
         InitialMember(identity=11 * number, name=f"n{number}", address=f"n{number}:7400")
         for number in range(1, count + 1)
@@ -24,7 +24,7 @@ class Scenario:
     """A roster and the index of its next change."""
 
     def __init__(self, count: int = 3) -> None:
-        self.roster = birth(count)
+        self.roster = initial_roster(count)
         self.version = 100
 
     def next(self) -> int:
@@ -167,7 +167,7 @@ def test_learner_has_no_vote_until_promoted() -> None:
 def test_invalid_changes_are_rejected_with_reason() -> None:
     scenario = Scenario()
     scenario.add("n4")
-    refusals: dict[str, Callable[[], None]] = {
+    rejections: dict[str, Callable[[], None]] = {
         "n1 is a member already, at n1:7400": lambda: scenario.add("n1"),
         "n1:7400 is the address of n1": lambda: scenario.add("n5", address="n1:7400"),
         "n4:7400 is where n4 is expected": lambda: scenario.add("n5", address="n4:7400"),
@@ -176,7 +176,7 @@ def test_invalid_changes_are_rejected_with_reason() -> None:
         "n4 has not joined yet": lambda: scenario.roster.promote("n4", scenario.next()),
         "n1 is a member already; choose": lambda: scenario.replace("n2", "n1"),
     }
-    for reason, command in refusals.items():
+    for reason, command in rejections.items():
         with pytest.raises(CatalogRejection, match=reason):
             command()
     scenario.roster.check_invariants()

@@ -38,7 +38,7 @@ def admit_batch(
 
 
 def codes(admitted: Admitted) -> list[int]:
-    return [wire.Result.FromString(refusal).error.code for refusal in admitted.refusals]
+    return [wire.Result.FromString(rejection).error.code for rejection in admitted.refusals]
 
 
 def with_unknown_field(message: bytes, *path: int) -> bytes:

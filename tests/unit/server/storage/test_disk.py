@@ -20,10 +20,10 @@ from tests.simulator.world.disk import SimulatedDisk
 
 def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     first = FileDisk(tmp_path)
-    with pytest.raises(DirectoryInUse) as refusal:
+    with pytest.raises(DirectoryInUse) as rejection:
         FileDisk(tmp_path)
-    assert str(tmp_path) in str(refusal.value)
-    assert "\n" not in str(refusal.value)
+    assert str(tmp_path) in str(rejection.value)
+    assert "\n" not in str(rejection.value)
     first.close()
     FileDisk(tmp_path).close()
 

@@ -63,7 +63,7 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
     generator = random.Random(seed)
     engine = RocksEngine(tmp_path / "rows", Config())
     rows: dict[bytes, bytes] = {}
-    leapt = 0
+    skipped = 0
     held = [(engine.scan(START, END), list(rows.items()))]
     for step in range(400):
         first, length = generator.randrange(2000), generator.choice((1, 1, 10, 300))
@@ -89,10 +89,10 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
             held.append((scan, wanted[half:]))
             scan, wanted = held.pop(1)
             assert list(scan) == wanted, "a scan sees the rows as of its creation"
-        leapt += engine._gaps.forwards(start) != start
+        skipped += engine._gaps.forwards(start) != start
         engine._gaps.check_invariants()
     engine.close()
-    assert leapt > 10
+    assert skipped > 10
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -29,7 +29,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 from tests.simulator.world.disk import SimulatedDisk
 from tests.unit.server.multigroup.manager_setup import bootstrap_record
 
-ROT = EngineDamage("read", "/data/state", "Corruption: block checksum mismatch")
+CORRUPTION = EngineDamage("read", "/data/state", "Corruption: block checksum mismatch")
 
 
 class Directory:
@@ -72,7 +72,7 @@ class Directory:
 @pytest.mark.parametrize(
     ("error", "damaged"),
     [
-        (ROT, True),
+        (CORRUPTION, True),
         (EngineDamage("open", "s", "IO error: No such file or directory: 12.sst"), True),
         (EngineDamage("open", "s", "it has rows but no format number"), True),
         (EngineDamage("flush", "s", "IO error: No space left on device"), False),
@@ -94,14 +94,14 @@ def test_healthy_state_is_not_quarantined(tmp_path: Path) -> None:
 
 def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
-    leave_note(directory.config, ROT)
+    leave_note(directory.config, CORRUPTION)
     engine = directory.open()
     assert directory.moved == [tmp_path / "quarantine-state-1"]
     note = (tmp_path / "quarantine-state-1/damage.txt").read_text()
     assert "it was found damaged: cannot read the state in /data/state: Corruption" in note
     assert list(tmp_path.glob("quarantine-state-1/*.sst")), "the old files are kept"
     engine.close()
-    leave_note(directory.config, ROT)
+    leave_note(directory.config, CORRUPTION)
     directory.open().close()
     assert directory.moved[1:] == [tmp_path / "quarantine-state-2"]
 
@@ -128,7 +128,7 @@ def test_a_crash_leaves_no_state_directory_that_is_empty(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = Directory(tmp_path)
-    leave_note(directory.config, ROT)
+    leave_note(directory.config, CORRUPTION)
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
@@ -154,7 +154,7 @@ def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
 
     monkeypatch.setattr(os, "rename", mounted)
     for number in (1, 2):
-        leave_note(directory.config, ROT)
+        leave_note(directory.config, CORRUPTION)
         directory.open().close()
         assert directory.moved[-1] == state / f"quarantine-state-{number}"
         assert "Corruption" in (directory.moved[-1] / "damage.txt").read_text()
@@ -185,12 +185,12 @@ def test_permission_error_is_reported_as_unusable_directory(
     directory = Directory(tmp_path)
     (tmp_path / "log").mkdir()
 
-    def refuse(path: Path) -> None:
+    def reject(path: Path) -> None:
         raise PermissionError(13, "Permission denied", str(path))
 
     for name in ("iterdir", "exists"):
         with monkeypatch.context() as patch:
-            patch.setattr(Path, name, refuse)
+            patch.setattr(Path, name, reject)
             with pytest.raises(DirectoryUnusable, match="state as data directory: Permission"):
                 directory.open()
             with pytest.raises(DirectoryUnusable, match="Permission denied"):

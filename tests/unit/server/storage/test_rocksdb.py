@@ -65,8 +65,8 @@ def test_flushed_rows_are_there_after_a_restart(tmp_path: Path) -> None:
 def test_closing_ends_scans_and_snapshots_so_that_the_directory_is_free(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
     engine.write({key(number): b"" for number in range(10)})
-    fresh, begun = engine.scan(key(0), key(9)), engine.scan(key(0), key(9))
-    next(begun)
+    fresh, started = engine.scan(key(0), key(9)), engine.scan(key(0), key(9))
+    next(started)
     snapshot = engine.snapshot()
     engine.write({key(1): None})
     of_snapshot = snapshot.scan(key(0), key(9))
@@ -75,7 +75,7 @@ def test_closing_ends_scans_and_snapshots_so_that_the_directory_is_free(tmp_path
     engine.close()
 
     RocksEngine(tmp_path, CONFIG).close()
-    for scan in (fresh, begun, of_snapshot):
+    for scan in (fresh, started, of_snapshot):
         with pytest.raises(AttributeError):
             next(scan)
 
@@ -315,9 +315,9 @@ def test_directory_name_does_not_affect_error_classification(tmp_path: Path) -> 
     blocked = tmp_path / "BLOCK1"
     RocksEngine(blocked, CONFIG).close()
     (blocked / "CURRENT").write_bytes(b"no manifest")
-    with pytest.raises(EngineDamage, match="Corruption") as rot:
+    with pytest.raises(EngineDamage, match="Corruption") as corruption:
         RocksEngine(blocked, CONFIG)
-    assert rot.value.is_rot
+    assert corruption.value.is_rot
 
     named = tmp_path / "Corruption, No such file"
     engine = RocksEngine(named, CONFIG)

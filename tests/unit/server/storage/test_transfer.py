@@ -46,8 +46,8 @@ def one_fell_behind(*, is_new: bool = False, **options: int) -> tuple[Trio, Mach
         cluster.settle()
     assert leader.replica.consensus.status().first_index > behind.replica.applied[0] + 1
     if is_new:
-        everybody = leader.replica.consensus.configuration
-        two = dataclasses.replace(everybody, voters=(1, 2), learners=(3,), version=1)
+        all_members = leader.replica.consensus.configuration
+        two = dataclasses.replace(all_members, voters=(1, 2), learners=(3,), version=1)
         assert isinstance(leader.replica.reconfigure(two, 0), Entry)
         cluster.settle()
     cluster.cut_off = set()
