@@ -46,6 +46,7 @@ from tests.kit.cluster import (
     lasting_cluster,
     running_cluster,
 )
+from tests.kit.tiers import slow_after
 
 BUMP = 1_000_000_000
 
@@ -96,7 +97,7 @@ class Load:
         await eventually(reached, f"the load has reached revision {revision}")
 
 
-@pytest.mark.parametrize("reads", ["leader", "follower"])
+@pytest.mark.parametrize("reads", slow_after(1, ["leader", "follower"]))
 @pytest.mark.essential
 async def test_backup_under_load_equals_the_state_at_its_revision(
     tmp_path: Path, reads: str

@@ -47,6 +47,7 @@ async def test_barrier_blocks_all_waiters_until_opened(cluster: Cluster, kv: Asy
         await asyncio.gather(*waiting)
 
 
+@pytest.mark.slow
 async def test_leased_barrier_opens_when_its_owner_dies(cluster: Cluster, kv: AsyncClient) -> None:
     with Program(cluster, MIGRATION) as program:
         assert await program.line() == "closed"
@@ -72,6 +73,7 @@ async def test_double_barrier_keeps_parties_in_step(cluster: Cluster) -> None:
         await client.close()
 
 
+@pytest.mark.slow
 async def test_double_barrier_does_not_wait_for_crashed_parties(
     cluster: Cluster, kv: AsyncClient
 ) -> None:

@@ -55,6 +55,7 @@ def test_leases(kvorum: Shell) -> None:
     assert f"lease {lease}" in kvorum("put", "a", "1", "--lease", lease, code=1)
 
 
+@pytest.mark.slow
 def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Cluster) -> None:
     lease = kvorum("lease", "grant", "6").strip()
     with started(cluster.endpoints, "lease", "keep-alive", lease) as keeper:
@@ -84,6 +85,7 @@ def test_lock_holders_run_in_turn_with_increasing_tokens(kvorum: Shell, cluster:
     assert kvorum("lock", "nightly", "--no-wait", "--", "sh", "-c", "exit 9", code=9) == ""
 
 
+@pytest.mark.slow
 def test_lock_of_a_killed_holder_is_released_after_its_ttl(cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "killed", "--ttl", "1", "--", *SLEEPER) as first:
         line_of(first)
@@ -104,6 +106,7 @@ def test_revoking_the_lease_stops_the_lock_holder(kvorum: Shell, cluster: Cluste
         assert holder.stderr.read() == "kvorum: the lock 'taken' was lost: the command is stopped\n"
 
 
+@pytest.mark.slow
 def test_holder_paused_beyond_its_ttl_loses_the_lock(cluster: Cluster) -> None:
     """The command is killed during the pause, so its exit code is not passed on."""
     with started(cluster.endpoints, "lock", "asleep", "--ttl", "1", "--", *SLEEPER) as holder:
@@ -119,6 +122,7 @@ def test_holder_paused_beyond_its_ttl_loses_the_lock(cluster: Cluster) -> None:
         )
 
 
+@pytest.mark.slow
 def test_elect_again_campaigns_after_a_pause(cluster: Cluster) -> None:
     arguments = ("elect", "sleepy", "--again", "--ttl", "1", "--", *SLEEPER)
     with started(cluster.endpoints, *arguments) as leader:
@@ -133,6 +137,7 @@ def test_elect_again_campaigns_after_a_pause(cluster: Cluster) -> None:
 # --- Elections and queues ---
 
 
+@pytest.mark.slow
 def test_elect_observe_prints_each_leader(cluster: Cluster) -> None:
     with started(cluster.endpoints, "elect", "scheduler", "--observe") as observer:
         assert line_of(observer) == "nobody"

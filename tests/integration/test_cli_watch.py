@@ -116,6 +116,7 @@ def test_interrupted_watch_terminates_by_sigint(kvorum: Shell, begin: str) -> No
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
+@pytest.mark.slow
 def test_signal_also_terminates_the_exec_command(
     kvorum: Shell, begin: str, number: signal.Signals
 ) -> None:
@@ -129,6 +130,7 @@ def test_signal_also_terminates_the_exec_command(
         assert watch.wait(PATIENCE_SECONDS) == -number
 
 
+@pytest.mark.slow
 def test_exec_command_that_ignores_sigterm_is_killed(kvorum: Shell, begin: str) -> None:
     command = "trap '' TERM; echo begun; sleep 1000"
     arguments = ("watch", "--prefix", "house/", "--from", begin, "--exec", command)

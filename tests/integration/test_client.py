@@ -253,6 +253,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_forked_child_exit_does_not_break_the_parent_client(cluster: Cluster) -> None:
     """The exiting child closes the event loop that it shares with the parent."""
     done = subprocess.run(

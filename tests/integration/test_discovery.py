@@ -104,6 +104,7 @@ async def test_lookup_falls_back_to_the_system_resolver(
 # --- Clusters found by name ---
 
 
+@pytest.mark.slow
 async def test_client_follows_dns_changes_and_survives_dns_failures(
     cluster: Cluster, names: DnsServer
 ) -> None:

@@ -80,6 +80,7 @@ async def test_observer_sees_every_leader_and_proclamation(
         assert seen == ["nobody", *expected, "nobody"]
 
 
+@pytest.mark.slow
 async def test_the_next_candidate_leads_when_the_leader_dies(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
@@ -164,6 +165,7 @@ async def test_party_observer_sees_joins_and_leaves(cluster: Cluster, kv: AsyncC
         assert await kv.leases() == (), "no leases may remain"
 
 
+@pytest.mark.slow
 async def test_crashed_member_is_removed_after_its_ttl(cluster: Cluster, kv: AsyncClient) -> None:
     party = kv.party("workers", ttl=TTL)
     with Program(cluster, GUEST) as program:

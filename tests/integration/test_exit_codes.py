@@ -51,6 +51,7 @@ def code_of(cluster: Cluster, fork_server: ForkServer) -> CodeOf:
 
 
 @pytest.mark.parametrize(("code", "line"), CASES, ids=[code.name for code, _ in CASES])
+@pytest.mark.slow
 def test_exit_code_is_kept_when_output_is_unwritable(
     code: Exit, line: str, kvorum: Shell, code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:
@@ -61,6 +62,7 @@ def test_exit_code_is_kept_when_output_is_unwritable(
     assert code_of(words, full, full) == (Exit.INPUT_OUTPUT if code == Exit.OK else code)
 
 
+@pytest.mark.slow
 def test_lost_lock_exit_code_is_kept_when_stderr_is_unwritable(
     code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:

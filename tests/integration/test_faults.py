@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, KvorumError
-from kvorum_proto.agreement import PROTOCOLS
 from tests.integration.history import History, work
 from tests.integration.http2_proxy import http2_proxies
 from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, running_cluster
@@ -100,7 +99,7 @@ async def test_leader_crash_behind_http2_proxies_is_linearizable(tmp_path: Path)
     history.check()
 
 
-@pytest.mark.parametrize("consensus", PROTOCOLS)
+@each_protocol
 @pytest.mark.essential
 async def test_leader_crash_under_load_is_linearizable(consensus: str, tmp_path: Path) -> None:
     history = History()

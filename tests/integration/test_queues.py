@@ -63,6 +63,7 @@ async def test_failed_job_is_redelivered_in_its_original_position(kv: AsyncClien
     assert [await work(), await work()] == ["poison 3", "honey 1"]
 
 
+@pytest.mark.slow
 async def test_job_of_a_crashed_consumer_is_redelivered(cluster: Cluster, kv: AsyncClient) -> None:
     queue = kv.queue("mail", ttl=TTL)
     identity = await queue.put("letter")
@@ -219,6 +220,7 @@ def test_queue_works_with_the_blocking_client(cluster: Cluster) -> None:
         assert queue.size() == 1
 
 
+@pytest.mark.slow
 async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: AsyncClient) -> None:
     """More jobs are in progress than one read returns, so each task must page on its own."""
 

@@ -63,6 +63,7 @@ async def test_waiting_writer_precedes_later_readers(cluster: Cluster, kv: Async
         assert await kv.leases() == (), "no leases may remain"
 
 
+@pytest.mark.slow
 async def test_crashed_reader_blocks_writers_until_its_ttl_expires(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
@@ -106,6 +107,7 @@ async def test_semaphore_limits_holders_and_is_fair(cluster: Cluster) -> None:
         await client.close()
 
 
+@pytest.mark.slow
 async def test_permit_of_a_crashed_process_is_released(cluster: Cluster, kv: AsyncClient) -> None:
     api = kv.semaphore("api", permits=2, ttl=TTL)
     assert isinstance(api, Semaphore)

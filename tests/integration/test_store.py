@@ -115,6 +115,7 @@ async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:
         assert printed.splitlines()[:2] == ["hello", "PUT hello"]
 
 
+@pytest.mark.slow
 async def test_node_js_retry_loop_remembers_an_unknown_outcome(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -187,6 +188,7 @@ async def test_large_scan_is_split_below_the_grpc_message_limit(cluster: Cluster
         assert max(sizes) < 4 << 20
 
 
+@pytest.mark.slow
 async def test_burst_of_calls_is_served_or_rejected_as_busy(cluster: Cluster) -> None:
     """gRPC queues only a limited number of unserved calls and silently cancels the rest."""
     async with Caller(cluster.nodes[0]) as caller:

@@ -14,6 +14,7 @@ from tests.integration.test_faults import load
 from tests.integration.test_nodes_find_nodes import discovering, says
 from tests.kit.certificates import Authority
 from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports
+from tests.kit.tiers import slow_after
 
 
 def flags(authority: Authority, name: str) -> list[str]:
@@ -28,7 +29,7 @@ def security(authority: Authority) -> TLS:
     return TLS(files.ca, files.certificate, files.key)
 
 
-@pytest.mark.parametrize("transport", get_args(Transport))
+@pytest.mark.parametrize("transport", slow_after(1, get_args(Transport)))
 @pytest.mark.essential
 async def test_tls_cluster_serves_tls_clients_and_rejects_plaintext(
     transport: Transport, tmp_path: Path

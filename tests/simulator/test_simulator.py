@@ -47,6 +47,7 @@ def test_a_seed_gives_the_same_run_twice() -> None:
     assert first.trace.hash() != run_seed(12).trace.hash()
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
     """A run must not depend on set order or hash randomization."""
 
@@ -65,6 +66,7 @@ def test_a_seed_gives_the_same_run_in_every_process() -> None:
     assert run("1") == run("2")
 
 
+@pytest.mark.slow
 def test_timeline_shows_starts_leaders_and_convergence(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "7", "--trace"]) == 0
     timeline = capsys.readouterr().out

@@ -71,6 +71,7 @@ def running(command: str) -> Iterator[subprocess.Popen[str]]:
         f'(sh -c "{STUBBORN}" &); sleep 1000',
     ],
 )
+@pytest.mark.slow
 def test_sigterm_leaves_no_command_process_running(command: str) -> None:
     with running(command) as process:
         process.terminate()

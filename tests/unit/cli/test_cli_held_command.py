@@ -126,6 +126,7 @@ def test_missing_or_non_executable_program_is_reported(tmp_path: Path) -> None:
     assert f"kvorum: cannot run {text}: No such file or directory\n" in done.stderr
 
 
+@pytest.mark.slow
 def test_background_children_are_killed_on_exit() -> None:
     with running("sh", "-c", "sleep 1000 & echo $!; trap '' TERM; sleep 1000 & echo $!") as started:
         process, _ = started
@@ -146,6 +147,7 @@ BUSY = 'sh -c "echo \\$\\$; while :; do sleep 0.01; done"'
         f"timeout 1000 {BUSY}; echo over",
     ],
 )
+@pytest.mark.slow
 def test_job_in_other_process_group_exits_before_release(script: str) -> None:
     with running("sh", "-c", script) as (process, pid):
         left = read_pids(process, 1)
@@ -245,6 +247,7 @@ def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
     assert "the place could not be renewed: the command is stopped\n" in notes
 
 
+@pytest.mark.slow
 def test_command_ignoring_sigterm_is_killed_at_expiry(tmp_path: Path) -> None:
     loss = tmp_path / "loss"
     script = f"trap '' TERM; touch {loss}; while true; do date +%s; sleep 0.01; done"
@@ -264,6 +267,7 @@ def test_command_is_killed_when_holder_is_killed() -> None:
         expect_gone(left)
 
 
+@pytest.mark.slow
 def test_command_is_killed_when_holder_is_paused() -> None:
     with running("sh", "-c", f"trap '' TERM; {SLEEPER}", ttl="3") as (process, pid):
         left = read_pids(process)

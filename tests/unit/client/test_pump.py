@@ -263,6 +263,7 @@ async def test_unreachable_endpoints_are_reported_in_one_line() -> None:
     assert "\n" not in message
 
 
+@pytest.mark.slow
 async def test_a_closed_client_opens_no_more_streams() -> None:
     for milliseconds in range(1, 61):  # a stream may break at any point during close
         async with AsyncClient(NOBODY, timeout=milliseconds / 1000) as kv:

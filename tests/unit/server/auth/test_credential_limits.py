@@ -30,6 +30,7 @@ ELSEWHERE = RemoteCaller("10.0.0.8:1", is_encrypted=True)
 DELAYED = grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.slow
 async def test_concurrent_guesses_are_delayed_even_if_the_password_is_cached() -> None:
     node = Node()
     await node.logins.check("bob", "correct horse", FAR)
@@ -41,6 +42,7 @@ async def test_concurrent_guesses_are_delayed_even_if_the_password_is_cached() -
     assert (await node.logins.check("bob", "correct horse", ELSEWHERE)).name == "bob"
 
 
+@pytest.mark.slow
 async def test_abandoned_guesses_count() -> None:
     node = Node()
     await node.logins.check("bob", "correct horse", FAR)

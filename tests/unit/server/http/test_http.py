@@ -70,6 +70,7 @@ async def serving(address: str) -> bool:
         return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
 
 
+@pytest.mark.slow
 async def test_idle_keep_alive_connections_do_not_keep_probes_out(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from itertools import pairwise
 
+import pytest
+
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import (
     Bootstrapped,
@@ -179,6 +181,7 @@ def test_joining_node_receives_its_share_of_partitions() -> None:
     assert sorted(cluster.loads().values()) == [2, 2, 2, 3, 3]
 
 
+@pytest.mark.slow
 def test_full_node_gets_no_new_partitions_and_keeps_existing_ones() -> None:
     cluster = settled()
     fourth = cluster.named(44)
@@ -206,6 +209,7 @@ def test_drained_member_stays_without_partitions() -> None:
     cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
 
 
+@pytest.mark.slow
 def test_failed_transfer_to_preferred_leader_backs_off() -> None:
     cluster = settled()
     preferred = cluster.leader(1)

@@ -10,6 +10,7 @@ from kvorum_server.storage.cursor import TOMBSTONES_MAX
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.gaps import GAPS_MAX, Gaps
 from kvorum_server.storage.rocksdb import RocksEngine
+from tests.kit.tiers import slow_after
 
 START, END = space_prefix(1), space_prefix(2)
 
@@ -57,7 +58,7 @@ def test_too_many_gaps_are_forgotten() -> None:
     assert gaps.forwards(b"000000") == b"000000"
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", slow_after(3, range(10)))
 def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: int) -> None:
     """Write and delete runs long enough to create gaps, and compare with a dict."""
     generator = random.Random(seed)

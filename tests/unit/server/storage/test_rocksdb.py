@@ -288,6 +288,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 def test_a_killed_process_leaves_whole_batches_and_all_that_it_flushed(tmp_path: Path) -> None:
     for flushes_seen in (1, 20, 60):
         with subprocess.Popen(

@@ -22,6 +22,7 @@ from kvorum_server.types import (
     SnapshotMeta,
     SnapshotResponse,
 )
+from tests.kit.tiers import slow_after
 from tests.unit.server.multigroup.manager_setup import GROUP, Machine, Sent, Trio, put, trio
 
 WINDOW = 2
@@ -119,7 +120,7 @@ def _damage(chunk: SnapshotChunk) -> SnapshotChunk:
     return dataclasses.replace(chunk, checksum=chunk.checksum ^ 1)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", slow_after(1, range(3)))
 @pytest.mark.parametrize("fate", [lost, repeated, reordered, damaged])
 def test_snapshot_arrives_despite_network_faults(
     fate: Callable[[list[Sent], Random], list[Sent]], seed: int

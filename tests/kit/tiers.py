@@ -1,0 +1,13 @@
+"""Split the cases of a parametrized test between the quick tier and the slow tier."""
+
+from collections.abc import Iterable
+
+import pytest
+
+
+def slow_after(count: int, cases: Iterable[object]) -> list[object]:
+    """Return `cases` as pytest parameters, with all but the first `count` marked as slow."""
+    return [
+        pytest.param(case, marks=[pytest.mark.slow] * (number >= count))
+        for number, case in enumerate(cases)
+    ]
