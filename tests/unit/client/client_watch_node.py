@@ -129,8 +129,8 @@ class Node:
         self.revision = max(one.item.mod_revision for one in events)
         for number, stream in self.watches.items():
             if self.groups[number] == group:
-                told = WatchEvents(watch=number, events=events)
-                stream.to_client.put_nowait(WatchedFrame(events=[told]).SerializeToString())
+                batch = WatchEvents(watch=number, events=events)
+                stream.to_client.put_nowait(WatchedFrame(events=[batch]).SerializeToString())
 
     def end(self, error: wire.Error) -> None:
         """End all watches with `error`."""

@@ -139,7 +139,7 @@ class Setup:
         return events
 
     def ask(self, reader: Reader) -> Outcome:
-        """Request a progress notification for the reader's first feed."""
+        """Request a progress notification for the first partition that `reader` watches."""
         outcome = Outcome()
         self.watches.request_progress(reader.feeds[0], outcome)
         return outcome
@@ -173,14 +173,14 @@ class Setup:
         frame = WatchedFrame()
         for number, served in node.served.items():
             end = min(node.applied, served.place + events_max)
-            told = [
+            matching = [
                 one
                 for group, one in self.history[served.place : end]
                 if group == served.create.group and wants(served.create, one)
             ]
             served.place = end
-            if told:
-                frame.events.add(watch=number, events=told)
+            if matching:
+                frame.events.add(watch=number, events=matching)
         for group in node.due:
             frame.progress.add(
                 group=group, revision=self._reached(node, group), newest_watch=node.newest
@@ -208,7 +208,7 @@ class Setup:
             self.watches.received(node.link, node.to_client.popleft(), self.now)
 
     def end(self, address: str, reader: Reader, error: wire.Error) -> None:
-        """Make a node end the feeds of `reader` with `error`."""
+        """Make a node end the per-partition watches of `reader` with `error`."""
         node = self.nodes[address]
         node.listen()
         frame = WatchedFrame()
@@ -257,17 +257,17 @@ class Setup:
                     self.break_stream(node.link.address)
 
     def carriers(self, reader: Reader) -> list[str]:
-        """Return the address that serves each feed of `reader`, or "" if none does."""
+        """Return the address that serves each partition of `reader`, or "" if none does."""
         return [feed.carrier.link.address if feed.carrier else "" for feed in reader.feeds]
 
 
-def wants(created: WatchCreate, told: WatchEvent) -> bool:
-    """Return whether the event `told` matches the watch `created`."""
-    key = told.item.key
+def wants(created: WatchCreate, matching: WatchEvent) -> bool:
+    """Return whether the event `matching` matches the watch `created`."""
+    key = matching.item.key
     in_range = key == created.key or (created.range_end == ALL and key >= created.key)
-    is_delete = told.item.version == 0
+    is_delete = matching.item.version == 0
     return (
         in_range
-        and told.item.mod_revision >= created.from_revision
+        and matching.item.mod_revision >= created.from_revision
         and not (created.without_deletes if is_delete else created.without_puts)
     )

@@ -84,7 +84,7 @@ async def test_received_chunks_are_written_as_backup_file() -> None:
 
 
 @pytest.mark.parametrize(
-    ("messages", "error", "told"),
+    ("messages", "error", "message"),
     [
         (encoded(BackupChunk(error=Error(code=BUSY, message="enough"))), Busy, "enough"),
         (encoded(BackupChunk(error=Error(code=WRONG_GROUP))), WrongGroup, "error code"),
@@ -100,9 +100,9 @@ async def test_received_chunks_are_written_as_backup_file() -> None:
     ids=["busy", "wrong group", "nothing", "no end", "garbage", "changed"],
 )
 async def test_failed_or_invalid_backup_stream_raises(
-    messages: list[bytes], error: type[KvorumError], told: str
+    messages: list[bytes], error: type[KvorumError], message: str
 ) -> None:
-    with pytest.raises(error, match=told):
+    with pytest.raises(error, match=message):
         await save(RogueNode(messages))
 
 

@@ -151,7 +151,7 @@ def test_silent_node_delays_callers_only_once() -> None:
     assert request.address not in read_one_by_one(setup, 10)
     setup.now += EJECTION_SECONDS_MIN
     requests = read(setup)
-    assert places(requests)[request.address] == 1, "a probe"
+    assert places(requests)[request.address] == 1, "this read probes the ejected node"
     assert len(requests) == 2
     setup.answer(requests[1], FOUND)
     assert request.address not in read_one_by_one(setup, 10)
@@ -187,20 +187,20 @@ def test_reads_continue_when_all_nodes_are_ejected() -> None:
 
 
 def test_ejection_time_doubles_and_eventually_resets() -> None:
-    standing, now, pauses = NodeHealth(), 100.0, []
+    health, now, pauses = NodeHealth(), 100.0, []
     for _ in range(8):
-        standing.eject(now)
+        health.eject(now)
         begin = now
-        while not standing.may_be_probed(now):
-            standing.eject(now)
+        while not health.may_be_probed(now):
+            health.eject(now)
             now += 0.125
         pauses.append(now - begin)
-        standing.restore(now)
-        assert standing.is_good
+        health.restore(now)
+        assert health.is_good
     assert pauses[:3] == [EJECTION_SECONDS_MIN, 2 * EJECTION_SECONDS_MIN, 4 * EJECTION_SECONDS_MIN]
     assert pauses[-1] == EJECTION_SECONDS_MAX
-    standing.eject(now + EJECTION_RESET_SECONDS + 1)
-    assert standing.may_be_probed(now + EJECTION_RESET_SECONDS + 1 + EJECTION_SECONDS_MIN)
+    health.eject(now + EJECTION_RESET_SECONDS + 1)
+    assert health.may_be_probed(now + EJECTION_RESET_SECONDS + 1 + EJECTION_SECONDS_MIN)
 
 
 def test_retry_queue_yields_due_calls_and_skips_completed_ones() -> None:

@@ -98,8 +98,8 @@ def test_leader_hint_to_unhealthy_endpoint_is_ignored(state: str) -> None:
         made.link("b:1").suspect = True
     else:
         made.link("b:1").become_idle("connection reset", 1.0, 1.0)
-    refusal = Error(code=NOT_LEADER, leader="b:1")
-    made.redirect(route, made.link("a:1"), refusal, 1.0)
+    rejection = Error(code=NOT_LEADER, leader="b:1")
+    made.redirect(route, made.link("a:1"), rejection, 1.0)
     assert route.target is None
     assert route.search_at == 1.0 + 1.5 * SEARCH_SECONDS
 

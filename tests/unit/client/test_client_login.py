@@ -34,15 +34,15 @@ class Served:
 
     def __init__(self, node: Node, method: str, token: str) -> None:
         self.node, self.method, self.token = node, method, token
-        self.asked = b""
+        self.request = b""
 
     async def write(self, frame: bytes) -> None:
-        self.asked = frame
+        self.request = frame
 
     async def read(self) -> bytes:
         node = self.node
         if self.method == "Auth/Login":
-            if LoginRequest.FromString(self.asked).password != node.password:
+            if LoginRequest.FromString(self.request).password != node.password:
                 raise StreamBroken("no user of this name has this password", UNAUTHENTICATED)
             node.logins += 1
             return LoginResponse(token=f"t{node.logins}", seconds=3600).SerializeToString()
@@ -51,7 +51,7 @@ class Served:
         return b"hello"
 
     async def close(self) -> None:
-        self.asked = b""
+        self.request = b""
 
 
 async def connect(node: Node, login: Login) -> bytes | None:
@@ -133,8 +133,8 @@ class Nodes(Node):
 
     async def tokens(self, login: Login, *addresses: str) -> list[str]:
         """Request tokens for `addresses` concurrently; return each token or error message."""
-        asking = (login.token(address, self.dial) for address in addresses)
-        return [str(one) for one in await asyncio.gather(*asking, return_exceptions=True)]
+        pending = (login.token(address, self.dial) for address in addresses)
+        return [str(one) for one in await asyncio.gather(*pending, return_exceptions=True)]
 
 
 async def test_concurrent_connections_log_in_once() -> None:
@@ -207,17 +207,17 @@ def test_credentials_default_to_environment_variables(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "reason"),
+    ("credentials", "reason"),
     [
         (("ann", None, "t"), "either a token, or user and password"),
         ((None, "secret", None), "a password requires a user"),
     ],
 )
 def test_conflicting_credentials_are_rejected(
-    told: tuple[str | None, str | None, str | None], reason: str
+    credentials: tuple[str | None, str | None, str | None], reason: str
 ) -> None:
     with pytest.raises(InvalidRequest, match=reason):
-        login_of(*told, {})
+        login_of(*credentials, {})
 
 
 @pytest.mark.parametrize(

@@ -157,9 +157,9 @@ async def test_view_after_auth_error_raises_instead_of_serving_stale_items(
             node.end(wire.Error(code=code, message="not you"))
             with pytest.raises(kind):
                 await anext(changes)
-            for look in (len, list, values, lambda one: one.get("a")):
+            for access in (len, list, values, lambda one: one.get("a")):
                 with pytest.raises(kind, match="not you"):
-                    look(view)
+                    access(view)
             assert repr(view).startswith("<View of 1 items")
         assert values(view) == {"a": "v"}
 
@@ -204,8 +204,8 @@ def test_blocking_view_behaves_like_async_view(monkeypatch: pytest.MonkeyPatch) 
         assert dict(view) == dict(view.items())
         assert list(view) == list(view.keys()) == [b"b"]
         assert [found.value for found in view.values()] == [b"v"]
-        refusal = wire.Error(code=wire.PERMISSION_DENIED, message="not you")
-        kv._thread.post(lambda: node.end(refusal))
-        for look in (lambda: list(view.changes()), view.keys, view.items, view.values):
+        rejection = wire.Error(code=wire.PERMISSION_DENIED, message="not you")
+        kv._thread.post(lambda: node.end(rejection))
+        for access in (lambda: list(view.changes()), view.keys, view.items, view.values):
             with pytest.raises(PermissionDenied):
-                look()
+                access()

@@ -325,7 +325,7 @@ def test_node_without_cluster_is_reported_as_not_ready() -> None:
         WatchedFrame(events=[{"watch": 1, "events": [event(7), event(6)]}]),
         WatchedFrame(events=[{"watch": 99, "events": [event(7)]}]),
     ],
-    ids=["before the beginning", "back", "nobody's"],
+    ids=["before the start", "backwards", "unknown watch"],
 )
 def test_out_of_order_or_unknown_events_are_protocol_violation(frame: WatchedFrame) -> None:
     setup = Setup()
@@ -422,7 +422,7 @@ def test_watches_beyond_limit_are_rejected() -> None:
 # --- Randomized ---
 
 
-class Weather:
+class FaultInjector:
     """Random actions of nodes, the network and readers, in any order."""
 
     def __init__(self, chance: random.Random) -> None:
@@ -447,7 +447,7 @@ class Weather:
         for node in self.setup.nodes.values():
             node.applied -= self.chance.choice([0, 0, len(keys)])
 
-    def talk(self) -> None:
+    def exchange(self) -> None:
         """Make a random node send its hello or some pending events."""
         address = self.chance.choice(NODES)
         if address in self.setup.dialled():
@@ -461,7 +461,7 @@ class Weather:
         if self.setup.nodes[address].stands or address in self.setup.dialled():
             self.setup.break_stream(address)
 
-    def refuse(self) -> None:
+    def reject(self) -> None:
         """Toggle whether a random node is busy, and possibly drop one of its watches."""
         node = self.setup.nodes[self.chance.choice(NODES)]
         node.is_busy = not node.is_busy
@@ -491,9 +491,9 @@ class Weather:
 
     def step(self) -> None:
         """Perform a random action, then deliver one frame."""
-        often = [self.talk] * 3 + [self.setup.flush] * 2
+        often = [self.exchange] * 3 + [self.setup.flush] * 2
         self.chance.choice(
-            [*often, self.write, self.begin, self.take, self.wait, self.disturb, self.refuse]
+            [*often, self.write, self.begin, self.take, self.wait, self.disturb, self.reject]
         )()
         self.setup.arrive(self.chance.choice(NODES))
 
@@ -512,12 +512,12 @@ class Weather:
 
 @given(st.integers(0, 1 << 32), st.integers(1, 200))
 def test_every_event_is_delivered_once_under_random_faults(seed: int, steps: int) -> None:
-    weather = Weather(random.Random(seed))
+    injector = FaultInjector(random.Random(seed))
     for _ in range(steps):
-        weather.step()
-    weather.clear_up()
-    for wanted, events in weather.read.values():
-        happened = [one.item for _, one in weather.setup.history if wants(wanted, one)]
+        injector.step()
+    injector.clear_up()
+    for wanted, events in injector.read.values():
+        happened = [one.item for _, one in injector.setup.history if wants(wanted, one)]
         assert [(one.revision, one.key, one.version) for one in events] == [
             (item.mod_revision, item.key, item.version) for item in happened
         ]

@@ -372,19 +372,19 @@ def test_call_fails_over_only_after_repeated_busy_errors(
     """A node with a stuck disk stays busy because its backlog never drains."""
     setup = Setup()
     outcome = setup.get(stale=stale)
-    asked = setup.connect()
-    busy, refused = asked[0].address, 0
-    while all(request.address == busy for request in asked):
-        for request in asked:
+    requests = setup.connect()
+    busy, refused = requests[0].address, 0
+    while all(request.address == busy for request in requests):
+        for request in requests:
             setup.answer(request, refusal(wire.BUSY, retry_after_ms=100))
             refused += 1
-        asked = setup.pass_time(0.1)
+        requests = setup.pass_time(0.1)
         for address in setup.dialled:
             setup.open(address)
         setup.dialled.clear()
         assert not outcome.done(), "no other node was tried"
     assert refused > 1
-    setup.answer(asked[-1], wire.Result(get=wire.GetResult()))
+    setup.answer(requests[-1], wire.Result(get=wire.GetResult()))
     assert outcome.done()
 
 
@@ -424,7 +424,7 @@ def test_close_reports_unknown_outcome_only_for_sent_writes() -> None:
 
 
 def test_calls_expiring_together_fail_in_submission_order() -> None:
-    told: list[int] = []
+    notified: list[int] = []
 
     class Caller(Outcome):
         def __init__(self, number: int) -> None:
@@ -432,7 +432,7 @@ def test_calls_expiring_together_fail_in_submission_order() -> None:
             self.number = number
 
         def set_exception(self, exception: KvorumError, /) -> None:
-            told.append(self.number)
+            notified.append(self.number)
             super().set_exception(exception)
 
     setup = Setup()
@@ -441,7 +441,7 @@ def test_calls_expiring_together_fail_in_submission_order() -> None:
         call = QueryCall(route, wire.Query(), GET, Caller(number), setup.now + 1.0, 1.0)
         setup.dispatcher.submit(call)
     setup.pass_time(2.0)
-    assert told == list(range(100))
+    assert notified == list(range(100))
 
 
 def test_process_stall_does_not_count_toward_timeout() -> None:

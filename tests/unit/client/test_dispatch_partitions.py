@@ -22,7 +22,7 @@ def met(*holders: str) -> Setup:
     return setup
 
 
-def next_asked(setup: Setup) -> Request:
+def next_request(setup: Setup) -> Request:
     """Return the next request, accepting any connection attempts on the way."""
     requests = setup.flush()
     for _ in range(100):
@@ -37,7 +37,7 @@ def next_asked(setup: Setup) -> Request:
 def test_first_request_goes_to_preferred_leader() -> None:
     setup = met("n3:1", "n2:1")
     outcome = setup.get()
-    request = next_asked(setup)
+    request = next_request(setup)
     assert request.address == "n3:1"
     setup.answer(request, FOUND)
     assert outcome.done()
@@ -46,23 +46,23 @@ def test_first_request_goes_to_preferred_leader() -> None:
 def test_search_tries_replicas_before_other_nodes() -> None:
     setup = met("n3:1", "n2:1")
     setup.get(timeout=60)
-    asked: list[str] = []
-    while len(asked) < LOST_STEPS + 4:
-        request = next_asked(setup)
-        asked.append(request.address)
+    queried: list[str] = []
+    while len(queried) < LOST_STEPS + 4:
+        request = next_request(setup)
+        queried.append(request.address)
         setup.answer(request, refusal(wire.NOT_LEADER))
-    assert set(asked[:LOST_STEPS]) == {"n2:1", "n3:1"}
-    assert "n1:1" in asked[LOST_STEPS:], "the table may be wrong"
+    assert set(queried[:LOST_STEPS]) == {"n2:1", "n3:1"}
+    assert "n1:1" in queried[LOST_STEPS:], "the table may be wrong"
 
 
 def test_moved_group_is_found_through_former_replica_hint() -> None:
     setup = met("n2:1")
     outcome = setup.get()
-    request = next_asked(setup)
+    request = next_request(setup)
     setup.answer(request, refusal(wire.WRONG_GROUP, leader="n4:1"))
     assert setup.flush() == []
     assert setup.dialled == ["n4:1"], "a previously unknown address is dialed"
-    request = next_asked(setup)
+    request = next_request(setup)
     setup.answer(request, FOUND)
     assert outcome.done()
 
@@ -70,9 +70,9 @@ def test_moved_group_is_found_through_former_replica_hint() -> None:
 def test_former_replica_is_not_retried() -> None:
     setup = met("n2:1", "n3:1")
     setup.get()
-    setup.answer(next_asked(setup), refusal(wire.WRONG_GROUP))
+    setup.answer(next_request(setup), refusal(wire.WRONG_GROUP))
     for _ in range(3):
-        request = next_asked(setup)
+        request = next_request(setup)
         assert request.address == "n3:1"
         setup.answer(request, refusal(wire.NOT_LEADER))
 
@@ -84,19 +84,19 @@ def test_newest_partition_table_wins() -> None:
     setup.catalog_index, setup.holders = 6, ("n2:1",)
     setup.tell("n1:1")
     setup.get()
-    assert next_asked(setup).address == "n3:1"
+    assert next_request(setup).address == "n3:1"
 
 
 def test_stale_reads_go_only_to_replicas() -> None:
     setup = met("n2:1", "n3:1")
     outcome = setup.get(stale=True)
-    request = next_asked(setup)
+    request = next_request(setup)
     assert request.address == "n2:1"
     setup.answer(request, refusal(wire.TOO_STALE))
-    request = next_asked(setup)
+    request = next_request(setup)
     assert request.address == "n3:1"
     setup.answer(request, refusal(wire.TOO_STALE))
-    request = next_asked(setup)
+    request = next_request(setup)
     assert request.address == "n2:1", "n1 is not a replica"
     setup.answer(request, FOUND)
     assert outcome.done()

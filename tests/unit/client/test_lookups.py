@@ -20,12 +20,12 @@ class Dns:
 
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
-        self.asked: list[DnsName] = []
+        self.queried: list[DnsName] = []
         self.is_slow = False
 
     async def look_up(self, name: DnsName) -> Answer:
         """Return the addresses, or hang if `is_slow` is set."""
-        self.asked.append(name)
+        self.queried.append(name)
         if self.is_slow:
             await asyncio.get_running_loop().create_future()
         if not self.addresses:
@@ -54,10 +54,10 @@ async def test_name_is_resolved_once_on_first_call() -> None:
     async with node_and_address() as (_, address):
         dns = Dns(address)
         async with client_with(dns.look_up)("srv:///_kvorum._tcp.kvorum.test", timeout=10) as kv:
-            assert not dns.asked, "no lookup before the first call"
+            assert not dns.queried, "no lookup before the first call"
             await asyncio.gather(*(kv.put(f"k{number}", "v") for number in range(10)))
             assert await kv.endpoints() == (address,)
-        assert dns.asked == [DnsName("srv", "_kvorum._tcp.kvorum.test")]
+        assert dns.queried == [DnsName("srv", "_kvorum._tcp.kvorum.test")]
 
 
 async def test_node_failure_triggers_new_lookup() -> None:
@@ -65,7 +65,7 @@ async def test_node_failure_triggers_new_lookup() -> None:
         dns = Dns(NOBODY)
         async with client_with(dns.look_up)("dns:///kvorum.test:1", timeout=10) as kv:
             pending = asyncio.ensure_future(kv.get("k"))
-            while len(dns.asked) < 2:
+            while len(dns.queried) < 2:
                 await asyncio.sleep(0)
             dns.addresses = (address,)
             assert await pending is None
@@ -100,7 +100,7 @@ async def test_stopped_client_performs_no_lookups() -> None:
         lookups = Lookups(directory, dns.look_up, lambda: None)
         assert lookups.stop() == []
         await lookups.finish()
-        assert not dns.asked
+        assert not dns.queried
 
 
 async def test_blocking_client_resolves_names(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ def node(identity: int, **fields: object) -> NodeStatus:
     return replace(status, **fields)  # type: ignore[arg-type]
 
 
-def told(*nodes: NodeStatus, unreachable: tuple[tuple[str, str], ...] = ()) -> list[str]:
+def messages_of(*nodes: NodeStatus, unreachable: tuple[tuple[str, str], ...] = ()) -> list[str]:
     return [
         f"{problem.severity}: {problem.text}"
         for problem in problems_of(ClusterStatus(nodes, unreachable))
@@ -37,12 +37,12 @@ def told(*nodes: NodeStatus, unreachable: tuple[tuple[str, str], ...] = ()) -> l
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:
-    assert told(node(1), node(2), node(3)) == []
+    assert messages_of(node(1), node(2), node(3)) == []
 
 
 def test_one_dead_node_warns_of_lost_fault_tolerance() -> None:
     dead = (("h3:7400", "h3:7400 gave no status: connection refused"),)
-    assert told(node(1), node(2), unreachable=dead) == [
+    assert messages_of(node(1), node(2), unreachable=dead) == [
         "warning: n3 does not answer: h3:7400 gave no status: connection refused",
         "warning: one more failure stops writes to the catalog and partition 1: only n1 and n2 of "
         "3 voters respond",
@@ -50,9 +50,11 @@ def test_one_dead_node_warns_of_lost_fault_tolerance() -> None:
 
 
 def test_lost_quorum_names_missing_nodes() -> None:
-    assert told(node(1))[0].startswith("critical: no quorum"), "even if n1 is still the leader"
+    assert messages_of(node(1))[0].startswith("critical: no quorum"), (
+        "even if n1 is still the leader"
+    )
     alone = node(2)
-    first, *_ = told(alone)
+    first, *_ = messages_of(alone)
     assert first == (
         "critical: no quorum for the catalog and partition 1: 2 of n1, n2 and n3 are needed, and "
         "only n2 responds; writes are unavailable"
@@ -63,7 +65,9 @@ def test_lost_quorum_names_missing_nodes() -> None:
 
 def test_quorum_without_leader_is_reported_as_no_leader() -> None:
     followers = [node(identity) for identity in (2, 3)]
-    assert told(*followers)[0].startswith("critical: no leader for the catalog and partition 1")
+    assert messages_of(*followers)[0].startswith(
+        "critical: no leader for the catalog and partition 1"
+    )
 
 
 def test_several_problems_of_one_node_are_all_reported() -> None:
@@ -72,7 +76,7 @@ def test_several_problems_of_one_node_are_all_reported() -> None:
     unhealthy = node(
         3, alarms=alarms, disk_free_bytes=5 << 20, loop_lag_ms=700.0, groups=groups, version="0.9",
     )  # fmt: skip
-    found = told(node(1), node(2), unhealthy)
+    found = messages_of(node(1), node(2), unhealthy)
     assert found[:2] == [
         "critical: n3: group 1: differs",
         "warning: n3: disk full: writes are refused",
@@ -86,12 +90,12 @@ def test_several_problems_of_one_node_are_all_reported() -> None:
 
 def test_disconnected_peers_are_reported() -> None:
     cut = tuple(replace(member, connected=member.identity != 2) for member in node(3).members)
-    (found,) = told(node(1), node(2), node(3, members=cut))
+    (found,) = messages_of(node(1), node(2), node(3, members=cut))
     assert found == "warning: n2 and n3 both respond, but have no connection to each other"
 
 
 def test_quorum_dependent_on_one_zone_is_reported() -> None:
     zones = {1: "a", 2: "a", 3: "b"}
     members = tuple(replace(one, zone=zones[one.identity]) for one in node(1).members)
-    (found,) = told(*(node(identity, members=members) for identity in (1, 2, 3)))
+    (found,) = messages_of(*(node(identity, members=members) for identity in (1, 2, 3)))
     assert found == "warning: without zone a there is no quorum for the catalog and partition 1"

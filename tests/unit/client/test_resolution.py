@@ -146,16 +146,16 @@ def test_unlisted_endpoint_is_removed_when_idle() -> None:
     directory.learn(hello(5, "n1:1", "n9:1"))
     assert directory.forget() == []
     assert directory.addresses() == ("given:1", "n1:1", "n2:1", "n3:1", "n4:1", "n9:1")
-    busy, standing, opening = (directory.link(f"n{number}:1") for number in (2, 3, 4))
-    for link in (busy, standing, opening):
+    busy, connected, opening = (directory.link(f"n{number}:1") for number in (2, 3, 4))
+    for link in (busy, connected, opening):
         link.become_opening(1.0)
     busy.become_ready(1.0)
-    standing.become_ready(1.0)
+    connected.become_ready(1.0)
     busy.in_flight[1] = None  # type: ignore[assignment]
     directory.names.due(50.0)
     directory.looked_up(NAME, answer("n5:1"), 50.0)
-    assert directory.forget() == [standing]
-    assert standing.unwanted, "its stream must be closed"
+    assert directory.forget() == [connected]
+    assert connected.unwanted, "its stream must be closed"
     assert directory.addresses() == ("given:1", "n1:1", "n2:1", "n4:1", "n9:1", "n5:1")
     busy.in_flight.clear()
     opening.become_idle("connection refused", 51.0, 0.0)

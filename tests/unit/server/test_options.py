@@ -21,7 +21,7 @@ from kvorum_server.options import (
 NAMES = [option.name for option in dataclasses.fields(Config)]
 
 
-def complaint(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
+def reason(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
     """Return the one-line error that loading the options raises."""
     with pytest.raises(ConfigError) as refused:
         load(arguments, environment or {})
@@ -89,49 +89,49 @@ def test_sizes_and_durations_accept_suffixes(flag: str, text: str, value: int) -
 def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "sessions_max = 'x'\n")
     expected = "'x'; it must be an integer of at least 1"
-    assert complaint(["--sessions-max", "x"]) == f"--sessions-max is {expected}"
-    assert complaint([], {"KVORUM_SESSIONS_MAX": "x"}) == f"KVORUM_SESSIONS_MAX is {expected}"
-    assert complaint(["--config", file]) == f"sessions_max in {file} is {expected}"
+    assert reason(["--sessions-max", "x"]) == f"--sessions-max is {expected}"
+    assert reason([], {"KVORUM_SESSIONS_MAX": "x"}) == f"KVORUM_SESSIONS_MAX is {expected}"
+    assert reason(["--config", file]) == f"sessions_max in {file} is {expected}"
 
 
 @pytest.mark.parametrize("text", ["", "-1", "0", "1.5", "1e3", "ten", "5 apples", "9" * 5000, "٣"])
 def test_invalid_count_is_rejected(text: str) -> None:
-    assert "it must be an integer of at least 1" in complaint(["--partitions", text])
+    assert "it must be an integer of at least 1" in reason(["--partitions", text])
 
 
 @pytest.mark.parametrize("literal", ["true", "1.5", "[1]", "2026-01-01"])
 def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> None:
     number = write(tmp_path / "number.toml", f"tick_ms = {literal}\n")
     text = write(tmp_path / "text.toml", f"name = {literal}\n")
-    assert "it must be an integer of at least 1" in complaint(["--config", number])
-    assert "it must be a quoted string" in complaint(["--config", text])
+    assert "it must be an integer of at least 1" in reason(["--config", number])
+    assert "it must be a quoted string" in reason(["--config", text])
 
 
 def test_size_suffix_on_duration_is_rejected() -> None:
-    assert complaint(["--tick-ms", "1MiB"]) == (
+    assert reason(["--tick-ms", "1MiB"]) == (
         "--tick-ms is '1MiB'; it must be an integer of at least 1, with or without h, min, s, ms"
     )
 
 
 def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "tick-ms = 5\n")
-    assert complaint(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
-    assert complaint(["--tickms=5"]) == "--tickms is not an option; did you mean --tick-ms?"
-    assert complaint([], {"KVORUM_TICKMS": "5"}) == (
+    assert reason(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
+    assert reason(["--tickms=5"]) == "--tickms is not an option; did you mean --tick-ms?"
+    assert reason([], {"KVORUM_TICKMS": "5"}) == (
         "KVORUM_TICKMS is not an option; did you mean KVORUM_TICK_MS?"
     )
-    assert complaint(["--config", file]) == (
+    assert reason(["--config", file]) == (
         f"tick-ms in {file} is not an option; did you mean tick_ms?"
     )
 
 
 def test_unknown_option_without_match_points_to_help() -> None:
-    assert complaint(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
-    assert complaint(["serve"]) == "'serve' is not expected: options start with --"
+    assert reason(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
+    assert reason(["serve"]) == "'serve' is not expected: options start with --"
 
 
 def test_flag_without_value_is_rejected() -> None:
-    assert complaint(["--tick-ms"]) == "--tick-ms: expected one argument"
+    assert reason(["--tick-ms"]) == "--tick-ms: expected one argument"
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
     ],
 )
 def test_misspelled_variable_is_rejected(variable: str, meant: str) -> None:
-    assert complaint([], {variable: "x"}) == f"{variable} is not an option; did you mean {meant}?"
+    assert reason([], {variable: "x"}) == f"{variable} is not an option; did you mean {meant}?"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -184,7 +184,7 @@ def test_file_with_windows_encoding_is_accepted(encoding: str, tmp_path: Path) -
 
 def test_toml_table_is_rejected(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "[time]\ntick_ms = 5\n")
-    assert "put options at the top level" in complaint(["--config", file])
+    assert "put options at the top level" in reason(["--config", file])
 
 
 def test_missing_or_invalid_file_error_names_file(tmp_path: Path) -> None:
@@ -192,13 +192,13 @@ def test_missing_or_invalid_file_error_names_file(tmp_path: Path) -> None:
     broken = write(tmp_path / "broken.toml", "tick_ms = = 5\n")
     binary = tmp_path / "binary.toml"
     binary.write_bytes(b"\xfe\xfe")
-    assert complaint(["--config", absent]) == (
+    assert reason(["--config", absent]) == (
         f"--config: cannot read {absent}: No such file or directory"
     )
-    assert complaint([], {"KVORUM_CONFIG": broken}).startswith(
+    assert reason([], {"KVORUM_CONFIG": broken}).startswith(
         f"KVORUM_CONFIG: {broken} is not TOML: "
     )
-    assert complaint(["--config", str(binary)]) == (
+    assert reason(["--config", str(binary)]) == (
         f"--config: {binary} is not TOML: line 1 is not UTF-8; save the file as UTF-8"
     )
 
@@ -206,32 +206,30 @@ def test_missing_or_invalid_file_error_names_file(tmp_path: Path) -> None:
 def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
     huge = tmp_path / "huge.toml"
     huge.write_bytes(bytes(FILE_BYTES_MAX + 1))
-    assert complaint(["--config", str(huge)]) == f"--config: {huge} has more than 1 MiB"
+    assert reason(["--config", str(huge)]) == f"--config: {huge} has more than 1 MiB"
     deep = write(tmp_path / "deep.toml", f"tick_ms = {'[' * 5000}{']' * 5000}\n")
-    assert complaint(["--config", deep]) == (
-        f"--config: {deep} is nested too deep; options are flat"
-    )
+    assert reason(["--config", deep]) == (f"--config: {deep} is nested too deep; options are flat")
     for line in (f"{'x.' * 30_000}x = 1", f"[{'x.' * 30_000}x]"):
         deep = write(tmp_path / "deep.toml", line)
-        assert complaint(["--config", deep]).endswith("options are flat")
+        assert reason(["--config", deep]).endswith("options are flat")
     long = write(tmp_path / "long.toml", f"tick_ms = {'9' * 5000}\n")
-    assert complaint(["--config", long]).startswith(f"--config: {long} is not TOML: ")
+    assert reason(["--config", long]).startswith(f"--config: {long} is not TOML: ")
 
 
 @pytest.mark.parametrize("name", CHOICES)
 def test_invalid_choice_is_rejected(name: str) -> None:
     expected = " or ".join(CHOICES[name])
-    assert complaint([flag_of(name), "loud"]) == f"{flag_of(name)} is 'loud'; it must be {expected}"
+    assert reason([flag_of(name), "loud"]) == f"{flag_of(name)} is 'loud'; it must be {expected}"
 
 
 @pytest.mark.parametrize("flag", ["--listen", "--name", "--initial-cluster"])
 def test_addresses_and_names_are_validated_on_load(flag: str) -> None:
-    message = complaint([flag, "no place!"])
+    message = reason([flag, "no place!"])
     assert message.startswith(f"{flag} is 'no place!': ")
 
 
 def test_options_that_contradict_each_other_are_both_named() -> None:
-    message = complaint(["--election-ticks-min", "30"], {"KVORUM_ELECTION_TICKS_MAX": "20"})
+    message = reason(["--election-ticks-min", "30"], {"KVORUM_ELECTION_TICKS_MAX": "20"})
     assert "election_ticks_max is 20; it must be greater than election_ticks_min (30)" in message
     assert message.endswith("(given: KVORUM_ELECTION_TICKS_MAX, --election-ticks-min)")
 
@@ -239,7 +237,7 @@ def test_options_that_contradict_each_other_are_both_named() -> None:
 def test_name_must_be_in_initial_cluster() -> None:
     cluster = "n1=127.0.0.1:7400,n2=127.0.0.1:7401"
     assert load(["--name", "n2", "--initial-cluster", cluster], {}).name == "n2"
-    assert complaint(["--name", "n3", "--initial-cluster", cluster]) == (
+    assert reason(["--name", "n3", "--initial-cluster", cluster]) == (
         "name is 'n3'; it must be one of those in initial_cluster: n1, n2 "
         "(given: --name, --initial-cluster)"
     )

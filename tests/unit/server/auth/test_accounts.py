@@ -38,7 +38,7 @@ class Cluster:
         finally:
             self.accounts.check_invariants()
 
-    def refuse(self, reason: str, **command: object) -> None:
+    def assert_rejected(self, reason: str, **command: object) -> None:
         before = (dict(self.accounts.users), dict(self.accounts.roles), self.accounts.state)
         with pytest.raises(CatalogRejection, match=reason):
             self.do(**command)
@@ -80,12 +80,12 @@ def test_revocation_beyond_limits_is_rejected(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum_server.auth.accounts.REVOKED_MAX", 1)
-    cluster.refuse("not a serial number", revoke_certificate=RevokeCertificate())
+    cluster.assert_rejected("not a serial number", revoke_certificate=RevokeCertificate())
     long_name = RevokeCertificate(serial="01", name="x" * 257)
-    cluster.refuse("at most 256 bytes", revoke_certificate=long_name)
+    cluster.assert_rejected("at most 256 bytes", revoke_certificate=long_name)
     for _ in range(2):
         cluster.do(revoke_certificate=RevokeCertificate(serial="01"))
-    cluster.refuse("revoked already", revoke_certificate=RevokeCertificate(serial="02"))
+    cluster.assert_rejected("revoked already", revoke_certificate=RevokeCertificate(serial="02"))
 
 
 def test_backup_without_any_user_keeps_revocations() -> None:
@@ -100,22 +100,24 @@ def test_repeated_command_is_idempotent(cluster: Cluster) -> None:
     cluster.do(add_user=AddUser(name="bob", roles=["reader"]))
     cluster.do(add_role=AddRole(name="reader"))
     assert cluster.accounts.roles["reader"].grants
-    cluster.refuse("there is a user 'bob' already", add_user=AddUser(name="bob"))
+    cluster.assert_rejected("there is a user 'bob' already", add_user=AddUser(name="bob"))
 
 
 @pytest.mark.parametrize("name", ["", " ann", "a:b", "a\nb", "x" * 65])
 def test_invalid_names_are_rejected(cluster: Cluster, name: str) -> None:
-    cluster.refuse("no name of a user", add_user=AddUser(name=name))
-    cluster.refuse("no name of a role", add_role=AddRole(name=name))
+    cluster.assert_rejected("no name of a user", add_user=AddUser(name=name))
+    cluster.assert_rejected("no name of a role", add_role=AddRole(name=name))
 
 
 def test_last_user_administrator_cannot_be_removed(cluster: Cluster) -> None:
     cluster.do(set_auth=SetAuth(enabled=True))
     reason = "nobody would be left"
-    cluster.refuse(reason, remove_user=RemoveUser(name="ann"))
-    cluster.refuse(reason, remove_role=RemoveRole(name="admin"))
-    cluster.refuse(reason, change_role=ChangeRole(name="admin", users_removed=["ann"]))
-    cluster.refuse(reason, change_role=ChangeRole(name="admin", capabilities_revoked=["users"]))
+    cluster.assert_rejected(reason, remove_user=RemoveUser(name="ann"))
+    cluster.assert_rejected(reason, remove_role=RemoveRole(name="admin"))
+    cluster.assert_rejected(reason, change_role=ChangeRole(name="admin", users_removed=["ann"]))
+    cluster.assert_rejected(
+        reason, change_role=ChangeRole(name="admin", capabilities_revoked=["users"])
+    )
     cluster.do(change_role=ChangeRole(name="admin", users_added=["bob"], users_removed=["ann"]))
     assert cluster.accounts.users["bob"].roles == ["admin", "reader"]
 
@@ -123,7 +125,7 @@ def test_last_user_administrator_cannot_be_removed(cluster: Cluster) -> None:
 def test_enabling_auth_requires_user_administrator() -> None:
     cluster = Cluster()
     cluster.do(add_user=AddUser(name="ann"))
-    cluster.refuse("nobody could change users", set_auth=SetAuth(enabled=True))
+    cluster.assert_rejected("nobody could change users", set_auth=SetAuth(enabled=True))
 
 
 def test_grants_on_one_range_merge_and_can_be_revoked(cluster: Cluster) -> None:
@@ -147,12 +149,12 @@ def test_grants_on_one_range_merge_and_can_be_revoked(cluster: Cluster) -> None:
     ],
 )
 def test_empty_grant_is_rejected(cluster: Cluster, grant: Grant, reason: str) -> None:
-    cluster.refuse(reason, change_role=ChangeRole(name="reader", granted=[grant]))
+    cluster.assert_rejected(reason, change_role=ChangeRole(name="reader", granted=[grant]))
 
 
 def test_unknown_capability_is_rejected(cluster: Cluster) -> None:
     granted = ChangeRole(name="reader", capabilities_granted=["root"])
-    cluster.refuse("'root' is no capability; there are members", change_role=granted)
+    cluster.assert_rejected("'root' is no capability; there are members", change_role=granted)
 
 
 def test_removed_role_is_removed_from_users(cluster: Cluster) -> None:
@@ -166,7 +168,7 @@ def test_invalid_scrypt_cost_is_rejected(cluster: Cluster, cost: int) -> None:
     password.CopyFrom(PASSWORD)
     password.cost = cost
     changed = SetPassword(name="ann", password=password)
-    cluster.refuse("the cost of a password", set_password=changed)
+    cluster.assert_rejected("the cost of a password", set_password=changed)
 
 
 def test_password_is_normalized_and_salted() -> None:

@@ -444,20 +444,22 @@ def test_command_authorization_matches_model(roles: list[list[Grant]], step: Ste
 def test_query_and_watch_authorization_matches_model(
     granted: list[Grant], keys: tuple[bytes, bytes]
 ) -> None:
-    whose, allowed = (
+    permitted, allowed = (
         Permissions.of([Role(grants=granted)]),
         Model(granted).allows({("read", *keys)}),
     )
     key, end = keys
     scans = TransactionPart()
     scans.scans.add(key=key, range_end=end)
-    assert (not authorize_query(whose, Query(range=Range(key=key, range_end=end)), lease_keys)) == (
-        allowed
-    )
-    assert (not authorize_query(whose, Query(validate=Validate(part=scans)), lease_keys)) == allowed
-    assert (not authorize_watch(whose, WatchCreate(key=key, range_end=end))) == allowed
+    assert (
+        not authorize_query(permitted, Query(range=Range(key=key, range_end=end)), lease_keys)
+    ) == (allowed)
+    assert (
+        not authorize_query(permitted, Query(validate=Validate(part=scans)), lease_keys)
+    ) == allowed
+    assert (not authorize_watch(permitted, WatchCreate(key=key, range_end=end))) == allowed
     if not end:
-        assert (not authorize_query(whose, Query(get=Get(key=key)), lease_keys)) == allowed
+        assert (not authorize_query(permitted, Query(get=Get(key=key)), lease_keys)) == allowed
 
 
 @given(st.lists(grants, max_size=4), plain_keys)

@@ -519,15 +519,15 @@ def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
     (write,), leader.writes = leader.writes, []
     leader.wal.append(write.records)
     leader.wal.sync()
-    heard: list[Event] = [Appended(write.number)]
+    responses: list[Event] = [Appended(write.number)]
     appends = dict(leader.sent)
     leader.sent = []
     for follower in followers:
         follower.turn(Received(leader.identity, (appends[follower.identity],)))
         follower.sync()
-        heard += [Received(follower.identity, (answer,)) for _, answer in follower.sent]
+        responses += [Received(follower.identity, (answer,)) for _, answer in follower.sent]
         follower.sent = []
-    return heard
+    return responses
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
@@ -535,10 +535,10 @@ def test_only_one_response_to_put_needs_turn(order: tuple[int, ...]) -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
-    heard = answers_to_a_put(leader, followers)
+    responses = answers_to_a_put(leader, followers)
     needed = []
     for place in order:
-        assert leader.manager.absorb(heard[place], 0.0) is None
+        assert leader.manager.absorb(responses[place], 0.0) is None
         needed.append(leader.manager.has_work)
         while leader.manager.has_work:
             leader.turn()
@@ -655,8 +655,8 @@ def test_follower_applies_small_entries_in_batches() -> None:
 
 def test_candidate_without_quorum_logs_once_per_term() -> None:
     cluster = trio()
-    lonely, *others = cluster.machines
+    isolated, *others = cluster.machines
     cluster.cut_off = {machine.identity for machine in others}
     cluster.tick(20 * CONFIG.election_ticks_max)
-    roles = [change.details for change in lonely.transitions if change.group == GROUP]
+    roles = [change.details for change in isolated.transitions if change.group == GROUP]
     assert [role["term"] for role in roles if role.get("reason") == "timeout"] == [0, 1]
