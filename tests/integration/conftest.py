@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from kvorum import AsyncClient
-from tests.kit.cluster import Cluster, NodeProcess, lasting_cluster
+from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell
 
@@ -26,7 +26,7 @@ def fork_server() -> Iterator[ForkServer]:
 @pytest.fixture(scope="session")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run three nodes for the whole test session."""
-    with lasting_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         yield cluster
 
 

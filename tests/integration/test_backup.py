@@ -39,11 +39,11 @@ from kvorum_proto.wire.backup_file import (
 )
 from tests.integration.test_cli import up
 from tests.kit.cluster import (
-    NOBODY,
+    UNREACHABLE,
     Cluster,
     eventually,
     free_ports,
-    lasting_cluster,
+    reusable_cluster,
     running_cluster,
 )
 from tests.kit.tiers import slow_after
@@ -181,7 +181,7 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
 @pytest.fixture(scope="module")
 def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run a single-node cluster, so that reads never come from a lagging replica."""
-    with lasting_cluster(tmp_path_factory.mktemp("one"), 1) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("one"), 1) as cluster:
         yield cluster
 
 
@@ -384,7 +384,7 @@ def test_corrupt_backup_is_rejected_with_the_byte_offset(
 
 
 def test_failed_save_leaves_no_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    nowhere = ["--endpoints", NOBODY, "--timeout", "0.3", "backup", "save"]
+    nowhere = ["--endpoints", UNREACHABLE, "--timeout", "0.3", "backup", "save"]
     assert run([*nowhere, str(tmp_path / "a.kvb")]) == 4
     assert list(tmp_path.iterdir()) == []
     assert run([*nowhere, str(tmp_path / "absent" / "a.kvb")]) == 74

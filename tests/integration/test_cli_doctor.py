@@ -7,7 +7,7 @@ import pytest
 
 from kvorum_cli.commands.doctor import SEVERITIES
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import NOBODY, running_cluster
+from tests.kit.cluster import UNREACHABLE, running_cluster
 from tests.kit.shell import Shell
 
 
@@ -43,6 +43,6 @@ async def test_a_cluster_without_a_quorum_is_critical(
 def test_doctor_reports_an_unreachable_cluster(
     tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    kvorum = Shell(NOBODY, capsysbinary)
+    kvorum = Shell(UNREACHABLE, capsysbinary)
     found = kvorum.json("doctor", "--data", str(tmp_path / "none yet"), code=Exit.UNWELL)
     assert "no node answers" in str(found)

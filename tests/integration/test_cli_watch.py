@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import PATIENCE_SECONDS, lasting_cluster, running_cluster
+from tests.kit.cluster import PATIENCE_SECONDS, reusable_cluster, running_cluster
 from tests.kit.shell import Shell, line_of, started
 
 
@@ -76,7 +76,7 @@ def test_resuming_after_a_failed_exec_misses_no_change(
     log, arguments = tmp_path / "log", ("watch", "--prefix", "k/")
     command = f"grep -qx $KVORUM_EVENT_KEY {tmp_path}/bad || echo $KVORUM_EVENT_KEY >> {log}"
     options = ["--partitions", "4"]
-    with lasting_cluster(tmp_path, count=1, options=options) as cluster:
+    with reusable_cluster(tmp_path, count=1, options=options) as cluster:
         kvorum = Shell(cluster.endpoints, capsysbinary)
         keys = [f"k/{number:02}" for number in range(24)]
         for key in keys:

@@ -34,7 +34,7 @@ from kvorum._cluster.status import cluster_status
 from kvorum._core.scan import items
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.wire.stream import dial
-from tests.kit.cluster import NOBODY, PATIENCE_SECONDS, Cluster, eventually, python_path
+from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster, eventually, python_path
 
 
 async def test_put_get_delete(kv: AsyncClient) -> None:
@@ -186,7 +186,7 @@ async def test_members_status_and_leadership_transfer(cluster: Cluster, kv: Asyn
     await eventually(moved, f"{target} leads")
     assert await kv.put("after the transfer", "1")
     with pytest.raises(Unavailable, match="gave no status"):
-        await kv.status(NOBODY)
+        await kv.status(UNREACHABLE)
 
 
 def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:

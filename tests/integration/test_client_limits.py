@@ -26,7 +26,7 @@ from kvorum import (
 )
 from kvorum._core import pending
 from kvorum._io import caller
-from tests.kit.cluster import NOBODY, PATIENCE_SECONDS, Cluster
+from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster
 
 MIB = 1 << 20
 KEY = "k" * (9 * MIB)
@@ -65,7 +65,7 @@ TOO_LARGE: dict[str, Call] = {
     "delete_range": lambda kv: kv.delete_range(prefix=KEY),
     "compare_and_set": lambda kv: kv.compare_and_set("large", 9 * VALUE, expected=None),
     "watch": watch,
-    "add_member": lambda kv: kv.add_member(KEY, NOBODY),
+    "add_member": lambda kv: kv.add_member(KEY, UNREACHABLE),
     "transfer_leadership": lambda kv: kv.transfer_leadership(1, KEY),
 }
 

@@ -15,7 +15,7 @@ from kvorum._io.environment import resolve_name
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
 from kvorum_proto.net.lookup import look_up
 from tests.integration.dns_server import SERVICE, DnsServer
-from tests.kit.cluster import NOBODY, Cluster, eventually
+from tests.kit.cluster import UNREACHABLE, Cluster, eventually
 from tests.kit.shell import Shell
 
 
@@ -84,7 +84,7 @@ async def test_failed_lookup_reports_the_reason(
 
 
 async def test_unreachable_name_server_is_reported() -> None:
-    answer = await look_up(DnsName("srv", SERVICE, 0, NOBODY))
+    answer = await look_up(DnsName("srv", SERVICE, 0, UNREACHABLE))
     assert answer.error_text.startswith("cannot be looked up: ")
     assert "\n" not in answer.error_text
 

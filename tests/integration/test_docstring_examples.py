@@ -26,7 +26,7 @@ from kvorum._cluster.backup import BackupMethods
 from kvorum._cluster.members import MemberMethods
 from kvorum._cluster.methods import ClusterMethods
 from kvorum._cluster.users import UserMethods
-from tests.kit.cluster import Cluster, lasting_cluster
+from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 EXAMPLE_SECONDS = 30.0
@@ -102,7 +102,7 @@ NEW_NODE = "10.0.0.4:7400"
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run one cluster for all examples, with several partitions so that they are covered too."""
     options = ["--partitions", "4"]
-    with lasting_cluster(tmp_path_factory.mktemp("examples"), options=options) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("examples"), options=options) as cluster:
         yield cluster
 
 

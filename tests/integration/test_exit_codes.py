@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import NOBODY, PATIENCE_SECONDS, Cluster
+from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster
 from tests.kit.fork_server import KVORUM, ForkServer
 from tests.kit.shell import Shell
 
@@ -31,7 +31,7 @@ CASES = [
     (Exit.NOT_FOUND, "get absent"),
     (Exit.USAGE, "get"),
     (Exit.CONFLICT, "cas key --expect other --set new"),
-    (Exit.UNAVAILABLE, f"get key --endpoints {NOBODY} --timeout 0.1"),
+    (Exit.UNAVAILABLE, f"get key --endpoints {UNREACHABLE} --timeout 0.1"),
     (Exit.REFUSED, "incr key"),
     (Exit.CANNOT_RUN, "lock free -- /"),
     (Exit.NO_PROGRAM, "lock free -- no-such-program"),

@@ -24,7 +24,7 @@ from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum_proto.clock import boot_time
-from tests.kit.cluster import NOBODY, Cluster, eventually, running_cluster
+from tests.kit.cluster import UNREACHABLE, Cluster, eventually, running_cluster
 
 TTL = 1.5
 
@@ -75,7 +75,7 @@ async def test_lock_is_exclusive_and_granted_in_request_order(cluster: Cluster) 
 
 
 async def test_lock_on_an_unreachable_cluster_raises_unavailable() -> None:
-    async with AsyncClient(NOBODY, timeout=0.2) as kv:
+    async with AsyncClient(UNREACHABLE, timeout=0.2) as kv:
         with pytest.raises(Unavailable):
             await kv.lock("nightly", timeout=0.1).acquire()
 

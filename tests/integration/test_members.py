@@ -13,8 +13,8 @@ from kvorum import Membership
 from tests.integration.history import History
 from tests.integration.test_faults import load
 from tests.kit.cluster import (
-    NOBODY,
     PATIENCE_SECONDS,
+    UNREACHABLE,
     Cluster,
     NodeProcess,
     Place,
@@ -204,7 +204,7 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
         wrong = await kvorum(cluster, "member", "remove", "nn2")
         assert (wrong.code, wrong.output) == (5, "")
         assert "no member is named 'nn2'; did you mean 'n2'" in wrong.notes
-        taken = await kvorum(cluster, "member", "add", "n1", NOBODY)
+        taken = await kvorum(cluster, "member", "add", "n1", UNREACHABLE)
         assert taken.code == 5
         assert "n1 is a member already" in taken.notes
         bad = await kvorum(cluster, "member", "add", "n4", "nowhere")
@@ -221,7 +221,7 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
         assert led.endswith("m4 leads groups 0, 1\n")
         assert await cluster.leader(1) is learner
 
-        await done(cluster, "member", "add", "m5", NOBODY)
+        await done(cluster, "member", "add", "m5", UNREACHABLE)
         listed = json.loads(await done(cluster, "member", "list", "--output", "json"))
         assert [one["state"] for one in listed["members"]][-1] == "expected"
         await done(cluster, "member", "remove", "m5")

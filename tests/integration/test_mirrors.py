@@ -12,13 +12,13 @@ from kvorum._recipes.contender import contend, participant
 from kvorum._recipes.mirror import look, mirrored, until_deleted
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_timeout import wait_timeout
-from tests.kit.cluster import Cluster, lasting_cluster
+from tests.kit.cluster import Cluster, reusable_cluster
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run a single node, so that no lagging replica can serve compacted history."""
-    with lasting_cluster(tmp_path_factory.mktemp("cluster"), count=1) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("cluster"), count=1) as cluster:
         yield cluster
 
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, Conflict, DeleteRange, Get, Increment, Put, Scan
-from tests.kit.cluster import Cluster, lasting_cluster
+from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
 
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     options = ["--partitions", "3"]
-    with lasting_cluster(tmp_path_factory.mktemp("namespaces"), options=options) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("namespaces"), options=options) as cluster:
         yield cluster
 
 

@@ -13,14 +13,14 @@ from kvorum import (
 )
 from kvorum._core.results import LEASE_REVOKE
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevoke, Submission
-from tests.kit.cluster import Cluster, lasting_cluster, running_cluster
+from tests.kit.cluster import Cluster, reusable_cluster, running_cluster
 
 OPTIONS = ("--partitions", "3", "--replicas", "1")
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with lasting_cluster(tmp_path_factory.mktemp("partial"), 1, options=OPTIONS) as cluster:
+    with reusable_cluster(tmp_path_factory.mktemp("partial"), 1, options=OPTIONS) as cluster:
         yield cluster
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum import AsyncClient, Get, InvalidRequest, Put
-from tests.kit.cluster import Cluster, lasting_cluster
+from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
 
 PARTITIONS = 8
@@ -17,7 +17,7 @@ KEYS = [f"spread/{number:03}" for number in range(100)]
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     options = ["--partitions", str(PARTITIONS)]
     directory = tmp_path_factory.mktemp("partitions")
-    with lasting_cluster(directory, 4, options=options) as cluster:
+    with reusable_cluster(directory, 4, options=options) as cluster:
         yield cluster
 
 

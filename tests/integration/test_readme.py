@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import NOBODY, free_ports, running_cluster
+from tests.kit.cluster import UNREACHABLE, free_ports, running_cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
@@ -78,7 +78,7 @@ def steps(block: str) -> list[tuple[str, str]]:
 async def test_shell_and_python_walkthroughs_match_the_docs(
     shell: str, steps_min: int, program: str, consensus: str, tmp_path: Path
 ) -> None:
-    commands = steps(tour_block(shell, "console").replace("127.0.0.1:9", NOBODY))
+    commands = steps(tour_block(shell, "console").replace("127.0.0.1:9", UNREACHABLE))
     assert len(commands) >= steps_min
     options = ["--consensus", consensus]
     async with running_cluster(tmp_path, ready=False, options=options) as cluster:

@@ -24,7 +24,7 @@ from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.call_guard import TAKES, Anybody
-from tests.kit.grpcurl import told_by_reflection
+from tests.kit.grpcurl import call_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -243,6 +243,6 @@ def test_documented_grpcurl_login_works_through_reflection(guarded: GuardedClust
         assert health(b"", timeout=10), "the health check needs no credentials"
         for request, service, method in commands:
             payload = request.replace("dan", "root").replace("...", PASSWORD)
-            (answer,) = told_by_reflection(channel, service, method, payload, metadata)
+            (answer,) = call_by_reflection(channel, service, method, payload, metadata)
             metadata = (("authorization", f"Bearer {answer.get('token')}"),)
     assert "revision" in answer

@@ -25,7 +25,7 @@ from tests.kit.cluster import (
     free_ports,
     running_cluster,
 )
-from tests.kit.grpcurl import told_by_reflection
+from tests.kit.grpcurl import call_by_reflection
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/guide/other-languages.md").read_text(encoding="utf-8")
@@ -101,7 +101,7 @@ async def test_grpcurl_commands_match_the_docs(tmp_path: Path) -> None:
         with grpc.insecure_channel(cluster.endpoints) as channel:
             for request, _, service, method, shown in commands:
                 expected = list(map(without_progress, objects_in(shown.partition("```")[0])))
-                answers = told_by_reflection(channel, service, method, request)
+                answers = call_by_reflection(channel, service, method, request)
                 told = [without_progress(next(answers)) for _ in expected]
                 assert told == expected, method
 

@@ -23,7 +23,7 @@ from tests.kit.cluster import (
     Cluster,
     Program,
     eventually,
-    lasting_cluster,
+    reusable_cluster,
 )
 from tests.kit.shell import Shell
 
@@ -51,7 +51,7 @@ with kv.transaction(timeout=3) as t:
 def module_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run three nodes with four partitions."""
     directory = tmp_path_factory.mktemp("transactions")
-    with lasting_cluster(directory, options=["--partitions", "4"]) as cluster:
+    with reusable_cluster(directory, options=["--partitions", "4"]) as cluster:
         yield cluster
 
 

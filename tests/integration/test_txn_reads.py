@@ -27,7 +27,7 @@ from kvorum._kv.txn_reads import complete_reads
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from tests.integration.test_store import Caller, code_of
-from tests.kit.cluster import Cluster, lasting_cluster
+from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
 
 A, B = b"a" * 600_000, b"b" * 600_000
@@ -37,7 +37,7 @@ DELETE_B = wire.Operation(delete=wire.Delete(key=b"b"))
 
 def single_node(factory: pytest.TempPathFactory, level: int) -> Iterator[Cluster]:
     options = ("--initial-level", str(level))
-    with lasting_cluster(factory.mktemp("reads"), 1, options=options) as cluster:
+    with reusable_cluster(factory.mktemp("reads"), 1, options=options) as cluster:
         yield cluster
 
 

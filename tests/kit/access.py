@@ -7,7 +7,7 @@ from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
-SOMEBODY = RemoteCaller("127.0.0.1:5000")
+ANONYMOUS_CALLER = RemoteCaller("127.0.0.1:5000")
 
 
 def open_access() -> Access:

@@ -48,7 +48,7 @@ def free_ports(count: int) -> range:
 
 _unlistened = socket.socket()
 _unlistened.bind(("", free_ports(1)[0]))
-NOBODY = f"127.0.0.1:{_unlistened.getsockname()[1]}"
+UNREACHABLE = f"127.0.0.1:{_unlistened.getsockname()[1]}"
 """An address that refuses connections, because this process binds it but does not listen."""
 
 
@@ -275,7 +275,7 @@ async def running_cluster(
 
 
 @contextlib.contextmanager
-def lasting_cluster(
+def reusable_cluster(
     directory: Path, count: int = 3, *, options: Sequence[str] = ()
 ) -> Iterator[Cluster]:
     """Run a cluster that several non-destructive tests share."""

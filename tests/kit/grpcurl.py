@@ -14,7 +14,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 from tests.kit.cluster import PATIENCE_SECONDS
 
 
-def told_by_reflection(
+def call_by_reflection(
     channel: grpc.Channel,
     service: str,
     method: str,

@@ -310,7 +310,7 @@ class Cluster:
         self.nodes[replica].disk.cut(self.consensus(replica).compact(index))
 
 
-def birth(configuration: Configuration) -> SnapshotMeta:
+def initial_log_start(configuration: Configuration) -> SnapshotMeta:
     """Return the position and configuration at which an initial member's log starts."""
     return SnapshotMeta(0, 0, 0, configuration)
 

@@ -74,7 +74,7 @@ RELATIONS = {
 }
 
 
-class Teller(Protocol):
+class Interpreter(Protocol):
     """An interpreter for the commands of a script."""
 
     def run(self, command: list[str]) -> list[str]:
@@ -82,7 +82,7 @@ class Teller(Protocol):
         ...
 
 
-def run_script(text: str, runner: Teller) -> str:
+def run_script(text: str, runner: Interpreter) -> str:
     """Run a script and return it with the actual output in place of the expected output."""
     blocks = []
     for block in text.strip("\n").split("\n\n"):

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.scripts.kv_runner import Runner, Teller, run_script
+from tests.scripts.kv_runner import Interpreter, Runner, run_script
 from tests.scripts.placement_runner import PlacementRunner
 from tests.scripts.watch_runner import WatchRunner
 
-RUNNERS: dict[str, Callable[[], Teller]] = {
+RUNNERS: dict[str, Callable[[], Interpreter]] = {
     "mvcc": Runner,
     "placement": PlacementRunner,
     "watch": WatchRunner,

@@ -1,7 +1,7 @@
 """Mutants of the isolation of cross-partition transactions.
 
 See ``consensus.py`` for the conventions. The mutants of the commit protocols are in
-``tests/unit/server/kv/commit_mistakes.py``, where thousands of interleavings can be tried.
+``tests/unit/server/kv/commit_mutants.py``, where thousands of interleavings can be tried.
 """
 
 from collections.abc import Sequence

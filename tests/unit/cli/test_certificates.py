@@ -20,7 +20,7 @@ from kvorum_cli.main import run
 from kvorum_proto.net.certificate_expiry import DAY_SECONDS
 from kvorum_proto.net.certificate_names import Names, node_host
 from kvorum_proto.net.tls import Tls, TlsFiles
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.kit.tls import shake_hands
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -314,7 +314,7 @@ def test_revoke_with_invalid_arguments_fails_before_connecting(
     arguments: str, code: Exit, message: str, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = [word.format(directory) for word in arguments.split()]
-    assert run(["--endpoints", NOBODY, "cert", "revoke", *words]) == code
+    assert run(["--endpoints", UNREACHABLE, "cert", "revoke", *words]) == code
     assert message in capsys.readouterr().err
 
 

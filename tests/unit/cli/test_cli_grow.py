@@ -9,7 +9,7 @@ from kvorum_cli.commands.grow import _check_alive, missing_to_spread
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, Wanted
 from kvorum_cli.main import run
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 MEMBERS = tuple(Member(number, f"n{number}", f"127.0.0.1:{number}") for number in (1, 2))
 CATALOG = GroupMembers(0, ("n1", "n2"), (), settled=True)
@@ -47,7 +47,7 @@ def test_invalid_grow_request_is_rejected(
     LocalCluster(tmp_path, Wanted().manifest()).record()
     assert run(["grow", nodes, "--data", str(tmp_path)]) == code
     assert message in capsys.readouterr().err
-    assert run(["--endpoints", NOBODY, "grow", "5"]) == 2
+    assert run(["--endpoints", UNREACHABLE, "grow", "5"]) == 2
     assert run(["grow", "5", "--data", str(tmp_path / "none")]) == 1
 
 

@@ -29,7 +29,7 @@ from kvorum_cli.commands.queue import queue
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import VERBS, cli, main, run
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 PROGRAM = "from kvorum_cli.main import main; main()"
 """The console script, for tests that need a separate process."""
@@ -211,7 +211,7 @@ def test_invalid_option_combinations_are_rejected(
 def test_value_with_leading_dash_requires_separator(capsys: pytest.CaptureFixture[str]) -> None:
     line = line_of(capsys, "put", "offset", "-5", code=Exit.USAGE)
     assert "a value that begins with a dash goes after --" in line
-    assert run(["put", "offset", "--endpoints", NOBODY, "--timeout", "0.05", "--", "-5"]) == 4
+    assert run(["put", "offset", "--endpoints", UNREACHABLE, "--timeout", "0.05", "--", "-5"]) == 4
 
 
 def test_an_empty_prefix_never_deletes_everything(capsys: pytest.CaptureFixture[str]) -> None:
@@ -249,13 +249,13 @@ def test_unreachable_cluster_fails_with_one_line_within_timeout(
         capsys,
         *subcommand.split(),
         "--endpoints",
-        NOBODY,
+        UNREACHABLE,
         "--timeout",
         "0.6",
         code=Exit.UNAVAILABLE,
     )
     assert time.monotonic() - started < 5
-    assert f"{NOBODY} connection refused" in line
+    assert f"{UNREACHABLE} connection refused" in line
 
 
 def test_unavailable_default_endpoints_error_suggests_up(
@@ -270,14 +270,14 @@ def test_unavailable_default_endpoints_error_suggests_up(
 
 
 def test_status_shows_unreachable_nodes(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["status", "--endpoints", NOBODY]) == Exit.UNAVAILABLE
+    assert run(["status", "--endpoints", UNREACHABLE]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
-    assert re.search(rf"-\s+{NOBODY}.*unreachable: connection refused\n", captured.out)
-    assert captured.err == f"kvorum: no node answers at {NOBODY}\n"
+    assert re.search(rf"-\s+{UNREACHABLE}.*unreachable: connection refused\n", captured.out)
+    assert captured.err == f"kvorum: no node answers at {UNREACHABLE}\n"
 
 
 def test_bench_without_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str]) -> None:
-    arguments = ("bench", "put", "--endpoints", NOBODY, "--timeout", "0.1")
+    arguments = ("bench", "put", "--endpoints", UNREACHABLE, "--timeout", "0.1")
     assert "no endpoint could serve put" in line_of(capsys, *arguments, code=Exit.UNAVAILABLE)
 
 
@@ -296,17 +296,17 @@ def test_bench_without_cluster_exits_unavailable(capsys: pytest.CaptureFixture[s
 def test_global_options_work_in_any_position_and_last_wins(
     typed: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    arguments = typed.format(NOBODY).split()
+    arguments = typed.format(UNREACHABLE).split()
     line = line_of(capsys, *arguments, code=Exit.UNAVAILABLE)
-    assert f"within 0.05 s: {NOBODY}" in line
+    assert f"within 0.05 s: {UNREACHABLE}" in line
 
 
 def test_endpoints_come_from_the_environment(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(settings.ENDPOINTS_VARIABLE, NOBODY)
+    monkeypatch.setenv(settings.ENDPOINTS_VARIABLE, UNREACHABLE)
     line = line_of(capsys, "get", "x", "--timeout", "0.05", code=Exit.UNAVAILABLE)
-    assert NOBODY in line
+    assert UNREACHABLE in line
     assert "kvorum up" not in line
 
 
@@ -314,7 +314,7 @@ def test_balancing_comes_from_the_option_or_the_environment(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(settings.BALANCING_VARIABLE, "random")
-    arguments = ("get", "x", "--endpoints", NOBODY, "--timeout", "0.05")
+    arguments = ("get", "x", "--endpoints", UNREACHABLE, "--timeout", "0.05")
     assert "balancing is 'random'" in line_of(capsys, *arguments, code=Exit.REFUSED)
     line_of(capsys, *arguments, "--balancing", "least_loaded", code=Exit.UNAVAILABLE)
 
@@ -452,7 +452,7 @@ def test_output_to_full_disk_reports_one_line_error(full_disk: Path) -> None:
 def test_closed_stdin_is_not_read_as_empty_value() -> None:
     line = ["sh", "-c", 'exec "$@" <&-', "sh", sys.executable, "-c", PROGRAM]
     done = subprocess.run(
-        [*line, "put", "key", "-", "--endpoints", NOBODY], capture_output=True, check=False
+        [*line, "put", "key", "-", "--endpoints", UNREACHABLE], capture_output=True, check=False
     )
     assert done.returncode == Exit.INPUT_OUTPUT
     assert done.stderr == b"kvorum: standard input is closed or not readable\n"

@@ -22,7 +22,7 @@ from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
 from kvorum_cli.views.table import console, member_table, member_views, print_renderables
 from kvorum_proto import command_pb2 as wire
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.cli.test_cli_table import DATA, NODE
 
 N1 = Member(1, "n1", "10.0.0.1:7400", 1)
@@ -123,7 +123,7 @@ def test_invalid_arguments_fail_before_connecting(
 def test_unreachable_cluster_reports_one_line_error(
     arguments: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    unreachable = ["--endpoints", NOBODY, "--timeout", "0.05"]
+    unreachable = ["--endpoints", UNREACHABLE, "--timeout", "0.05"]
     assert run(["member", *arguments.split(), *unreachable]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
     assert captured.out == ""

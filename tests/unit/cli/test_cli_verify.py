@@ -10,7 +10,7 @@ from kvorum_cli.commands.cluster import check_whole
 from kvorum_cli.commands.verify import print_comparisons
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.cli.test_cli_table import ALL, NODE
 
 EQUAL = StateComparison(0, "n1", False, "entry 9: equal (4c1f7f0c93ad0d52)")
@@ -47,7 +47,7 @@ def test_too_few_responses_exit_undecided() -> None:
 
 
 def test_unreachable_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str]) -> None:
-    arguments = ["verify", "--endpoints", NOBODY, "--timeout", "0.2"]
+    arguments = ["verify", "--endpoints", UNREACHABLE, "--timeout", "0.2"]
     assert run(arguments) == Exit.UNAVAILABLE
     assert capsys.readouterr().err.count("\n") == 1
 

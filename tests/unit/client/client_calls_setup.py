@@ -63,7 +63,7 @@ class Context:
         self._frames = list(frames)
         self._leaves = leaves
 
-    def say(self, frame: bytes) -> None:
+    def send(self, frame: bytes) -> None:
         """Queue another frame from the client."""
         self._frames.append(frame)
 

@@ -51,7 +51,7 @@ class QueueStream:
             self._node.watched(self, WatchFrame.FromString(frame))
         else:
             self._node.progress_requests += 1
-            if not self._node.is_mute:
+            if not self._node.is_silent:
                 self.to_client.put_nowait(self._node.answer(ClientFrame.FromString(frame)))
 
     async def read(self) -> bytes:
@@ -85,7 +85,7 @@ class Node:
         self.revision = REVISION
         self.items: list[wire.Item] = []
         self.progress_requests = 0
-        self.is_mute = False
+        self.is_silent = False
         """If true, queries get no response."""
         self.login_error = ""
         """If set, new streams are rejected as unauthenticated."""
@@ -124,7 +124,7 @@ class Node:
             mark = WatchProgress(group=group, revision=self.revision, newest_watch=len(self.begins))
             stream.to_client.put_nowait(WatchedFrame(progress=[mark]).SerializeToString())
 
-    def tell(self, *events: WatchEvent, group: int = 1) -> None:
+    def send_events(self, *events: WatchEvent, group: int = 1) -> None:
         """Send `events` to all watches of `group`."""
         self.revision = max(one.item.mod_revision for one in events)
         for number, stream in self.watches.items():

@@ -78,7 +78,7 @@ class Node:
     to_client: deque[WatchedFrame] = field(default_factory=deque)
 
     @property
-    def stands(self) -> bool:
+    def is_connected(self) -> bool:
         """Whether a stream is open."""
         return self.link is not None and self.link.state is LinkState.READY
 
@@ -138,7 +138,7 @@ class Setup:
             events.append(event)
         return events
 
-    def ask(self, reader: Reader) -> Outcome:
+    def request_progress(self, reader: Reader) -> Outcome:
         """Request a progress notification for the first partition that `reader` watches."""
         outcome = Outcome()
         self.watches.request_progress(reader.feeds[0], outcome)
@@ -166,7 +166,7 @@ class Setup:
             if node.link is not None and node.link.state is LinkState.OPENING
         ]
 
-    def tell(self, address: str, events_max: int = 1000) -> None:
+    def send_events(self, address: str, events_max: int = 1000) -> None:
         """Make a node examine up to `events_max` events per watch and queue its response."""
         node = self.nodes[address]
         node.listen()
@@ -203,7 +203,7 @@ class Setup:
     def arrive(self, address: str) -> None:
         """Deliver a node's next frame to the client."""
         node = self.nodes[address]
-        if node.to_client and node.stands:
+        if node.to_client and node.is_connected:
             assert node.link is not None
             self.watches.received(node.link, node.to_client.popleft(), self.now)
 
@@ -232,15 +232,15 @@ class Setup:
 
     # --- Both ---
 
-    def converse(self, addresses: Iterable[str] = NODES) -> None:
+    def exchange_frames(self, addresses: Iterable[str] = NODES) -> None:
         """Exchange frames between the client and `addresses` until they are idle."""
         for _ in range(20):
             self.flush()
             for address in addresses:
                 if address in self.dialled():
                     self.open(address)
-                if self.nodes[address].stands:
-                    self.tell(address)
+                if self.nodes[address].is_connected:
+                    self.send_events(address)
                     while self.nodes[address].to_client:
                         self.arrive(address)
 
@@ -251,7 +251,7 @@ class Setup:
             wake = self.watches.wake_at()
             self.now = end if wake is None else min(end, max(wake, self.now + 0.001))
             self.watches.tick(self.now)
-            self.converse(answering)
+            self.exchange_frames(answering)
             for node in self.nodes.values():
                 if node.link is not None and node.link.unwanted:
                     self.break_stream(node.link.address)

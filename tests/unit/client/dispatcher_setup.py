@@ -33,7 +33,7 @@ def done(revision: int = 2) -> wire.Result:
     return wire.Result(put=wire.PutResult(revision=revision))
 
 
-def refusal(code: wire.ErrorCode, *, leader: str = "", retry_after_ms: int = 0) -> wire.Result:
+def error_result(code: wire.ErrorCode, *, leader: str = "", retry_after_ms: int = 0) -> wire.Result:
     """Return an error result with `code`."""
     return wire.Result(
         error=wire.Error(code=code, message="no", leader=leader, retry_after_ms=retry_after_ms)
@@ -185,7 +185,7 @@ class Setup:
         frame = ServerFrame(replies=[replies])
         self.dispatcher.received(self.links[request.address], frame, self.now)
 
-    def tell(self, address: str) -> None:
+    def send_hello(self, address: str) -> None:
         """Send an updated hello from the node at `address`."""
         frame = ServerFrame(hello=self.hello())
         self.dispatcher.received(self.links[address], frame, self.now)

@@ -27,7 +27,7 @@ from kvorum._blocking import (
     plain,
 )
 from kvorum._io.loop_thread import current_owner
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 SPECIAL = {
     "__aenter__": "__enter__",
@@ -130,7 +130,7 @@ class BlockingDoor(BlockingContext[Door]):
 @pytest.fixture
 def client() -> Iterator[Client]:
     """Yield a client that never reaches a cluster."""
-    with Client(NOBODY) as client:
+    with Client(UNREACHABLE) as client:
         yield client
 
 

@@ -14,7 +14,7 @@ from kvorum._core.node_health import (
 )
 from kvorum._core.retry_queue import RetryQueue
 from kvorum_proto import command_pb2 as wire
-from tests.unit.client.dispatcher_setup import NODES, Request, Setup, refusal
+from tests.unit.client.dispatcher_setup import NODES, Request, Setup, error_result
 
 FOUND = wire.Result(get=wire.GetResult())
 
@@ -164,7 +164,7 @@ def test_rejecting_replica_is_skipped_for_its_group(code: wire.ErrorCode) -> Non
     setup = connected("round_robin")
     outcome = setup.get(stale=True)
     (request,) = setup.flush()
-    setup.answer(request, refusal(code))
+    setup.answer(request, error_result(code))
     (again,) = setup.flush() or setup.pass_time(0.05)
     assert again.address != request.address
     setup.answer(again, FOUND)

@@ -133,7 +133,7 @@ async def test_cluster_changes_are_sent_with_replies() -> None:
     node.hello.table.version += 1
     node.hello.addresses.append("n4:7400")
     for number in (4, 5):
-        context.say(frame(put(b"b"), hello=False))
+        context.send(frame(put(b"b"), hello=False))
         while len(context.written) < number:
             await asyncio.sleep(0)
     task.cancel()

@@ -38,7 +38,7 @@ async def test_view_shows_initial_items_and_changes() -> None:
             assert repr(view) == f"<View of 2 items at revision {REVISION}>"
             await until(lambda: node.watches)
             for key in view:
-                node.tell(event(11, "a", ""), event(12, "c", "new"))
+                node.send_events(event(11, "a", ""), event(12, "c", "new"))
                 await view.wait_for(12)
                 assert key in (b"a", b"b"), "updates do not affect an active iterator"
                 break
@@ -61,7 +61,7 @@ async def test_wait_for_blocks_until_revision_or_timeout() -> None:
         with pytest.raises(DeadlineExceeded, match=r"is at revision 10 after 0\.05 s"):
             await view.wait_for(11, timeout=0.05)
         waiting = asyncio.ensure_future(view.wait_for(11))
-        node.tell(event(11))
+        node.send_events(event(11))
         await waiting
         assert b"k" in view
 
@@ -84,9 +84,9 @@ async def test_simultaneous_changes_are_coalesced() -> None:
         async with kv.view(prefix="k") as view:
             following = asyncio.ensure_future(follow(view))
             await until(lambda: node.watches and seen)
-            node.tell(event(11, "k1"), event(12, "k2"), event(13, "k1", ""))
+            node.send_events(event(11, "k1"), event(12, "k2"), event(13, "k1", ""))
             await view.wait_for(13)
-            node.tell(event(14, "k2", ""))
+            node.send_events(event(14, "k2", ""))
             await view.wait_for(14)
         await following
         assert seen[0] == {}
@@ -106,7 +106,7 @@ async def test_view_reloads_after_compaction() -> None:
             assert values(view) == {"b": "new"}
             assert view.revision == 500
             await until(lambda: node.begins == [11, 501])
-            node.tell(event(501, "c"))
+            node.send_events(event(501, "c"))
             await view.wait_for(501)
             assert len(view) == 2
 
@@ -176,7 +176,7 @@ async def test_view_ended_as_unauthenticated_resumes_on_a_new_stream() -> None:
 async def test_client_close_during_reload_raises_in_waiter() -> None:
     async with node_and_client() as (node, kv), kv.view() as view:
         await until(lambda: node.watches)
-        node.is_mute = True
+        node.is_silent = True
         node.end(wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=400))
         waiting = asyncio.ensure_future(view.wait_for(12))
         await until(lambda: node.progress_requests > 1)
@@ -194,11 +194,11 @@ def test_blocking_view_behaves_like_async_view(monkeypatch: pytest.MonkeyPatch) 
         assert values(view) == {"a": "v"}
         assert next(view.changes()) == view.revision == REVISION
         kv._thread.run(lambda: until(lambda: node.watches))
-        kv._thread.post(lambda: node.tell(event(11, "b")))
+        kv._thread.post(lambda: node.send_events(event(11, "b")))
         view.wait_for(11)
         assert (len(view), view.reloads) == (2, 0)
         keys = view.keys()
-        kv._thread.post(lambda: node.tell(event(12, "a", "")))
+        kv._thread.post(lambda: node.send_events(event(12, "a", "")))
         view.wait_for(12)
         assert [view[key].value for key in keys] == [b"v", b"v"], "the keys are a snapshot"
         assert dict(view) == dict(view.items())

@@ -39,7 +39,7 @@ async def test_watch_starts_at_revision_when_entered() -> None:
             assert watch.places == {1: REVISION + 1}
             await until(lambda: node.watches)
             assert node.begins == [REVISION + 1]
-            node.tell(put(11), put(12))
+            node.send_events(put(11), put(12))
             assert await revisions(watch, 2) == [11, 12]
             assert watch.places == {1: 12}
             assert 0.0 <= watch.stale_for < 5.0
@@ -52,7 +52,7 @@ async def test_watch_without_context_starts_on_first_iteration() -> None:
         assert (watch.places, watch.stale_for) == ({}, 0.0)
         first = asyncio.ensure_future(anext(watch))
         await until(lambda: node.watches)
-        node.tell(put(11))
+        node.send_events(put(11))
         assert (await first).revision == 11
 
 
@@ -60,7 +60,7 @@ async def test_a_range_is_watched_in_every_partition() -> None:
     async with node_and_client(partitions=2) as (node, kv):
         async with kv.watch(prefix="k") as watch:
             await until(lambda: len(node.watches) == 2)
-            node.tell(put(15), group=2)
+            node.send_events(put(15), group=2)
             assert await revisions(watch, 1) == [15]
             places = watch.places
             assert places == {1: 11, 2: 15}
@@ -106,7 +106,7 @@ async def test_garbage_collected_watch_is_canceled() -> None:
 
         reading = asyncio.ensure_future(read_one())
         await until(lambda: node.watches)
-        node.tell(put(11))
+        node.send_events(put(11))
         await reading
         gc.collect()
         await until(lambda: not node.watches)
@@ -119,7 +119,7 @@ async def test_cancelling_loses_no_event() -> None:
         for revision in range(11, 30):
             waiting = asyncio.ensure_future(anext(watch))
             await asyncio.sleep(0)
-            node.tell(put(revision))
+            node.send_events(put(revision))
             for _ in range(revision % 7):
                 await asyncio.sleep(0)
             waiting.cancel()
@@ -191,7 +191,7 @@ def test_blocking_watch_behaves_like_async_watch(monkeypatch: pytest.MonkeyPatch
         assert isinstance(watch, BlockingWatch)
         assert watch.places == {1: REVISION + 1}
         kv._thread.run(lambda: until(lambda: node.watches))
-        kv._thread.post(lambda: node.tell(put(11), put(12)))
+        kv._thread.post(lambda: node.send_events(put(11), put(12)))
         assert [next(watch).revision, next(watch).revision] == [11, 12]
         assert list(watch.present()) == []
         watch.close()
@@ -218,7 +218,7 @@ def test_blocking_iterator_switches_threads_once_per_page(monkeypatch: pytest.Mo
             assert [one.key for one in found] == keys
             assert switches == 2, "one switch for the page and one for the end"
         kv._thread.run(lambda: until(lambda: node.watches))
-        kv._thread.post(lambda: node.tell(*(put(11, key.decode()) for key in keys)))
+        kv._thread.post(lambda: node.send_events(*(put(11, key.decode()) for key in keys)))
         switches = 0
         assert [next(watch).key for _ in keys] == keys
         assert switches == 1

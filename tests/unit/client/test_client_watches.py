@@ -32,7 +32,7 @@ def revisions(events: list[Event]) -> list[int]:
 def started(setup: Setup) -> Reader:
     """Start a watch of all keys from the first revision and connect it to a node."""
     reader = setup.watch()
-    setup.converse()
+    setup.exchange_frames()
     return reader
 
 
@@ -43,7 +43,7 @@ def test_events_are_delivered_in_order() -> None:
     setup = Setup()
     reader = setup.watch(create("k"))
     setup.write(event(2), event(3, "other"), event(4, value=""))
-    setup.converse()
+    setup.exchange_frames()
     put, deleted = setup.read(reader)
     assert put == Event("put", b"k", b"v", 2, create_revision=2, version=1)
     assert put.item == Item(b"k", b"v", 2, 2, 1)
@@ -75,12 +75,12 @@ def test_watch_ended_before_flush_sends_nothing() -> None:
 def test_many_watches_are_spread_over_nodes() -> None:
     setup = Setup()
     readers = [setup.watch() for _ in range(3 * FEEDS_PER_STREAM)]
-    setup.converse()
+    setup.exchange_frames()
     served = [len(node.served) for node in setup.nodes.values()]
     assert served == [FEEDS_PER_STREAM] * 3
     for reader in readers:
         setup.watches.end(reader)
-    setup.converse()
+    setup.exchange_frames()
     assert not any(node.served for node in setup.nodes.values())
 
 
@@ -94,10 +94,10 @@ def test_watch_resumes_mid_revision_after_stream_break() -> None:
     setup.flush()
     setup.open("n1:1")
     setup.flush()
-    setup.tell("n1:1", events_max=2)
+    setup.send_events("n1:1", events_max=2)
     setup.arrive("n1:1")
     setup.break_stream("n1:1")
-    setup.converse(["n2:1"])
+    setup.exchange_frames(["n2:1"])
     assert setup.carriers(reader) == ["n2:1"]
     assert [(one.revision, one.key) for one in setup.read(reader)] == [
         (2, b"a"),
@@ -121,11 +121,11 @@ def test_watch_moves_to_node_learned_from_watch_stream(is_first: bool) -> None:
     if is_first:
         setup.watches.opened(link, hello, setup.now)
     else:
-        setup.converse()
+        setup.exchange_frames()
         setup.watches.received(link, WatchedFrame(hello=hello), setup.now)
     setup.break_stream("n1:1")
     setup.write(event(2))
-    setup.converse(["n4:1"])
+    setup.exchange_frames(["n4:1"])
     assert revisions(setup.read(reader)) == [2]
 
 
@@ -133,7 +133,7 @@ def test_progress_notification_advances_idle_watch() -> None:
     setup = Setup()
     reader = setup.watch(create("quiet"))
     setup.write(event(2), event(1000))
-    setup.converse()
+    setup.exchange_frames()
     assert setup.watches.places(reader) == {1: 1001}
     setup.break_stream("n1:1")
     setup.flush()
@@ -146,16 +146,16 @@ def test_progress_sent_before_watch_creation_is_ignored_for_it() -> None:
     setup = Setup()
     first = started(setup)
     setup.write(event(5))
-    setup.ask(first)
+    setup.request_progress(first)
     setup.flush()
-    setup.tell("n1:1")
+    setup.send_events("n1:1")
     late = setup.watch(create("k", start=3))
     setup.flush()
     setup.arrive("n1:1")
     setup.read(first)
     assert setup.watches.places(first) == {1: 6}
     assert setup.watches.places(late) == {1: 3}
-    setup.converse()
+    setup.exchange_frames()
     assert revisions(setup.read(late)) == [5]
 
 
@@ -163,10 +163,10 @@ def test_lower_progress_revision_does_not_rewind_watch() -> None:
     setup = Setup()
     first = setup.watch(create("quiet"))
     setup.write(*(event(revision) for revision in range(2, 100)))
-    setup.converse()
+    setup.exchange_frames()
     setup.watch()
     setup.flush()
-    setup.tell("n1:1", events_max=10)
+    setup.send_events("n1:1", events_max=10)
     setup.arrive("n1:1")
     assert setup.watches.places(first) == {1: 100}
 
@@ -176,23 +176,23 @@ def test_places_give_resume_position() -> None:
     reader = started(setup)
     setup.write(event(5), event(6), event(7))
     setup.flush()
-    setup.tell("n1:1")
+    setup.send_events("n1:1")
     setup.arrive("n1:1")
     assert setup.watches.places(reader) == {1: 2}
     setup.read_one(reader)
     assert setup.watches.places(reader) == {1: 5}
     setup.read(reader)
     assert setup.watches.places(reader) == {1: 7}, "revision 7 may have more events"
-    outcome = setup.ask(reader)
+    outcome = setup.request_progress(reader)
     assert not outcome.done()
-    setup.converse()
+    setup.exchange_frames()
     assert outcome.done()
     assert setup.watches.places(reader) == {1: 8}
     setup.write(event(9))
-    setup.converse()
+    setup.exchange_frames()
     setup.read_one(reader)
-    setup.ask(reader)
-    setup.converse()
+    setup.request_progress(reader)
+    setup.exchange_frames()
     assert setup.watches.places(reader) == {1: 9}, "the last event may be unprocessed"
 
 
@@ -201,7 +201,7 @@ def test_places_follow_read_events_not_prefetched_ones() -> None:
     reader = setup.watch(create(group=1), create(group=2))
     setup.write(event(5), event(6), event(7), group=1)
     setup.write(event(8), group=2)
-    setup.converse()
+    setup.exchange_frames()
     read = []
     while (event_read := setup.read_one(reader, taking=100)) is not None:
         read.append(event_read.revision)
@@ -217,7 +217,7 @@ def test_one_watch_merges_several_groups() -> None:
     reader = setup.watch(create(group=1), create(group=2, start=7))
     setup.write(event(3), group=1)
     setup.write(event(8), group=2)
-    setup.converse()
+    setup.exchange_frames()
     assert sorted(revisions(setup.read(reader))) == [3, 8]
     assert setup.watches.places(reader) == {1: 4, 2: 9}
 
@@ -233,7 +233,7 @@ def test_silent_node_is_probed_then_abandoned() -> None:
     setup.pass_time(QUIET_SECONDS * 2.5, answering=["n2:1", "n3:1"])
     assert setup.carriers(reader) == ["n2:1"]
     setup.write(event(5))
-    setup.converse(["n2:1"])
+    setup.exchange_frames(["n2:1"])
     assert revisions(setup.read(reader)) == [5]
     assert setup.now - setup.watches.received_at(reader) < QUIET_SECONDS
 
@@ -269,12 +269,12 @@ def test_rejecting_node_is_not_retried_immediately(code: wire.ErrorCode) -> None
     setup = Setup()
     reader = started(setup)
     setup.end("n1:1", reader, wire.Error(code=code, message="no"))
-    setup.converse()
+    setup.exchange_frames()
     assert setup.carriers(reader) == ["n2:1"]
     setup.end("n2:1", reader, wire.Error(code=code, message="no"))
-    setup.converse()
+    setup.exchange_frames()
     setup.end("n3:1", reader, wire.Error(code=code, message="no"))
-    setup.converse()
+    setup.exchange_frames()
     assert setup.carriers(reader) == [""]
     setup.pass_time(AVOID_SECONDS)
     assert setup.carriers(reader) != [""]
@@ -284,13 +284,13 @@ def test_compacted_error_follows_earlier_events() -> None:
     setup = Setup()
     reader = started(setup)
     setup.write(event(5))
-    setup.converse()
+    setup.exchange_frames()
     error = wire.Error(code=wire.COMPACTED, message="gone", oldest_revision=90)
     setup.end("n1:1", reader, error)
     assert revisions(setup.read(reader)) == [5]
     assert isinstance(reader.error, Compacted)
     assert reader.error.oldest_revision == 90
-    setup.converse()
+    setup.exchange_frames()
     assert setup.carriers(reader) == [""]
 
 
@@ -340,7 +340,7 @@ def test_node_that_skips_events_is_detected() -> None:
     setup = Setup()
     reader = started(setup)
     setup.write(event(5), event(5, "b"))
-    setup.converse()
+    setup.exchange_frames()
     setup.watches._streams["n1:1"].progress.clear()
     setup.break_stream("n1:1")
     setup.history.clear()
@@ -348,7 +348,7 @@ def test_node_that_skips_events_is_detected() -> None:
     setup.flush()
     setup.open("n2:1")
     setup.flush()
-    setup.tell("n2:1")
+    setup.send_events("n2:1")
     with pytest.raises(ProtocolViolation, match="revision 6 to a watch at 5"):
         setup.arrive("n2:1")
     assert len(setup.read(reader)) == 2
@@ -360,12 +360,12 @@ def test_node_that_skips_events_is_detected() -> None:
 def test_slow_reader_blocks_no_others_and_loses_no_events() -> None:
     setup = Setup()
     slow, fast = setup.watch(), setup.watch()
-    setup.converse()
+    setup.exchange_frames()
     read: list[int] = []
     big = "v" * (READER_BYTES_MAX // 8)
     for revision in range(2, 42):
         setup.write(event(revision, value=big))
-        setup.converse()
+        setup.exchange_frames()
         read += revisions(setup.read(fast))
     assert read == list(range(2, 42))
     assert setup.carriers(slow) == [""], "a stalled reader's watch is suspended"
@@ -375,7 +375,7 @@ def test_slow_reader_blocks_no_others_and_loses_no_events() -> None:
     while len(read) < 40:
         taken = setup.read_one(slow)
         if taken is None:
-            setup.converse()
+            setup.exchange_frames()
         else:
             read.append(taken.revision)
     assert read == list(range(2, 42))
@@ -386,7 +386,7 @@ def test_waiting_reader_is_woken_by_event_or_end() -> None:
     reader = started(setup)
     reader.wanted = Outcome()
     setup.write(event(5))
-    setup.converse()
+    setup.exchange_frames()
     assert reader.wanted.done()
     reader.wanted = Outcome()
     setup.watches.end(reader)
@@ -406,9 +406,9 @@ def test_idle_stream_is_closed_after_timeout() -> None:
     setup = Setup()
     setup.watches.end(started(setup))
     setup.pass_time(IDLE_STREAM_SECONDS * 0.9)
-    assert setup.nodes["n1:1"].stands
+    assert setup.nodes["n1:1"].is_connected
     setup.pass_time(IDLE_STREAM_SECONDS * 0.2)
-    assert not setup.nodes["n1:1"].stands
+    assert not setup.nodes["n1:1"].is_connected
     assert setup.watches.wake_at() is None
 
 
@@ -452,13 +452,13 @@ class FaultInjector:
         address = self.chance.choice(NODES)
         if address in self.setup.dialled():
             self.setup.open(address)
-        elif self.setup.nodes[address].stands:
-            self.setup.tell(address, self.chance.randint(0, 4))
+        elif self.setup.nodes[address].is_connected:
+            self.setup.send_events(address, self.chance.randint(0, 4))
 
     def disturb(self) -> None:
         """Break a random stream."""
         address = self.chance.choice(NODES)
-        if self.setup.nodes[address].stands or address in self.setup.dialled():
+        if self.setup.nodes[address].is_connected or address in self.setup.dialled():
             self.setup.break_stream(address)
 
     def reject(self) -> None:

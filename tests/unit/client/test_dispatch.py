@@ -37,7 +37,7 @@ from tests.unit.client.dispatcher_setup import (
     Setup,
     done,
     error_of,
-    refusal,
+    error_result,
     submission_of,
 )
 
@@ -76,7 +76,7 @@ def test_leader_hint_is_followed_immediately() -> None:
     outcome = setup.put()
     (request,) = setup.start()
     assert request.address == "n2:1"
-    setup.answer(request, refusal(wire.NOT_LEADER, leader="n3:1"))
+    setup.answer(request, error_result(wire.NOT_LEADER, leader="n3:1"))
     setup.flush()
     setup.open("n3:1")
     (again,) = setup.flush()
@@ -93,7 +93,7 @@ def test_redirect_loop_is_bounded() -> None:
     hops = 0
     while True:
         other = "n2:1" if request.address == "n1:1" else "n1:1"
-        setup.answer(request, refusal(wire.NOT_LEADER, leader=other))
+        setup.answer(request, error_result(wire.NOT_LEADER, leader=other))
         sent = setup.flush()
         if setup.dialled:
             setup.open(setup.dialled.pop())
@@ -114,7 +114,7 @@ def test_one_call_probes_for_new_leader_after_failure() -> None:
     setup.flush()
     setup.open("n2:1")
     (probe,) = setup.flush()
-    setup.answer(probe, refusal(wire.NOT_LEADER))
+    setup.answer(probe, error_result(wire.NOT_LEADER))
     assert setup.flush() == [], "no immediate retry"
     assert setup.pass_time(0.020) == []
     setup.open("n3:1")
@@ -201,7 +201,7 @@ def test_busy_is_retried_after_requested_delay() -> None:
     setup = Setup()
     outcome = setup.put()
     (request,) = setup.start()
-    setup.answer(request, refusal(wire.BUSY, retry_after_ms=200))
+    setup.answer(request, error_result(wire.BUSY, retry_after_ms=200))
     assert setup.pass_time(0.2) == []
     (again,) = setup.pass_time(0.2)
     assert again.message == request.message
@@ -227,7 +227,7 @@ def test_call_rejected_until_deadline_raises_matching_error(
     requests = [request]
     while not outcome.done():
         for request in requests:
-            setup.answer(request, refusal(code))
+            setup.answer(request, error_result(code))
         requests = setup.pass_time(0.05)
     assert type(error_of(outcome)) is error
     assert "0.5 s" in str(error_of(outcome))
@@ -245,10 +245,10 @@ def test_uncertain_write_stays_unknown_after_rejection() -> None:
     setup = Setup()
     outcome = setup.put(timeout=0.5)
     (request,) = setup.start()
-    setup.answer(request, refusal(wire.UNCERTAIN))
+    setup.answer(request, error_result(wire.UNCERTAIN))
     setup.flush()
     for request in setup.pass_time(0.1):
-        setup.answer(request, refusal(wire.BUSY))
+        setup.answer(request, error_result(wire.BUSY))
     setup.pass_time(0.6)
     assert isinstance(error_of(outcome), UnknownOutcome)
 
@@ -299,7 +299,7 @@ def test_one_frame_carries_replies_for_several_routes() -> None:
     replies = Replies(
         group=1,
         ids=[request.number for request in requests],
-        results=[refusal(wire.NOT_LEADER), wire.Result(get=wire.GetResult())],
+        results=[error_result(wire.NOT_LEADER), wire.Result(get=wire.GetResult())],
     )
     link = setup.links[requests[0].address]
     setup.dispatcher.received(link, ServerFrame(replies=[replies]), setup.now)
@@ -326,7 +326,7 @@ def test_non_retryable_error_fails_call() -> None:
     setup = Setup()
     outcome = setup.increment()
     (request,) = setup.start()
-    setup.answer(request, refusal(wire.OUT_OF_BOUNDS))
+    setup.answer(request, error_result(wire.OUT_OF_BOUNDS))
     assert isinstance(error_of(outcome), OutOfBounds)
     assert setup.dispatcher.wake_at() is None
 
@@ -356,7 +356,7 @@ def test_too_stale_read_is_retried_on_other_replica() -> None:
     setup = Setup()
     outcome = setup.get(stale=True)
     (request,) = setup.connect()
-    setup.answer(request, refusal(wire.TOO_STALE))
+    setup.answer(request, error_result(wire.TOO_STALE))
     setup.pass_time(0.05)
     setup.open(setup.dialled.pop())
     (again,) = setup.flush()
@@ -376,7 +376,7 @@ def test_call_fails_over_only_after_repeated_busy_errors(
     busy, refused = requests[0].address, 0
     while all(request.address == busy for request in requests):
         for request in requests:
-            setup.answer(request, refusal(wire.BUSY, retry_after_ms=100))
+            setup.answer(request, error_result(wire.BUSY, retry_after_ms=100))
             refused += 1
         requests = setup.pass_time(0.1)
         for address in setup.dialled:

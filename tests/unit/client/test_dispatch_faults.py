@@ -18,7 +18,7 @@ from kvorum._core.results import INCREMENT
 from kvorum._errors import UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
-from tests.unit.client.dispatcher_setup import GROUP, NODES, Setup, done, refusal
+from tests.unit.client.dispatcher_setup import GROUP, NODES, Setup, done, error_result
 
 Arrival = tuple[float, Link, int, int, wire.Submission]
 Answer = tuple[float, Link, int, int, wire.Result]
@@ -46,12 +46,12 @@ class Group:
             return wire.Result(session_open=opened)
         results = self.sessions.get(submission.session)
         if results is None:
-            return refusal(wire.SESSION_EXPIRED)
+            return error_result(wire.SESSION_EXPIRED)
         below = max(self.acknowledged.get(submission.session, 0), submission.acknowledged_below)
         self.acknowledged[submission.session] = below
         sequence = submission.sequence
         if sequence < below:
-            return refusal(wire.STALE_SEQUENCE)
+            return error_result(wire.STALE_SEQUENCE)
         assert sequence < below + 64, "the client overran its window"
         if sequence not in results:
             key = submission.increment.key
@@ -116,13 +116,13 @@ class Adversary:
         """Return the result of sending `submission` to the node at `address`."""
         if address != self.leader:
             hint = self.random.choice(["", self.leader, *NODES])
-            return refusal(wire.NOT_LEADER, leader=hint)
+            return error_result(wire.NOT_LEADER, leader=hint)
         if self.chance(0.03):
-            return refusal(wire.BUSY, retry_after_ms=self.random.choice([0, 20]))
+            return error_result(wire.BUSY, retry_after_ms=self.random.choice([0, 20]))
         if self.chance(0.03):
             if self.chance(0.5):
                 self.group.apply(submission)
-            return refusal(wire.UNCERTAIN)
+            return error_result(wire.UNCERTAIN)
         return self.group.apply(submission)
 
     def step(self) -> None:
@@ -206,7 +206,7 @@ def test_call_left_at_silent_former_leader_is_sent_to_new_leader():
     setup.put()
     requests = setup.flush()
     write = next(one for one in requests if one.command == "put")
-    setup.answer(write, refusal(wire.NOT_LEADER, leader="n2:1"))
+    setup.answer(write, error_result(wire.NOT_LEADER, leader="n2:1"))
     (write,) = setup.connect()
     setup.answer(write, done())
     (read,) = setup.pass_time(0.6)

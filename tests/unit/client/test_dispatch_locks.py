@@ -8,14 +8,21 @@ from kvorum._errors import Locked
 from kvorum._types import PutResult
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import Replies, ServerFrame
-from tests.unit.client.dispatcher_setup import GROUP, Setup, done, error_of, refusal, submission_of
+from tests.unit.client.dispatcher_setup import (
+    GROUP,
+    Setup,
+    done,
+    error_of,
+    error_result,
+    submission_of,
+)
 
 
 def test_locked_put_is_retried_with_new_sequence() -> None:
     setup = Setup()
     outcome = setup.put()
     (first,) = setup.start()
-    setup.answer(first, refusal(wire.LOCKED))
+    setup.answer(first, error_result(wire.LOCKED))
     assert setup.flush() == [], "no immediate retry"
     (second,) = setup.pass_time(0.011)
     assert submission_of(second).sequence == submission_of(first).sequence + 1
@@ -32,7 +39,7 @@ def test_call_locked_until_deadline_raises_locked() -> None:
     requests += setup.flush()
     for _ in range(100):
         for request in requests:
-            setup.answer(request, refusal(wire.LOCKED))
+            setup.answer(request, error_result(wire.LOCKED))
         requests = setup.pass_time(0.01)
     assert isinstance(error_of(put), Locked)
     assert isinstance(error_of(get), Locked)
@@ -46,7 +53,7 @@ def test_retried_query_carries_time_of_first_attempt() -> None:
     (request,) = setup.connect()
     asked_at = []
     for log_time in (700, 710, 720):
-        refused = refusal(wire.LOCKED)
+        refused = error_result(wire.LOCKED)
         refused.error.log_time = log_time
         setup.answer(request, refused)
         (request,) = setup.pass_time(0.1)[:1]
@@ -68,9 +75,9 @@ def test_late_response_to_earlier_copy_is_ignored() -> None:
     (copy,) = setup.flush()
     assert copy.address != silent.address
     assert submission_of(copy).sequence == submission_of(silent).sequence
-    setup.answer(copy, refusal(wire.LOCKED))
+    setup.answer(copy, error_result(wire.LOCKED))
     (again,) = setup.pass_time(0.011)
-    setup.answer(silent, refusal(wire.LOCKED))
+    setup.answer(silent, error_result(wire.LOCKED))
     assert setup.pass_time(0.1) == [], "the newer command is already in flight"
     setup.answer(again, done(7))
     assert outcome.result == PutResult(7)
@@ -83,7 +90,7 @@ def test_locked_prepare_fails_immediately() -> None:
     route = setup.dispatcher.route(GROUP)
     setup.dispatcher.submit(CommandCall(route, batch, PREPARED, outcome, setup.now + 5, 5))
     (request,) = setup.start()
-    setup.answer(request, refusal(wire.LOCKED))
+    setup.answer(request, error_result(wire.LOCKED))
     assert isinstance(error_of(outcome), Locked)
 
 

@@ -6,7 +6,7 @@ from kvorum._core.results import GET
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Partition, PartitionTable, ServerHello
 from tests.unit.client import client_watch_setup
-from tests.unit.client.dispatcher_setup import Request, Setup, refusal
+from tests.unit.client.dispatcher_setup import Request, Setup, error_result
 
 FOUND = wire.Result(get=wire.GetResult())
 
@@ -50,7 +50,7 @@ def test_search_tries_replicas_before_other_nodes() -> None:
     while len(queried) < LOST_STEPS + 4:
         request = next_request(setup)
         queried.append(request.address)
-        setup.answer(request, refusal(wire.NOT_LEADER))
+        setup.answer(request, error_result(wire.NOT_LEADER))
     assert set(queried[:LOST_STEPS]) == {"n2:1", "n3:1"}
     assert "n1:1" in queried[LOST_STEPS:], "the table may be wrong"
 
@@ -59,7 +59,7 @@ def test_moved_group_is_found_through_former_replica_hint() -> None:
     setup = met("n2:1")
     outcome = setup.get()
     request = next_request(setup)
-    setup.answer(request, refusal(wire.WRONG_GROUP, leader="n4:1"))
+    setup.answer(request, error_result(wire.WRONG_GROUP, leader="n4:1"))
     assert setup.flush() == []
     assert setup.dialled == ["n4:1"], "a previously unknown address is dialed"
     request = next_request(setup)
@@ -70,19 +70,19 @@ def test_moved_group_is_found_through_former_replica_hint() -> None:
 def test_former_replica_is_not_retried() -> None:
     setup = met("n2:1", "n3:1")
     setup.get()
-    setup.answer(next_request(setup), refusal(wire.WRONG_GROUP))
+    setup.answer(next_request(setup), error_result(wire.WRONG_GROUP))
     for _ in range(3):
         request = next_request(setup)
         assert request.address == "n3:1"
-        setup.answer(request, refusal(wire.NOT_LEADER))
+        setup.answer(request, error_result(wire.NOT_LEADER))
 
 
 def test_newest_partition_table_wins() -> None:
     setup = met("n2:1")
     setup.catalog_index, setup.holders = 7, ("n3:1",)
-    setup.tell("n1:1")
+    setup.send_hello("n1:1")
     setup.catalog_index, setup.holders = 6, ("n2:1",)
-    setup.tell("n1:1")
+    setup.send_hello("n1:1")
     setup.get()
     assert next_request(setup).address == "n3:1"
 
@@ -92,10 +92,10 @@ def test_stale_reads_go_only_to_replicas() -> None:
     outcome = setup.get(stale=True)
     request = next_request(setup)
     assert request.address == "n2:1"
-    setup.answer(request, refusal(wire.TOO_STALE))
+    setup.answer(request, error_result(wire.TOO_STALE))
     request = next_request(setup)
     assert request.address == "n3:1"
-    setup.answer(request, refusal(wire.TOO_STALE))
+    setup.answer(request, error_result(wire.TOO_STALE))
     request = next_request(setup)
     assert request.address == "n2:1", "n1 is not a replica"
     setup.answer(request, FOUND)
@@ -124,8 +124,8 @@ def test_watches_prefer_replicas_of_group() -> None:
     hello = ServerHello(table=PartitionTable(partitions=[held], catalog_index=1))
     setup.dispatcher.directory.learn(hello)
     reader = setup.watch()
-    setup.converse()
+    setup.exchange_frames()
     assert setup.carriers(reader) == ["n3:1"], "a replica is preferred over rank order"
     setup.break_stream("n3:1")
-    setup.converse()
+    setup.exchange_frames()
     assert setup.carriers(reader) == ["n1:1"], "the table may be outdated"

@@ -16,7 +16,7 @@ from tests.unit.client.dispatcher_setup import (
     Setup,
     done,
     error_of,
-    refusal,
+    error_result,
     submission_of,
 )
 
@@ -94,9 +94,9 @@ def test_write_sent_once_is_retried_after_session_expiry() -> None:
     setup = Setup()
     outcomes = [setup.put("a"), setup.put("b")]
     first, second = setup.start()
-    setup.answer(second, refusal(wire.BUSY))
+    setup.answer(second, error_result(wire.BUSY))
     outcomes.append(setup.put("c"))
-    setup.answer(first, refusal(wire.SESSION_EXPIRED))
+    setup.answer(first, error_result(wire.SESSION_EXPIRED))
     assert not any(outcome.done() for outcome in outcomes)
     requests = setup.flush() or setup.pass_time(0.05)
     assert [request.command for request in requests] == ["session_open"]
@@ -113,7 +113,7 @@ def test_rejection_after_lost_response_has_unknown_outcome(code: wire.ErrorCode)
     (request,) = setup.start()
     setup.break_link(request.address)
     (copy,) = setup.flush() or setup.pass_time(0.1) or setup.connect()
-    setup.answer(copy, refusal(code))
+    setup.answer(copy, error_result(code))
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
@@ -122,12 +122,12 @@ def test_full_session_with_other_copy_in_flight_has_unknown_outcome() -> None:
     setup = Setup()
     outcome, alone = setup.put("a"), setup.put("b")
     _, second = setup.start()
-    setup.answer(second, refusal(wire.LIMIT_EXCEEDED))
+    setup.answer(second, error_result(wire.LIMIT_EXCEEDED))
     assert isinstance(error_of(alone), LimitExceeded), "this write has no other copy"
     setup.pass_time(SILENCE_SECONDS + 0.1)
     setup.open(setup.dialled.pop())
     (copy,) = setup.flush()
-    setup.answer(copy, refusal(wire.LIMIT_EXCEEDED))
+    setup.answer(copy, error_result(wire.LIMIT_EXCEEDED))
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
@@ -135,7 +135,7 @@ def test_failed_session_open_fails_waiting_writes() -> None:
     setup = Setup()
     outcome = setup.put()
     (opening,) = setup.connect()
-    setup.answer(opening, refusal(wire.LIMIT_EXCEEDED))
+    setup.answer(opening, error_result(wire.LIMIT_EXCEEDED))
     assert isinstance(error_of(outcome), LimitExceeded)
 
 
@@ -144,7 +144,7 @@ def test_without_sessions_rejected_write_is_retried_and_lost_one_is_unknown() ->
     outcome = setup.put()
     (request,) = setup.connect()
     assert submission_of(request).session == 0
-    setup.answer(request, refusal(wire.NOT_LEADER))
+    setup.answer(request, error_result(wire.NOT_LEADER))
     (again,) = setup.pass_time(0.1) or setup.connect()
     setup.break_link(again.address)
     assert isinstance(error_of(outcome), UnknownOutcome)

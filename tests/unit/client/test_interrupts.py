@@ -20,7 +20,7 @@ from kvorum import Client, ClientClosed
 from kvorum._blocking import BlockingContext, blocking, giving, iterating, taking
 from kvorum._client import AsyncClient
 from kvorum._io.environment import Environment
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.client.client_watch_node import Node, until
 from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
@@ -76,7 +76,7 @@ class BlockingRoom(BlockingContext[Room]):
 @pytest.fixture
 def client() -> Iterator[Client]:
     """Yield a client that never reaches a cluster."""
-    with Client(NOBODY) as client:
+    with Client(UNREACHABLE) as client:
         yield client
 
 
@@ -143,7 +143,7 @@ def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> N
             nonlocal delivered
             delivered += 2
             events = put(delivered - 1), put(delivered)
-            kv._thread.post(lambda: node.tell(*events))
+            kv._thread.post(lambda: node.send_events(*events))
 
         def scenario() -> None:
             while read[-1] < delivered:
@@ -227,7 +227,7 @@ def test_handler_can_close_interrupted_client() -> None:
     clients: list[Client] = []
 
     def scenario() -> None:
-        clients.append(Client(NOBODY))
+        clients.append(Client(UNREACHABLE))
         with suppress(ClientClosed), clients[-1] as kv:
             BlockingRoom(Room(), kv._thread).ask(lambda: 42)
 

@@ -11,7 +11,7 @@ from kvorum._io.channel import LookUp
 from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.client.test_pump import Node, serving
 
 
@@ -62,7 +62,7 @@ async def test_name_is_resolved_once_on_first_call() -> None:
 
 async def test_node_failure_triggers_new_lookup() -> None:
     async with node_and_address() as (_, address):
-        dns = Dns(NOBODY)
+        dns = Dns(UNREACHABLE)
         async with client_with(dns.look_up)("dns:///kvorum.test:1", timeout=10) as kv:
             pending = asyncio.ensure_future(kv.get("k"))
             while len(dns.queried) < 2:

@@ -7,7 +7,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest, Unavailable
 from kvorum._cluster.members import MemberMethods
 from kvorum._core.call import CommandCall, Outcome, failure_at_deadline
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from tests.kit.cluster import NOBODY
     ],
 )
 async def test_invalid_member_address_is_rejected(address: str, reason: str) -> None:
-    async with AsyncClient(NOBODY) as kv:
+    async with AsyncClient(UNREACHABLE) as kv:
         with pytest.raises(InvalidRequest, match=reason):
             await kv.add_member("n4", address)
 
@@ -30,7 +30,7 @@ def test_client_inherits_member_methods() -> None:
 
 
 async def test_member_change_without_cluster_raises_unavailable() -> None:
-    async with AsyncClient(NOBODY, timeout=0.05) as kv:
+    async with AsyncClient(UNREACHABLE, timeout=0.05) as kv:
         for change in (
             kv.add_member("n4", "a:1"),
             kv.replace_member("n1"),
@@ -46,7 +46,7 @@ async def test_member_change_without_cluster_raises_unavailable() -> None:
 
 
 async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with AsyncClient(NOBODY) as kv:
+    async with AsyncClient(UNREACHABLE) as kv:
         caller, reported = kv._caller, []
 
         async def table(*_: object) -> None:

@@ -17,7 +17,7 @@ from kvorum_proto.kv_pb2 import Partition, PartitionTable, WatchCreate, WatchEve
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 TEAM = Namespace("team-a")
 
@@ -206,7 +206,7 @@ def test_every_method_is_classified_as_namespaced_or_cluster_wide() -> None:
 async def test_a_command_that_is_sent_twice_gets_the_prefix_once() -> None:
     batch = wire.CommandBatch()
     batch.submissions.add().put.key = b"x"
-    async with AsyncClient(NOBODY, namespace="team-a") as kv:
+    async with AsyncClient(UNREACHABLE, namespace="team-a") as kv:
         caller = kv._caller
         assert isinstance(caller, NamespacedCaller)
         route = caller.dispatcher.route(1)

@@ -36,7 +36,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
 from kvorum_server.transport.context import ServicerContext
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.client.dispatcher_setup import GROUP, SESSION, Setup, done
 from tests.unit.server.transport.listener_setup import listening
 
@@ -253,20 +253,20 @@ async def test_close_ends_session_and_fails_pending_calls() -> None:
 
 
 async def test_unreachable_endpoints_are_reported_in_one_line() -> None:
-    other = NOBODY.replace("127.0.0.1", "127.0.0.2")
-    async with AsyncClient([NOBODY, other], timeout=0.5) as kv:
+    other = UNREACHABLE.replace("127.0.0.1", "127.0.0.2")
+    async with AsyncClient([UNREACHABLE, other], timeout=0.5) as kv:
         with pytest.raises(Unavailable) as caught:
             await kv.get("k")
     message = str(caught.value)
     assert "no endpoint could serve get within 0.5 s" in message
-    assert message.endswith(f"{NOBODY}, {other} connection refused")
+    assert message.endswith(f"{UNREACHABLE}, {other} connection refused")
     assert "\n" not in message
 
 
 @pytest.mark.slow
 async def test_a_closed_client_opens_no_more_streams() -> None:
     for milliseconds in range(1, 61):  # a stream may break at any point during close
-        async with AsyncClient(NOBODY, timeout=milliseconds / 1000) as kv:
+        async with AsyncClient(UNREACHABLE, timeout=milliseconds / 1000) as kv:
             with pytest.raises(Unavailable):
                 await kv.get("a")
         await asyncio.sleep(0)
@@ -312,7 +312,7 @@ async def test_calls_without_response_fail_at_deadline() -> None:
 
 
 def test_client_is_bound_to_one_loop_until_it_closes() -> None:
-    kv = AsyncClient(NOBODY)
+    kv = AsyncClient(UNREACHABLE)
     with asyncio.Runner() as first, asyncio.Runner() as second:
         for _ in range(2):
             with pytest.raises(Unavailable):
@@ -384,7 +384,7 @@ def test_connections_inherited_through_fork_are_unusable() -> None:
 
 def test_request_to_closed_port_reports_connection_refused() -> None:
     with pytest.raises(StreamBroken, match="connection refused"):
-        asyncio.run(request(dial, NOBODY, "Cluster/Status", b"", 1.0))
+        asyncio.run(request(dial, UNREACHABLE, "Cluster/Status", b"", 1.0))
 
 
 async def test_a_link_is_congested_until_its_frames_are_written() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum import AsyncClient, InvalidRequest
 from kvorum._kv.key_value import STALENESS_MS_MAX
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 REFUSED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
     "staleness of the future": lambda kv: kv.get("a", max_staleness=-1.0),
@@ -21,6 +21,6 @@ REFUSED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
 async def test_invalid_read_is_rejected_immediately(
     read: Callable[[AsyncClient], Awaitable[object]],
 ) -> None:
-    async with AsyncClient(NOBODY, timeout=0.2) as kv:
+    async with AsyncClient(UNREACHABLE, timeout=0.2) as kv:
         with pytest.raises(InvalidRequest):
             await read(kv)

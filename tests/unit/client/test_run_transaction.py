@@ -6,7 +6,7 @@ import pytest
 
 from kvorum import AsyncClient, Conflict, DeadlineExceeded
 from kvorum._transactions.transactions import Transaction
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 
 async def test_later_step_gets_remaining_timeout() -> None:
@@ -16,7 +16,7 @@ async def test_later_step_gets_remaining_timeout() -> None:
         await asyncio.sleep(0.05)
         left.append(t._timeout)
 
-    async with AsyncClient(NOBODY) as kv:
+    async with AsyncClient(UNREACHABLE) as kv:
         await kv.run_transaction(read, timeout=1.0)
     assert 0.0 < left[0] <= 0.95
 
@@ -32,7 +32,7 @@ async def test_timeout_after_conflict_raises_conflict() -> None:
         await asyncio.sleep(0.2)
         raise DeadlineExceeded("get was not answered")
 
-    async with AsyncClient(NOBODY) as kv:
+    async with AsyncClient(UNREACHABLE) as kv:
         with pytest.raises(Conflict, match="others were faster") as refused:
             await kv.run_transaction(miss_deadline, timeout=0.2)
         assert isinstance(refused.value.__cause__, DeadlineExceeded)

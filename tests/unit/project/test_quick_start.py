@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.kit.cluster import NOBODY
+from tests.kit.cluster import UNREACHABLE
 
 SLOW = (
     *("aiohappyeyeballs", "aiohttp", "attr", "cryptography", "dns", "greenlet", "grpc"),
@@ -41,7 +41,7 @@ def loaded(program: str) -> set[str]:
         ),
         (
             "from kvorum_cli.main import run\n"
-            f"run(['get', 'a', '--endpoints', {NOBODY!r}, '--timeout', '0.01'])",
+            f"run(['get', 'a', '--endpoints', {UNREACHABLE!r}, '--timeout', '0.01'])",
             (*SLOW, *SUBCOMMAND_ONLY, "kvorum_proto.net.lookup", "difflib"),
         ),
         ("import kvorum", (*SLOW, *RARE_PARTS, "asyncio")),

@@ -10,7 +10,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest
 from kvorum_proto.wire.grpc_stream import dial
 from kvorum_proto.wire.stream import StreamBroken
-from tests.kit.cluster import NOBODY, free_ports
+from tests.kit.cluster import UNREACHABLE, free_ports
 from tests.unit.proto.test_stream import ECHO, echo
 
 
@@ -71,9 +71,9 @@ async def test_server_shutdown_breaks_stream_without_status() -> None:
 
 async def test_dial_without_listener_raises_stream_broken() -> None:
     with pytest.raises(StreamBroken, match="no connection by gRPC"):
-        await dial(NOBODY, ECHO)
+        await dial(UNREACHABLE, ECHO)
 
 
 def test_unknown_transport_is_rejected() -> None:
     with pytest.raises(InvalidRequest, match="must be one of 'frames', 'grpc'"):
-        AsyncClient(NOBODY, transport="http")  # type: ignore[arg-type]
+        AsyncClient(UNREACHABLE, transport="http")  # type: ignore[arg-type]

@@ -19,7 +19,7 @@ from kvorum_server.multigroup.removed_users import COMMANDS_MAX, release_removed
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
-from tests.kit.access import SOMEBODY
+from tests.kit.access import ANONYMOUS_CALLER
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded, put
 from tests.unit.server.multigroup.test_access import ANN, BOB, CAT, GUARDED, Guarded
 
@@ -227,7 +227,7 @@ def connect(streams: ClientStreams, user: Identity, attempts: int) -> list[int]:
     """Return the numbers of the streams that were accepted."""
     accepted = []
     for _ in range(attempts):
-        number = streams.open(SOMEBODY)
+        number = streams.open(ANONYMOUS_CALLER)
         with contextlib.suppress(TooManyStreams):
             streams.greet(number, user)
             accepted.append(number)

@@ -125,7 +125,7 @@ async def test_flooding_connection_gets_busy_while_another_is_served() -> None:
     ]
     for _ in range(100):
         await asyncio.sleep(0)
-    quiet.say(frame(put(b"b"), hello=False))
+    quiet.send(frame(put(b"b"), hello=False))
     while sum(isinstance(event, Proposed) for event in node.events) < 5:
         await asyncio.sleep(0)
     for session in sessions:

@@ -19,11 +19,11 @@ from kvorum_server.discovery.search import (
 from kvorum_server.events import PeerConnected, PeerDisconnected, Stopping
 from kvorum_server.initial_cluster import InitialCluster, discovery_name
 from kvorum_server.transport.node_tls import NodeDialler
-from tests.kit.cluster import NOBODY, free_ports
+from tests.kit.cluster import UNREACHABLE, free_ports
 from tests.unit.server.multigroup.manager_setup import Machine, trio
 
 RECORDS = {"n2": "10.0.0.2:7400", "n1": "10.0.0.1:7400", "n3": "10.0.0.3:7400"}
-PORT = int(NOBODY.rpartition(":")[2])
+PORT = int(UNREACHABLE.rpartition(":")[2])
 CONFIG = Config(name="n1", discovery_srv="_kvorum._tcp.example.org")
 
 

@@ -22,8 +22,8 @@ from kvorum_server.gateway.refusals import OF_CODES, OF_ERRORS, metadata_of, ref
 from kvorum_server.gateway.store import ANSWERS, STREAMS
 from kvorum_server.transport.node_tls import NodeDialler
 from kvorum_server.transport.remote_caller import RemoteCaller
-from tests.kit.access import SOMEBODY
-from tests.kit.cluster import NOBODY
+from tests.kit.access import ANONYMOUS_CALLER
+from tests.kit.cluster import UNREACHABLE
 
 PAGE = Path(__file__).resolve().parents[4] / "docs/guide/other-languages.md"
 
@@ -140,7 +140,7 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
 async def test_invalid_request_is_rejected_without_cluster(
     request_: Message | bytes, method: str, reason: str
 ) -> None:
-    gateway = Gateway(Config(listen=NOBODY), lambda: 1)
+    gateway = Gateway(Config(listen=UNREACHABLE), lambda: 1)
     code, line = await refusal(gateway, request_, method)
     assert code in {"INVALID_REQUEST", "LIMIT_EXCEEDED"}
     assert reason in line
@@ -148,20 +148,20 @@ async def test_invalid_request_is_rejected_without_cluster(
 
 
 async def test_unreachable_cluster_and_shutdown_are_reported() -> None:
-    gateway = Gateway(Config(listen=NOBODY), lambda: 1)
+    gateway = Gateway(Config(listen=UNREACHABLE), lambda: 1)
     assert (await refusal(gateway, api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
     assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
     await gateway.close()
     code, line = await refusal(gateway, api.PutRequest(key=b"k"))
     assert (code, line) == ("STOPPING", "the node is stopping; ask another one")
-    late = Gateway(Config(listen=NOBODY), lambda: 1)
+    late = Gateway(Config(listen=UNREACHABLE), lambda: 1)
     await late.close()
     assert (await refusal(late, api.PutRequest(key=b"k")))[0] == "STOPPING"
 
 
 async def test_client_over_pending_limit_is_rejected_except_for_leases() -> None:
-    gateway = Gateway(Config(listen=NOBODY, pending_commands_max=2), lambda: 1)
-    async with gateway.client(SOMEBODY) as client:
+    gateway = Gateway(Config(listen=UNREACHABLE, pending_commands_max=2), lambda: 1)
+    async with gateway.client(ANONYMOUS_CALLER) as client:
         pass  # the client stays cached
     put, keep = api.PutRequest(key=b"k"), api.LeaseKeepAliveRequest(lease=1)
     waiting = asyncio.ensure_future(
@@ -179,8 +179,8 @@ async def test_client_over_pending_limit_is_rejected_except_for_leases() -> None
 
 
 async def test_streams_have_a_limit() -> None:
-    gateway = Gateway(Config(listen=NOBODY, client_connections_max=1), lambda: 1)
-    async with gateway.client(SOMEBODY):
+    gateway = Gateway(Config(listen=UNREACHABLE, client_connections_max=1), lambda: 1)
+    async with gateway.client(ANONYMOUS_CALLER):
         pass  # create the client in advance, because that is slow
     watch = api.WatchRequest().SerializeToString()
     waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
@@ -197,23 +197,23 @@ async def test_gateway_client_ignores_environment_variables(
 ) -> None:
     monkeypatch.setenv("KVORUM_TLS_CA", "/of/the/node")
     with pytest.raises(errors.InvalidRequest, match="/of/the/node"):
-        AsyncClient(NOBODY)
-    async with NodeClient(NOBODY, NodeDialler(), lambda: "token") as kv:
-        with pytest.raises(errors.Unavailable, match=NOBODY):
+        AsyncClient(UNREACHABLE)
+    async with NodeClient(UNREACHABLE, NodeDialler(), lambda: "token") as kv:
+        with pytest.raises(errors.Unavailable, match=UNREACHABLE):
             await kv.get("a", timeout=0.1)
 
 
 async def test_user_with_other_credentials_keeps_its_client_and_stream_count() -> None:
     identities = [Identity(1, "dan", password_version=5)]
-    config = Config(listen=NOBODY, user_connections_max=1)
+    config = Config(listen=UNREACHABLE, user_connections_max=1)
     gateway = Gateway(config, lambda: 1, identity=lambda _: identities[-1])
-    async with gateway.client(SOMEBODY) as first:
+    async with gateway.client(ANONYMOUS_CALLER) as first:
         pass
     watch = api.WatchRequest().SerializeToString()
     waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
     await asyncio.sleep(0)
     identities.append(Identity(1, "dan", password_version=6))
-    async with gateway.client(SOMEBODY) as second:
+    async with gateway.client(ANONYMOUS_CALLER) as second:
         assert second is first
     identities.append(Identity(1, "dan"))
     assert (await refusal(gateway, api.ScanRequest()))[0] == "BUSY"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.unit.server.kv.commit_mistakes import MUTANTS, Mistake
-from tests.unit.server.kv.commit_theatre import Theatre
+from tests.unit.server.kv.commit_mutants import MUTANTS, Mutant
+from tests.unit.server.kv.commit_simulation import CommitSimulation
 
 SEEDS = 100
 CANARY_SEEDS = 600
@@ -13,9 +13,9 @@ CANARY_SEEDS = 600
 def test_all_groups_agree(three_phases: bool) -> None:
     reported = set()
     for seed in range(SEEDS):
-        simulation = Theatre(seed, three_phases=three_phases)
+        simulation = CommitSimulation(seed, three_phases=three_phases)
         simulation.run()
-        reported |= {client.told for client in simulation.clients}
+        reported |= {client.reported_outcome for client in simulation.clients}
     assert reported == {None, False, True}, "every outcome must occur"
 
 
@@ -26,13 +26,13 @@ def test_all_groups_agree(three_phases: bool) -> None:
 )
 @pytest.mark.interpreted
 def test_mutant_is_detected(
-    mutant: Mistake, three_phases: bool, first_seed: int, monkeypatch: pytest.MonkeyPatch
+    mutant: Mutant, three_phases: bool, first_seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mutant(monkeypatch)
 
     def run_until_it_fails() -> None:
         for seed in range(first_seed, first_seed + CANARY_SEEDS):
-            Theatre(seed, three_phases=three_phases).run()
+            CommitSimulation(seed, three_phases=three_phases).run()
 
     with pytest.raises(AssertionError):
         run_until_it_fails()

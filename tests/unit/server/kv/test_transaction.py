@@ -88,7 +88,7 @@ def other() -> Harness:
     return Harness(CONFIG, group=OTHER)
 
 
-def run_errands(sender: Harness, receiver: Harness, log_time: int) -> int:
+def run_group_requests(sender: Harness, receiver: Harness, log_time: int) -> int:
     """Run the deferred requests of `sender` against `receiver` and return their number."""
     deferred_requests = list(sender.machine.deferred_requests(log_time, ()))
     for deferred in deferred_requests:
@@ -104,7 +104,7 @@ def test_committed_writes_are_visible_in_every_group(primary: Harness, other: Ha
     assert primary.do(decide(puts(a="1"))).decide.outcome == COMMITTED
     assert primary.get(b"a") == b"1"
     assert other.read(wire.Query(get=wire.Get(key=b"b"))).error.code == LOCKED
-    assert run_errands(primary, other, 0) == 1
+    assert run_group_requests(primary, other, 0) == 1
     revision = other.machine.status().revision
     assert (other.get(b"b"), other.get(b"c")) == (b"2", b"3")
     items = other.read(wire.Query(range=wire.Range(key=b"b", range_end=b"d"))).range.items
@@ -116,7 +116,7 @@ def test_aborted_writes_are_not_visible(primary: Harness, other: Harness) -> Non
     other.put(b"b", b"old")
     other.do(prepare(puts(b="new")))
     assert primary.do(decide(commit=False)).decide.outcome == ABORTED
-    assert run_errands(primary, other, 0) == 1
+    assert run_group_requests(primary, other, 0) == 1
     assert other.get(b"b") == b"old"
     assert other.put(b"b", b"free")
 
@@ -124,12 +124,12 @@ def test_aborted_writes_are_not_visible(primary: Harness, other: Harness) -> Non
 def test_locks_of_dead_client_are_held_until_deadline(primary: Harness, other: Harness) -> None:
     other.do(prepare(puts(b="2")))
     wait_timeout = CONFIG.transaction_patience_ms
-    assert run_errands(other, primary, other.stamp) == 0
-    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert run_group_requests(other, primary, other.stamp) == 0
+    assert run_group_requests(other, primary, other.stamp + wait_timeout) == 1
     assert other.do(Submission(put=Put(key=b"b"))).error.code == LOCKED
     primary.do(recover(), stamp=DEADLINE)
     assert primary.do(recover()).recover.outcome == ABORTED
-    assert run_errands(other, primary, other.stamp + wait_timeout) == 1
+    assert run_group_requests(other, primary, other.stamp + wait_timeout) == 1
     assert other.get(b"b") is None
     assert other.put(b"b", b"free")
     late = primary.do(decide(puts(a="1")))
@@ -141,7 +141,7 @@ def test_transaction_with_excessive_deadline_is_aborted(primary: Harness, other:
     """The first recovery request releases its locks and invalidates any late decision."""
     far = identity("far", not_after=DEADLINE + 10 * CONFIG.transaction_ms_max)
     other.do(Submission(prepare=wire.Prepare(transaction=far, part=puts(b="2"))))
-    assert run_errands(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
+    assert run_group_requests(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
     assert other.put(b"b", b"free")
     decision = Submission(decide=wire.Decide(transaction=far, commit=True, part=puts(a="1")))
     late = primary.do(decision, stamp=far.not_after - 1)
@@ -184,7 +184,7 @@ def test_rejection_by_primary_aborts_transaction(primary: Harness, other: Harnes
     part.reads.append(KeyRead(key=b"a", mod_revision=7))
     assert primary.do(decide(part)).error.code == CONFLICT
     assert primary.do(recover()).recover.outcome == ABORTED
-    assert run_errands(primary, other, 0) == 1
+    assert run_group_requests(primary, other, 0) == 1
     assert other.put(b"b", b"free")
 
 
@@ -345,7 +345,7 @@ def test_outcome_is_kept_for_retention_period(primary: Harness, other: Harness) 
     assert primary.do(recover("lone")).recover.outcome == FORGOTTEN
     assert primary.do(recover()).recover.outcome == COMMITTED, "a participant has not finished"
     primary.restart()
-    assert run_errands(primary, other, 0) == 1
+    assert run_group_requests(primary, other, 0) == 1
     primary.do(forget)
     assert primary.do(recover()).recover.outcome == FORGOTTEN
     assert primary.machine.maintenance(later + 1) == []

@@ -13,7 +13,7 @@ from kvorum_server.types import NodeId
 from tests.simulator.world.engine import SimulatedEngine
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, lead_alone
 
-Told = tuple[bytes, int, int, bytes]
+Received = tuple[bytes, int, int, bytes]
 """Key, revision, version (0 = deleted), value."""
 
 
@@ -40,7 +40,7 @@ class WatchedMachine(Machine):
     def start(self) -> None:
         self.engine = self.counting_engine
         super().start()
-        self.told: dict[tuple[int, int], list[WatchEvent]] = {}
+        self.events_by_watch: dict[tuple[int, int], list[WatchEvent]] = {}
         self.ended: dict[tuple[int, int], Error] = {}
         self.marks: list[tuple[int, int]] = []
         """(connection, revision)."""
@@ -52,7 +52,7 @@ class WatchedMachine(Machine):
             for number, encoded in watched.events:
                 assert (connection, number) not in self.ended, "an ended watch must get no events"
                 assert encoded, "an event batch must not be empty"
-                events_of = self.told.setdefault((connection, number), [])
+                events_of = self.events_by_watch.setdefault((connection, number), [])
                 events_of += WatchEvents.FromString(encoded).events
             self.marks += ((connection, reached) for reached, _ in watched.progress.values())
             for number, error in watched.ended:
@@ -82,12 +82,12 @@ class WatchedMachine(Machine):
         )
         self.turn(WatchesRequested(connection, (created,)))
 
-    def heard(self, number: int, connection: int = 1) -> list[Told]:
+    def received(self, number: int, connection: int = 1) -> list[Received]:
         """Return the events that a watch received, without previous items."""
-        return [summary(event.item) for event in self.told.get((connection, number), [])]
+        return [summary(event.item) for event in self.events_by_watch.get((connection, number), [])]
 
 
-def summary(item: Item) -> Told:
+def summary(item: Item) -> Received:
     return item.key, item.mod_revision, item.version, item.value
 
 
@@ -96,5 +96,5 @@ def alone(config: Config = CONFIG) -> WatchedMachine:
     return lead_alone(WatchedMachine(11, config))
 
 
-def keys(events: Iterable[Told]) -> list[bytes]:
+def keys(events: Iterable[Received]) -> list[bytes]:
     return [key for key, *_ in events]

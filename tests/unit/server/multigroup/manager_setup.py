@@ -254,7 +254,7 @@ Sent = tuple[Machine, NodeId, Envelope]
 
 
 class Trio:
-    """A cluster, by default of three nodes. ``fate`` filters each batch of messages in flight."""
+    """A cluster, by default of three nodes. ``message_filter`` can alter messages in flight."""
 
     def __init__(
         self,
@@ -267,7 +267,7 @@ class Trio:
     ) -> None:
         self.machines = [make(identity, config) for identity in (11, 22, 33, 44, 55)[:count]]
         self.cut_off: set[NodeId] = set()
-        self.fate: Callable[[list[Sent]], list[Sent]] = lambda sent: sent
+        self.message_filter: Callable[[list[Sent]], list[Sent]] = lambda sent: sent
         identities = [machine.identity for machine in self.machines]
         self.bootstrap = bootstrap_record(identities, config, partitions, replicas)
         for machine in self.machines:
@@ -297,7 +297,7 @@ class Trio:
         ]
         for machine in self.machines:
             machine.sent = []
-        for machine, target, envelope in self.fate(sent):
+        for machine, target, envelope in self.message_filter(sent):
             if not {machine.identity, target} & self.cut_off:
                 self.named(target).turn(Received(machine.identity, (envelope,)))
         return bool(sent)

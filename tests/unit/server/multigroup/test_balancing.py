@@ -224,14 +224,14 @@ def test_failed_transfer_to_preferred_leader_backs_off() -> None:
         requested.extend(other.now for _ in handed)
         return [one for one in sent if one not in handed]
 
-    cluster.fate = without_the_lead
+    cluster.message_filter = without_the_lead
     cluster.tick(600)
     # TimeoutNow is resent with every heartbeat during a transfer; a pause follows.
     heartbeat_ms = QUICK.heartbeat_ticks * QUICK.tick_ms
     pauses = [later - one for one, later in pairwise(requested) if later - one > heartbeat_ms]
     assert len(pauses) >= 4
     assert all(later > 1.5 * one for one, later in pairwise(pauses))
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.until(cluster.is_led_as_preferred)
 
 
@@ -250,7 +250,7 @@ def test_stale_catalog_does_not_trigger_leader_transfer() -> None:
         for seat in seats[1:]
         if catalog is not None and seat.identity != catalog.identity
     )
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if (one[1], one[2].group) != (successor.identity, CATALOG_GROUP)
     ]
     seats.sort(key=lambda seat: seat.identity != successor.identity)
@@ -355,7 +355,7 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
             return isinstance(envelope.message, PreVoteRequest | VoteRequest)
         return isinstance(envelope.message, PreVoteResponse | VoteResponse)
 
-    cluster.fate = lambda sent: list(filter(passes, sent))
+    cluster.message_filter = lambda sent: list(filter(passes, sent))
     first.turn(JoinRequested(44, "n4", "n4:7400", 1))
     cluster.settle()
     newcomer.turn(Bootstrapped(cluster.bootstrap))
@@ -370,6 +370,6 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
     assert newcomer.identity not in second.manager.directory.addresses()
     cluster.tick(REPORT_TICKS)
 
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.tick(100)
     assert newcomer.identity in second.manager.directory.addresses()

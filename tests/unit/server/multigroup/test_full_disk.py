@@ -215,7 +215,7 @@ def test_full_node_accepts_no_snapshot_until_space_is_free() -> None:
         chunks += sum(isinstance(envelope.message, SnapshotChunk) for _, _, envelope in sent)
         return sent
 
-    cluster.fate = count
+    cluster.message_filter = count
     cluster.tick(40)
     assert behind.value(b"29") is None
     assert chunks < 40, "the snapshot must not be resent on every tick"

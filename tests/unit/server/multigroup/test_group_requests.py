@@ -105,11 +105,11 @@ def test_lost_call_or_response_is_retried(lost: type) -> None:
     def lose(sent: list[Sent]) -> list[Sent]:
         return [one for one in sent if not isinstance(one[2].message, lost)]
 
-    cluster.fate = lose
+    cluster.message_filter = lose
     commit(cluster, identity)
     cluster.tick()
     assert (other_value(cluster) is None) == (lost is GroupCall)
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.tick(RETRY_TICKS_MIN + 2)
     assert other_value(cluster) == b"2"
     assert (
@@ -136,11 +136,11 @@ def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
             left.append(one)
         return left
 
-    cluster.fate = reject
+    cluster.message_filter = reject
     commit(cluster, identity)
     assert refused == [cluster.machines[1].identity], "only the leader can handle the call"
     assert other_value(cluster) is None
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.tick(2)
     assert other_value(cluster) == b"2"
 
@@ -161,7 +161,7 @@ def test_call_result_is_kept_until_log_has_capacity() -> None:
             finishes += submission.HasField("finish")
         return left
 
-    cluster.fate = lose
+    cluster.message_filter = lose
     commit(cluster, identity)
     leader, lost = leader_of(cluster, PRIMARY), (PRIMARY, AppendRequest)
     leader.turn(Proposed(CLIENT, PRIMARY, leader.request(), encoded(put(b"a"))))
@@ -178,9 +178,11 @@ def test_call_result_is_kept_until_log_has_capacity() -> None:
 def test_new_leader_finishes_decided_transaction() -> None:
     cluster = two_leaders()
     identity = transfer(cluster)
-    cluster.fate = lambda sent: [one for one in sent if not isinstance(one[2].message, GroupCall)]
+    cluster.message_filter = lambda sent: [
+        one for one in sent if not isinstance(one[2].message, GroupCall)
+    ]
     commit(cluster, identity)
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     old, new = cluster.machines[0], cluster.machines[2]
     hand_over(old.manager.replicas[PRIMARY], old.manager.peers, new.identity)
     cluster.tick(4)

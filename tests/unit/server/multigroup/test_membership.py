@@ -312,7 +312,7 @@ def test_removing_voter_whose_state_is_needed_is_rejected() -> None:
     cluster.cut_off = {33}
     third.replica.consensus.lose_state()
     cluster.cut_off = set()
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotWanted | SnapshotChunk)
     ]
     cluster.tick(2)

@@ -596,7 +596,7 @@ def test_late_response_can_commit_under_joint_configuration() -> None:
         leader.replica.reconfigure(replace(present, voters=(1, 3, 4), outgoing=outgoing), 1)
         leader.turn(StateCheckRequested())  # any event that involves all replicas
 
-    cluster.fate = withhold
+    cluster.message_filter = withhold
     reconfigure(outgoing=(1, 2, 3))
     cluster.settle()
     cluster.cut_off.add(going.identity)

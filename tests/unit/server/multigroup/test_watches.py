@@ -51,10 +51,10 @@ def test_watch_receives_only_events_for_its_keys() -> None:
     machine.watch(2, b"a", b"b", previous=True)
     machine.watch(3, b"b", b"\x00", without_puts=True)
     write(machine, put(b"a", b"1"), put(b"ab", b"2"), put(b"b", b"3"), delete(b"b"), delete(b"ab"))
-    assert machine.heard(1) == [(b"a", 2, 1, b"1")]
-    assert machine.heard(2) == [(b"a", 2, 1, b"1"), (b"ab", 3, 1, b"2"), (b"ab", 6, 0, b"")]
-    assert machine.heard(3) == [(b"b", 5, 0, b"")]
-    old = [event.previous.value for event in machine.told[1, 2]]
+    assert machine.received(1) == [(b"a", 2, 1, b"1")]
+    assert machine.received(2) == [(b"a", 2, 1, b"1"), (b"ab", 3, 1, b"2"), (b"ab", 6, 0, b"")]
+    assert machine.received(3) == [(b"b", 5, 0, b"")]
+    old = [event.previous.value for event in machine.events_by_watch[1, 2]]
     assert old == [b"", b"", b"2"]
 
 
@@ -62,16 +62,16 @@ def test_events_are_not_sent_before_commit() -> None:
     machine = alone()
     machine.watch(1, b"a")
     machine.propose(put(b"a"))
-    assert machine.heard(1) == []
+    assert machine.received(1) == []
     machine.settle()
-    assert keys(machine.heard(1)) == [b"a"]
+    assert keys(machine.received(1)) == [b"a"]
 
 
 def test_watch_from_future_revision_waits() -> None:
     machine = alone()
     machine.watch(1, b"a", b"\x00", since=4)
     write(machine, put(b"a"), put(b"b"), put(b"c"), put(b"d"))
-    assert keys(machine.heard(1)) == [b"c", b"d"]
+    assert keys(machine.received(1)) == [b"c", b"d"]
 
 
 def test_events_compacted_in_same_turn_are_delivered() -> None:
@@ -80,8 +80,13 @@ def test_events_compacted_in_same_turn_are_delivered() -> None:
     write(machine, put(b"a", b"1"), put(b"a", b"2"), delete(b"a"), compact(4))
     machine.tick(3)
     write(machine, put(b"a", b"3"), compact(5))
-    assert [value for *_, value in machine.heard(1)] == [b"1", b"2", b"", b"3"]
-    assert [event.previous.value for event in machine.told[1, 1]] == [b"", b"1", b"2", b""]
+    assert [value for *_, value in machine.received(1)] == [b"1", b"2", b"", b"3"]
+    assert [event.previous.value for event in machine.events_by_watch[1, 1]] == [
+        b"",
+        b"1",
+        b"2",
+        b"",
+    ]
     assert not machine.ended
 
 
@@ -95,7 +100,7 @@ def test_watch_from_compacted_revision_reports_oldest_revision() -> None:
     machine.watch(2, b"a", since=4)
     error = machine.ended[1, 1]
     assert (error.code, error.oldest_revision) == (wire.COMPACTED, 4)
-    assert [revision for _, revision, _, _ in machine.heard(2)] == [4]
+    assert [revision for _, revision, _, _ in machine.received(2)] == [4]
 
 
 def test_paused_watch_resumes_unless_compacted() -> None:
@@ -104,13 +109,13 @@ def test_paused_watch_resumes_unless_compacted() -> None:
     machine.watch(1, b"a", connection=2)
     machine.turn(BackpressureOn(1), BackpressureOn(2))
     write(machine, put(b"a"), put(b"a"))
-    assert machine.told == {}
+    assert machine.events_by_watch == {}
     machine.turn(BackpressureOff(1))
     write(machine, put(b"a"), compact(4))
     machine.tick()
     machine.turn(BackpressureOff(2))
-    assert [revision for _, revision, _, _ in machine.heard(1, connection=1)] == [2, 3, 4]
-    assert machine.heard(1, connection=2) == []
+    assert [revision for _, revision, _, _ in machine.received(1, connection=1)] == [2, 3, 4]
+    assert machine.received(1, connection=2) == []
     assert machine.ended[2, 1].code == wire.COMPACTED
 
 
@@ -123,7 +128,10 @@ def test_cancelled_or_disconnected_watch_gets_no_events() -> None:
     write(machine, put(b"a"))
     machine.turn(Disconnected(1), Disconnected(2))
     write(machine, put(b"a"))
-    assert {place: len(events) for place, events in machine.told.items()} == {(1, 2): 1, (2, 1): 1}
+    assert {place: len(events) for place, events in machine.events_by_watch.items()} == {
+        (1, 2): 1,
+        (2, 1): 1,
+    }
 
 
 @pytest.mark.parametrize(
@@ -186,7 +194,7 @@ def test_lagging_watch_gets_progress_after_catching_up() -> None:
     assert machine.marks == []
     machine.finish()
     assert machine.marks == [(1, 21)]
-    assert len(machine.heard(1)) == 20
+    assert len(machine.received(1)) == 20
 
 
 def test_progress_request_is_answered_while_lagging() -> None:
@@ -252,8 +260,8 @@ def test_watches_continue_after_snapshot_install() -> None:
     cluster.cut_off = set()
     cluster.tick(60)
     assert "snapshot installed" in {transition.name for transition in slow.transitions}
-    assert [value for *_, value in slow.heard(1)] == [b"%d" % number for number in range(30)]
-    assert slow.told[1, 1][-1].previous.value == b"28"
+    assert [value for *_, value in slow.received(1)] == [b"%d" % number for number in range(30)]
+    assert slow.events_by_watch[1, 1][-1].previous.value == b"28"
 
 
 def test_replica_with_lost_state_ends_its_watches() -> None:
@@ -295,7 +303,7 @@ def test_up_to_date_watch_reads_no_rows() -> None:
     machine.watch(1, b"k")
     write(machine, put(b"k"))
     write(machine, put(b"k"), put(b"k"))
-    assert len(machine.heard(1)) == 3
+    assert len(machine.received(1)) == 3
     assert machine.counting_engine.event_rows_read == 0
 
 
@@ -334,7 +342,7 @@ def test_event_delivery_per_turn_is_bounded() -> None:
     )
     share = WATCHING_PER_TURN * CONFIG.apply_commands_max * EFFORT_BYTES
     assert 0 < most < share + 2 * 2000 * 1100, "at most one extra event per half"
-    assert {len(events) for events in machine.told.values()} == {100}
+    assert {len(events) for events in machine.events_by_watch.values()} == {100}
 
 
 def test_groups_share_watch_delivery_fairly() -> None:
@@ -354,7 +362,7 @@ def test_groups_share_watch_delivery_fairly() -> None:
     machine.turn(WatchesRequested(1, tuple(created)))
     for _ in range(9):
         machine.turn()
-    assert len(machine.heard(1)) == len(machine.heard(2)) > 0
+    assert len(machine.received(1)) == len(machine.received(2)) > 0
     assert machine.finish() > 9
 
 

@@ -146,7 +146,7 @@ def node_with_history(data: Path) -> None:
     node.stop()
 
 
-def log_of_a_stranger(
+def write_member_log(
     data: Path, records: Sequence[Record], *, members: Sequence[int], partitions: int = 1
 ) -> None:
     """Write a log with a bootstrap record for `members`, followed by `records`."""
@@ -194,7 +194,7 @@ def survivor(
         records.append(HardStateChanged(group, own, HardState(5, members[0] % 3 + 1, 0)))
     records.append(EntriesAppended(GROUP, own, tuple(log)))
     records.append(HardStateChanged(GROUP, own, HardState(5, members[0] % 3 + 1, commit)))
-    log_of_a_stranger(data, [*records, *more], members=members, partitions=partitions)
+    write_member_log(data, [*records, *more], members=members, partitions=partitions)
 
 
 def fingerprint(directory: Path) -> dict[str, tuple[str, int]]:

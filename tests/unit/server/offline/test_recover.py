@@ -26,9 +26,9 @@ from tests.unit.server.offline.offline_setup import (
     DiskNode,
     entry,
     fingerprint,
-    log_of_a_stranger,
     survivor,
     value,
+    write_member_log,
 )
 
 OLD_ID = (b"c" * 16).hex()
@@ -139,7 +139,7 @@ def test_skip_of_future_entry_applies_only_if_checksum_matches(
     survivor(tmp_path, log[:1], members=(IDENTITY,))
     named = log[1] if is_the_one else entry(2, put(b"something else"))
     skip_entry(tmp_path, EntryName(GROUP, 2, entry_checksum(named)))
-    log_of_a_stranger(tmp_path, [EntriesAppended(GROUP, 1, (log[1],))], members=(IDENTITY,))
+    write_member_log(tmp_path, [EntriesAppended(GROUP, 1, (log[1],))], members=(IDENTITY,))
     node = DiskNode(tmp_path)
     node.lead()
     assert value(node, b"a") == b"v"

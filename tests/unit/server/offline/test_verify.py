@@ -31,8 +31,8 @@ from tests.unit.server.offline.offline_setup import (
     IDENTITY,
     DiskNode,
     fingerprint,
-    log_of_a_stranger,
     node_with_history,
+    write_member_log,
 )
 
 
@@ -223,7 +223,7 @@ def test_entries_that_do_not_parse_or_go_back_in_time_are_found(tmp_path: Path) 
     no_members = Entry(2, 5, EntryKind.CONFIGURATION, 100, 1, b"\xff")
     older = Entry(3, 4, EntryKind.NO_OP, 90, 1, b"")
     newer_level = Entry(4, 5, EntryKind.NO_OP, 100, 99, b"")
-    log_of_a_stranger(
+    write_member_log(
         tmp_path,
         [
             ReplicaCreated(GROUP, 1, 1, members),

@@ -121,7 +121,7 @@ def test_lost_hashes_are_resent_limited_times() -> None:
         sent.extend(machine.identity for machine, _, _ in hashes)
         return [message for message in messages if message not in hashes]
 
-    cluster.fate = lossy
+    cluster.message_filter = lossy
     leader = compared(cluster)
     cluster.tick(RESEND_TICKS * (RESENDS + 1))
     assert sent.count(22) == sent.count(33) == RESENDS
@@ -152,7 +152,7 @@ def test_leader_with_disputed_state_sends_no_snapshot() -> None:
                 chunks.append(envelope.message)
         return messages
 
-    cluster.fate = watched
+    cluster.message_filter = watched
     cluster.cut_off.clear()
     cluster.tick(60)
     assert not chunks

@@ -186,7 +186,7 @@ def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
     cluster = trio(COMPARING)
     leader, away, damaged = cluster.machines
     fill(cluster, leader)
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if type(one[2].message).__name__ != "SnapshotChunk"
     ]
     flip_a_row(damaged)
@@ -207,7 +207,7 @@ def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
         "a replica without state does not campaign"
     )
     cluster.cut_off.clear()
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.tick(200)
     assert rows(damaged) == rows(leader)
     assert damaged.value(b"with") == b"two"

@@ -66,7 +66,7 @@ def caught_up(cluster: Trio, machine: Machine) -> bool:
 def one_crashed_half_way() -> tuple[Trio, Machine, int]:
     """Return a cluster, a node restarted with a partial snapshot, and that snapshot's space."""
     cluster, _, behind = one_fell_behind()
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
     ]
     cluster.tick(3)
@@ -74,7 +74,7 @@ def one_crashed_half_way() -> tuple[Trio, Machine, int]:
     (space,) = set(behind.engine.spaces()) - spaces_in_use(behind)
     behind.crash()
     behind.start()
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     return cluster, behind, space
 
 
@@ -121,15 +121,15 @@ def _damage(chunk: SnapshotChunk) -> SnapshotChunk:
 
 
 @pytest.mark.parametrize("seed", slow_after(1, range(3)))
-@pytest.mark.parametrize("fate", [lost, repeated, reordered, damaged])
+@pytest.mark.parametrize("message_filter", [lost, repeated, reordered, damaged])
 def test_snapshot_arrives_despite_network_faults(
-    fate: Callable[[list[Sent], Random], list[Sent]], seed: int
+    message_filter: Callable[[list[Sent], Random], list[Sent]], seed: int
 ) -> None:
     cluster, _, behind = one_fell_behind()
     random = Random(seed)
-    cluster.fate = lambda sent: fate(sent, random)
+    cluster.message_filter = lambda sent: message_filter(sent, random)
     assert caught_up(cluster, behind)
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     cluster.tick(5)
     assert installed(behind) >= 1
     assert set(behind.engine.spaces()) == spaces_in_use(behind), "no rows are left behind"
@@ -143,7 +143,7 @@ def test_transfer_respects_window() -> None:
         numbers.extend(chunk.number for chunk in chunks(sent))
         return [one for one in sent if not isinstance(one[2].message, SnapshotResponse)]
 
-    cluster.fate = never_acknowledged
+    cluster.message_filter = never_acknowledged
     cluster.tick(20)
     assert set(numbers) == set(range(WINDOW))
     assert installed(behind) == 0
@@ -159,7 +159,7 @@ def test_snapshot_to_learner_is_rate_limited() -> None:
         leaving.append(sum(len(k) + len(v) for chunk in chunks(sent) for k, v in chunk.rows))
         return sent
 
-    cluster.fate = count
+    cluster.message_filter = count
     began = leader.now
     assert caught_up(cluster, behind)
     assert sum(leaving) > 10 * CONFIG.snapshot_chunk_bytes
@@ -175,18 +175,18 @@ def test_snapshot_to_voter_is_not_rate_limited() -> None:
 
 def test_interrupted_transfer_drops_its_rows_and_restarts() -> None:
     cluster, leader, behind = one_fell_behind()
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if not is_of_transfer(one) or isinstance(one[2].message, SnapshotChunk)
     ]
     cluster.tick(3)
     receiver = behind.replica.transfers.receiver
     assert receiver is not None
     assert receiver.space in behind.engine.spaces()
-    cluster.fate = lambda sent: [one for one in sent if not is_of_transfer(one)]
+    cluster.message_filter = lambda sent: [one for one in sent if not is_of_transfer(one)]
     cluster.tick(CONFIG.snapshot_timeout_ticks + 1)
     assert behind.replica.transfers.receiver is None
     assert set(behind.engine.spaces()) == spaces_in_use(behind)
-    cluster.fate = lambda sent: sent
+    cluster.message_filter = lambda sent: sent
     assert caught_up(cluster, behind)
     assert leader.is_leader()
 
@@ -199,7 +199,7 @@ def test_corrupt_chunk_and_tick_in_one_turn_leave_no_rows() -> None:
         wire.extend(e for _, _, e in sent if isinstance(e.message, SnapshotChunk))
         return [one for one in sent if not is_of_transfer(one)]
 
-    cluster.fate = catch
+    cluster.message_filter = catch
     cluster.tick(3)
     first, second = (envelope for envelope in wire[:2])
     assert isinstance(second.message, SnapshotChunk)
@@ -315,7 +315,7 @@ def test_abandon_without_transfer_does_nothing() -> None:
 
 def test_log_is_kept_for_snapshot_in_flight() -> None:
     cluster, leader, _ = one_fell_behind(log_tail_entries=0)
-    cluster.fate = lambda sent: [
+    cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
     ]
     cluster.tick(2)

@@ -83,7 +83,7 @@ class Begun:
         ]
         told = [
             (event.item, event.previous if event.HasField("previous") else None)
-            for event in self.machine.told.get(place, [])
+            for event in self.machine.events_by_watch.get(place, [])
         ]
         assert told == expected[: len(told)]
         error = self.machine.ended.get(place)

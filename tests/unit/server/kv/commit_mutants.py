@@ -37,7 +37,7 @@ from kvorum_server.kv.transaction import Prepared, Transactions
 from kvorum_server.state_machine import DeferredRequest
 
 Patch = pytest.MonkeyPatch
-Mistake = Callable[[Patch], None]
+Mutant = Callable[[Patch], None]
 
 
 def decide_without_a_look_at_the_record(patch: Patch) -> None:
@@ -219,7 +219,7 @@ def drop_what_somebody_has_forgotten(patch: Patch) -> None:
     patch.setattr(InDoubt, "conclusion", conclusion)
 
 
-MUTANTS: tuple[tuple[Mistake, bool, int], ...] = (
+MUTANTS: tuple[tuple[Mutant, bool, int], ...] = (
     (decide_without_a_look_at_the_record, False, 19),
     (decide_after_not_after, False, 30),
     (decide_by_a_record_that_may_be_forgotten, False, 30),

@@ -78,7 +78,7 @@ class Client:
     """The group in which the client writes its claim, or 0 for none."""
     scans: bool
     alive: bool = True
-    told: bool | None = None
+    reported_outcome: bool | None = None
     """The outcome reported to the application, or None if there was none."""
     waits_for: int = 0
     failed: bool = False
@@ -119,7 +119,7 @@ class Client:
         return part
 
 
-class Theatre:
+class CommitSimulation:
     """One simulation run. A test may replace ``groups`` with faulty ones before ``run``."""
 
     def __init__(self, seed: int, *, three_phases: bool) -> None:
@@ -272,7 +272,7 @@ class Theatre:
 
     def _prepared(self, client: Client) -> None:
         if client.failed:
-            client.told = False
+            client.reported_outcome = False
             self._decide(client, commit=False)
         elif client.three_phases:
             pre_commit = Submission(pre_commit=wire.PreCommit(transaction=client.identity))
@@ -284,7 +284,7 @@ class Theatre:
 
     def _pre_committed(self, client: Client) -> None:
         if not client.failed:
-            client.told = True
+            client.reported_outcome = True
             self._decide(client, commit=True)
 
     def _decide(self, client: Client, *, commit: bool) -> None:
@@ -294,7 +294,7 @@ class Theatre:
 
         def decided() -> None:
             if commit and not client.three_phases:
-                client.told = None if client.outcome_is_forgotten else not client.failed
+                client.reported_outcome = None if client.outcome_is_forgotten else not client.failed
 
         def send() -> None:
             self._send(client, {GROUPS[0]: Submission(decide=decide)}, decided)
@@ -333,8 +333,10 @@ class Theatre:
             found = [harness.get(client.key) is not None for harness in self.groups.values()]
             if len(set(found)) > 1:
                 raise Disagreement(f"{client.number!r} committed in only some groups: {found}")
-            if client.told not in (None, found[0]):
-                raise Disagreement(f"{client.number!r} reported {client.told}, but is {found[0]}")
+            if client.reported_outcome not in (None, found[0]):
+                raise Disagreement(
+                    f"{client.number!r} reported {client.reported_outcome}, but is {found[0]}"
+                )
             committed += found[0] and client.counts
         for group, harness in self.groups.items():
             expected, found_count = committed + self.counted[group], harness.get(COUNTER) or b"0"
