@@ -46,7 +46,7 @@ def loaded(program: str) -> set[str]:
         ),
         ("import kvorum", (*SLOW, *RARE_PARTS, "asyncio")),
     ],
-    ids=["help of a verb", "help", "get", "library"],
+    ids=["subcommand help", "help", "get", "library"],
 )
 def test_startup_imports_no_slow_modules(program: str, unwanted: tuple[str, ...]) -> None:
     found = loaded(program)

@@ -81,6 +81,7 @@ class Log:
     warning = error = info
 
 
+@pytest.mark.slow
 async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
     """First DNS is down, then it has no records, then too few, then all."""
     (port,) = free_ports(1)

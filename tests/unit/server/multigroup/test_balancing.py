@@ -96,7 +96,7 @@ class Spread(Trio):
         return dict(Counter(identity for voters in holders.values() for identity in voters))
 
     def is_led_as_preferred(self) -> bool:
-        """Return whether each partition is led by the node in its first seat."""
+        """Return whether each partition is led by its preferred leader."""
         return self.leader(CATALOG_GROUP) is not None and all(
             (leader := self.leader(placement.group)) is not None
             and leader.identity == placement.seats[0].identity
