@@ -120,7 +120,7 @@ async def test_backup_under_load_equals_the_state_at_its_revision(
             await load.reaches(before + 500)
         ((group, revision),) = summary.revisions
         assert group == 1
-        assert revision >= before, "a write that was acknowledged before is missing"
+        assert revision >= before, "a write acknowledged before the backup is missing"
         assert items_in(file.getvalue()) == await items_at(kv, revision)
         assert summary.items == len(items_in(file.getvalue())) == seen[-1][0]
         assert summary.size_bytes == len(file.getvalue())
@@ -159,7 +159,7 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
             assert len(summary.revisions) == 4
             found = items_in(buffer.getvalue())
             numbers = {item.value for item in found if item.key.startswith(b"part")}
-            assert len(numbers) <= 1, "a transaction is there in part"
+            assert len(numbers) <= 1, "the backup contains a partial transaction"
         stopping.set()
         await counting
         with file.open("wb") as opened:
@@ -197,7 +197,7 @@ def saved(
     """Return the path of a backup, its items and its cluster ID."""
     path = tmp_path_factory.mktemp("saved") / "nightly.kvb"
 
-    async def story() -> tuple[list[Item], BackupSummary]:
+    async def scenario() -> tuple[list[Item], BackupSummary]:
         async with lone.emptied().client() as kv:
             await kv.put_many({f"key/{number:04}": "v" * number for number in range(1500)})
             await kv.put("key/0001", "again")
@@ -207,7 +207,7 @@ def saved(
                 summary = await kv.backup(file)
             return await items_at(kv), summary
 
-    items, summary = asyncio.run(story())
+    items, summary = asyncio.run(scenario())
     assert summary.items == len(items)
     return path, items, summary.cluster_id
 
@@ -236,10 +236,10 @@ async def test_restored_single_node_cluster_starts_with_up(
     data, port = str(tmp_path / "new"), str(free_ports(1)[0])
     restoring = ["backup", "restore", str(path), "--data", data, "--base-port", port]
     assert run([*restoring, "--output", "json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["nodes"] == ["n1"]
-    assert told["items"] == len(items)
-    assert told["cluster_id"] != old_cluster_id.hex()
+    output = json.loads(capsys.readouterr().out)
+    assert output["nodes"] == ["n1"]
+    assert output["items"] == len(items)
+    assert output["cluster_id"] != old_cluster_id.hex()
 
     started = up(Path(data))
     assert started.returncode == 0, started.stderr
@@ -272,22 +272,22 @@ async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
 
     try:
         cluster.start()
-        *agreeing, stranger = cluster.nodes
+        *agreeing, foreign = cluster.nodes
         endpoints = [node.address for node in agreeing]
         async with AsyncClient(endpoints, timeout=30.0) as kv:
             await check_restored(kv, items)
 
-        async def is_a_stranger() -> bool:
+        async def mismatch_is_logged() -> bool:
             return "belongs to cluster" in "".join(node.log for node in cluster.nodes)
 
-        await eventually(is_a_stranger, "the nodes tell the stranger what it is")
-        stranger.end()
+        await eventually(mismatch_is_logged, "a node logs the cluster ID mismatch")
+        foreign.end()
         for file in (tmp_path / "n3").rglob("*"):
             if file.is_file():
                 file.unlink()
         (tmp_path / "n3").rename(tmp_path / "old")
         restore("n3", "the same")
-        stranger.start()
+        foreign.start()
 
         async def follows() -> bool:
             applied = [await cluster.applied(node) for node in cluster.nodes]
@@ -342,9 +342,9 @@ def test_save_and_inspect(
     with Client(cluster.endpoints) as kv:
         revision = kv.put("a", "1").revision
     assert run(save) == 0
-    told = capsys.readouterr()
-    assert told.out == f"saved 1 item at revision {revision} to {path}, {path.stat().st_size} B\n"
-    assert told.err == "", "no progress bar where nobody can see it"
+    output = capsys.readouterr()
+    assert output.out == f"saved 1 item at revision {revision} to {path}, {path.stat().st_size} B\n"
+    assert output.err == "", "no progress bar without a terminal"
     assert run(save) == 5
     assert f"{path} exists; --force replaces it" in capsys.readouterr().err
     assert run([*save, "--force", "--output", "json"]) == 0
@@ -374,12 +374,12 @@ def test_corrupt_backup_is_rejected_with_the_byte_offset(
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
     capsys.readouterr()
-    verbs = (["inspect", str(path)], ["restore", str(path), "--data", str(tmp_path / "new")])
-    for verb in verbs:
-        assert run(["backup", *verb]) == 5
-        told = capsys.readouterr().err
-        assert told.startswith(f"kvorum: {path} is damaged at byte ")
-        assert told.count("\n") == 1
+    subcommands = (["inspect", str(path)], ["restore", str(path), "--data", str(tmp_path / "new")])
+    for subcommand in subcommands:
+        assert run(["backup", *subcommand]) == 5
+        output = capsys.readouterr().err
+        assert output.startswith(f"kvorum: {path} is damaged at byte ")
+        assert output.count("\n") == 1
     assert [file.name for file in tmp_path.iterdir()] == ["a.kvb"]
 
 
@@ -399,11 +399,11 @@ def test_save_and_restore_on_a_full_disk_leave_no_file(
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (200, 200));"
         "from kvorum_cli.main import main; main()"
     )
-    verbs = (
+    subcommands = (
         (["--endpoints", cluster.endpoints, "backup", "save", str(tmp_path / "a.kvb")], 74),
         (["backup", "restore", str(saved[0]), "--data", str(tmp_path / "new")], 5),
     )
-    for arguments, code in verbs:
+    for arguments, code in subcommands:
         done = subprocess.run(
             [sys.executable, "-c", program, *arguments],
             capture_output=True,
@@ -444,7 +444,7 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "told"),
+    ("arguments", "code", "output"),
     [
         (["--name", "n1"], 2, "--name, --initial-cluster and --token must be given together"),
         (["--nodes", "0"], 2, "must be from 1 to 15"),
@@ -463,11 +463,11 @@ def test_restore_with_invalid_options_is_rejected(
     capsys: pytest.CaptureFixture[str],
     arguments: list[str],
     code: int,
-    told: str,
+    output: str,
 ) -> None:
     data = tmp_path / "new"
     assert run(["backup", "restore", str(saved[0]), "--data", str(data), *arguments]) == code
-    assert told in capsys.readouterr().err
+    assert output in capsys.readouterr().err
     assert not data.exists()
 
 

@@ -26,7 +26,7 @@ def names() -> Iterator[DnsServer]:
         yield server
 
 
-async def ask(names: DnsServer, kind: Literal["dns", "srv"], name: str, port: int = 0) -> Answer:
+async def lookup(names: DnsServer, kind: Literal["dns", "srv"], name: str, port: int = 0) -> Answer:
     """Resolve `name` with the SDK's resolver."""
     return await look_up(DnsName(kind, name, port, names.address))
 
@@ -38,7 +38,7 @@ async def test_host_lookup_returns_all_addresses(names: DnsServer) -> None:
     names.rows["kvorum.test", "A"] = ["10.0.0.1", "10.0.0.2"]
     names.rows["kvorum.test", "AAAA"] = ["fd00::1"]
     names.ttl = 7
-    answer = await ask(names, "dns", "kvorum.test", 7400)
+    answer = await lookup(names, "dns", "kvorum.test", 7400)
     assert {record.address for record in answer.records} == {
         "10.0.0.1:7400",
         "10.0.0.2:7400",
@@ -55,12 +55,12 @@ async def test_srv_lookup_returns_ports_priorities_and_weights(names: DnsServer)
     ]
     names.rows["a.kvorum.test", "A"] = ["10.0.0.1"]
     names.rows["b.kvorum.test", "AAAA"] = ["fd00::2"]
-    answer = await ask(names, "srv", SERVICE)
+    answer = await lookup(names, "srv", SERVICE)
     assert set(answer.records) == {
         Record("10.0.0.1:7400", 10, 3, "a.kvorum.test"),
         Record("[fd00::2]:7401", 20, 0, "b.kvorum.test"),
         Record("elsewhere.test:7402", 10, 1, "elsewhere.test"),
-    }, "a host that this server does not know may be known to the system"
+    }, "an unknown host is left to the system resolver"
     assert answer.ttl == 1
 
 
@@ -80,7 +80,7 @@ async def test_failed_lookup_reports_the_reason(
     names.rows["host.test", "A"] = ["10.0.0.1"]
     names.rows["text.test", "TXT"] = ['"no address"']
     names.rows["closed.test", "SRV"] = ["0 0 0 ."]
-    assert await ask(names, kind, name, 7400) == Answer(error_text=error_text)
+    assert await lookup(names, kind, name, 7400) == Answer(error_text=error_text)
 
 
 async def test_unreachable_name_server_is_reported() -> None:
@@ -92,10 +92,10 @@ async def test_unreachable_name_server_is_reported() -> None:
 async def test_lookup_falls_back_to_the_system_resolver(
     names: DnsServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def ask_ours(resolver: Resolver, _: object) -> None:
+    def use_test_server(resolver: Resolver, _: object) -> None:
         resolver.nameservers, resolver.port = ["127.0.0.1"], names.port
 
-    monkeypatch.setattr(Resolver, "read_resolv_conf", ask_ours)
+    monkeypatch.setattr(Resolver, "read_resolv_conf", use_test_server)
     answer = await resolve_name(DnsName("dns", "localhost", 7400))
     assert names.asked["localhost", "A"]
     assert "127.0.0.1:7400" in {record.address for record in answer.records}
@@ -116,13 +116,13 @@ async def test_client_follows_dns_changes_and_survives_dns_failures(
         await kv.put("k", "v")
         names.rows[SERVICE, "SRV"] = []
 
-        async def is_asked_again() -> bool:
+        async def is_queried_again() -> bool:
             before = names.asked[SERVICE, "SRV"]
             await kv.get("k")
             return names.asked[SERVICE, "SRV"] > before
 
-        await eventually(is_asked_again, "DNS is asked when its answer has run out")
-        assert first in await kv.endpoints(), "an answer that names nobody changes nothing"
+        await eventually(is_queried_again, "DNS is queried after the TTL has expired")
+        assert first in await kv.endpoints(), "an empty answer is ignored"
         directory = kv._caller.dispatcher.directory
         names.name_nodes(second)
 
@@ -130,11 +130,11 @@ async def test_client_follows_dns_changes_and_survives_dns_failures(
             await kv.get("k")
             return list(directory.names.priorities()) == [second]
 
-        await eventually(has_moved, "the new answer counts")
+        await eventually(has_moved, "the client uses the new answer")
         names.__exit__()
         try:
             for _ in range(3):
-                assert second in await kv.endpoints(), "DNS is down: the old answer stays"
+                assert second in await kv.endpoints(), "the last answer is kept while DNS is down"
                 await kv.get("k")
         finally:
             names.__enter__()
@@ -144,10 +144,10 @@ async def test_client_waits_for_a_name_to_appear(cluster: Cluster, names: DnsSer
     async with AsyncClient(f"srv://{names.address}/{SERVICE}", timeout=30.0) as kv:
         pending = asyncio.ensure_future(kv.put("k", "v"))
 
-        async def was_asked() -> bool:
+        async def was_queried() -> bool:
             return names.asked[SERVICE, "SRV"] > 0
 
-        await eventually(was_asked, "DNS is asked")
+        await eventually(was_queried, "DNS is queried")
         names.name_nodes(*(node.address for node in cluster.nodes))
         await pending
 
@@ -174,6 +174,6 @@ def test_the_command_line_finds_a_cluster_by_name(
     assert isinstance(nodes, list)
     assert len(nodes) == len(cluster.nodes)
     nowhere = Shell(f"srv://{names.address}/nowhere.test", capsysbinary)
-    for verb in (("status",), ("get", "greeting")):
-        line = nowhere(*verb, "--timeout", "0.5", code=4)
+    for subcommand in (("status",), ("get", "greeting")):
+        line = nowhere(*subcommand, "--timeout", "0.5", code=4)
         assert f"srv://{names.address}/nowhere.test does not exist" in line

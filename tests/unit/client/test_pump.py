@@ -280,8 +280,8 @@ def test_unresponsive_port_raises_unavailable() -> None:
             with pytest.raises(Unavailable, match="has not answered"):
                 await kv.get("k")
 
-    with socket.create_server(("127.0.0.1", 0)) as nobody_accepts:
-        asyncio.run(run(f"127.0.0.1:{nobody_accepts.getsockname()[1]}"))
+    with socket.create_server(("127.0.0.1", 0)) as never_accepting:
+        asyncio.run(run(f"127.0.0.1:{never_accepting.getsockname()[1]}"))
 
 
 @pytest.mark.parametrize("first", [b"\xff\xff", b""], ids=["garbage", "no hello"])

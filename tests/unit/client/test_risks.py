@@ -18,20 +18,22 @@ def healthy(identity: int, **fields: object) -> NodeStatus:
     return replace(status, **fields)  # type: ignore[arg-type]
 
 
-def told(*nodes: NodeStatus) -> list[str]:
+def messages_of(*nodes: NodeStatus) -> list[str]:
     found = risks_of(ClusterStatus(nodes, ()), NOW)
     assert all(problem.remedy for problem in found)
     return [f"{problem.severity}: {problem.text}" for problem in found]
 
 
 def test_healthy_nodes_and_old_releases_have_no_risks() -> None:
-    assert told(healthy(1), healthy(2)) == []
-    assert told(healthy(1), replace(node(2), election_timeout_ms=0)) == []
+    assert messages_of(healthy(1), healthy(2)) == []
+    assert messages_of(healthy(1), replace(node(2), election_timeout_ms=0)) == []
 
 
 def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
     activity = (Activity(1.0, 5.0, 1, 0, 1.0, 1.0, slow_sync_ms=80.0),)
-    found = told(healthy(1, activity=activity, open_files_max=1024, compiled=False, clock_steps=2))
+    found = messages_of(
+        healthy(1, activity=activity, open_files_max=1024, compiled=False, clock_steps=2)
+    )
     assert found == [
         "warning: the disk of n1 took 80 ms to make writes durable; after 500 ms of silence a "
         "leader is replaced",
@@ -39,18 +41,18 @@ def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
         "note: the core of n1 is interpreted and uses more CPU time",
         "note: the clock of n1 was set 2 times while it ran",
     ]
-    assert told(healthy(1, open_files=900, open_files_max=1000))[0].startswith(
+    assert messages_of(healthy(1, open_files=900, open_files_max=1000))[0].startswith(
         "critical: n1 has 900"
     )
 
 
 def test_expiring_certificates_are_reported() -> None:
     days = {"certificate_ends": NOW + 31 * DAY_SECONDS, "ca_ends": NOW + 3000 * DAY_SECONDS}
-    assert told(healthy(1, **days)) == []
+    assert messages_of(healthy(1, **days)) == []
     days["certificate_ends"] -= 11 * DAY_SECONDS
-    assert told(healthy(1, **days)) == ["warning: the certificate of n1 expires in 20 days"]
+    assert messages_of(healthy(1, **days)) == ["warning: the certificate of n1 expires in 20 days"]
     days["ca_ends"] = NOW - 1
-    assert told(healthy(1, **days))[1] == (
+    assert messages_of(healthy(1, **days))[1] == (
         "critical: the CA of n1 has expired: clients and peers that verify it cannot connect"
     )
 
@@ -58,7 +60,7 @@ def test_expiring_certificates_are_reported() -> None:
 def test_24_hour_certificate_is_reported_only_when_renewal_is_overdue() -> None:
     def with_hours_left(hours: int) -> list[str]:
         ends = NOW + hours * 3600
-        return told(healthy(1, certificate_begins=ends - DAY_SECONDS, certificate_ends=ends))
+        return messages_of(healthy(1, certificate_begins=ends - DAY_SECONDS, certificate_ends=ends))
 
     assert with_hours_left(24) == with_hours_left(7) == []
     assert with_hours_left(5) == ["warning: the certificate of n1 expires in 5 hours"]
@@ -67,18 +69,18 @@ def test_24_hour_certificate_is_reported_only_when_renewal_is_overdue() -> None:
 
 def test_plaintext_is_reported_only_with_tls_or_auth() -> None:
     tls = {"certificate_ends": NOW + 90 * DAY_SECONDS}
-    assert told(healthy(1, accepts_plaintext=True)) == []
-    assert told(healthy(1, **tls), healthy(2, accepts_plaintext=True, **tls)) == [
+    assert messages_of(healthy(1, accepts_plaintext=True)) == []
+    assert messages_of(healthy(1, **tls), healthy(2, accepts_plaintext=True, **tls)) == [
         "warning: n2 accepts plaintext connections, which need no certificate"
     ]
-    (found,) = told(healthy(1, accepts_plaintext=True, auth_enabled=True))
+    (found,) = messages_of(healthy(1, accepts_plaintext=True, auth_enabled=True))
     assert found.startswith("critical: auth is enabled, but n1 has no TLS")
 
 
 def test_single_administrator_is_reported_once_when_auth_is_enabled() -> None:
     def risks_with(**fields: object) -> list[str]:
         fields["certificate_ends"] = NOW + 90 * DAY_SECONDS
-        return told(healthy(1, **fields), healthy(2, **fields))
+        return messages_of(healthy(1, **fields), healthy(2, **fields))
 
     assert risks_with(administrators=1) == risks_with(administrators=2, auth_enabled=True) == []
     (found,) = risks_with(administrators=1, auth_enabled=True)
@@ -86,7 +88,7 @@ def test_single_administrator_is_reported_once_when_auth_is_enabled() -> None:
 
 
 def test_clock_skew_is_reported() -> None:
-    assert told(healthy(1), healthy(2, wall_time=NOW + 60)) == [
+    assert messages_of(healthy(1), healthy(2, wall_time=NOW + 60)) == [
         "warning: the clocks of n1 and n2 are 60 s apart"
     ]
 
@@ -95,13 +97,15 @@ def test_backup_age_is_that_of_oldest_partition_backup() -> None:
     never = replace(group(2, "leader"), backup_at=0.0)
     old = replace(group(2, "leader"), backup_at=NOW - (BACKUP_DAYS_MAX + 2) * DAY_SECONDS)
     fresh = healthy(1).groups
-    assert told(healthy(1, groups=(*fresh, never))) == [
+    assert messages_of(healthy(1, groups=(*fresh, never))) == [
         "warning: no node remembers a complete backup"
     ]
-    assert told(healthy(1, groups=(*fresh, old))) == [
+    assert messages_of(healthy(1, groups=(*fresh, old))) == [
         "warning: the last complete backup is 9 days old"
     ]
     assert (
-        told(healthy(1, groups=(*fresh, old)), healthy(2, groups=(replace(old, backup_at=NOW),)))
+        messages_of(
+            healthy(1, groups=(*fresh, old)), healthy(2, groups=(replace(old, backup_at=NOW),))
+        )
         == []
     )

@@ -279,7 +279,7 @@ def test_other_file_type_raises_not_a_backup() -> None:
 
 
 def test_newer_format_error_suggests_upgrade() -> None:
-    data = PREAMBLE.pack(MAGIC, FORMAT + 1) + b"who knows"
+    data = PREAMBLE.pack(MAGIC, FORMAT + 1) + b"any value"
     error = refused(data)
     assert isinstance(error, NewerBackup)
     assert f"format {FORMAT + 1}" in str(error)
@@ -288,9 +288,9 @@ def test_newer_format_error_suggests_upgrade() -> None:
 
 
 PLAIN = PREAMBLE.pack(MAGIC, FORMAT)
-BEGUN = PLAIN + block(PLAIN, BlockKind.HEADER, 0, HEADER.SerializeToString())
+WITH_HEADER = PLAIN + block(PLAIN, BlockKind.HEADER, 0, HEADER.SerializeToString())
 GROUP = GROUPS[0].SerializeToString()
-IN_GROUP = BEGUN + block(BEGUN, BlockKind.GROUP, 0, GROUP)
+IN_GROUP = WITH_HEADER + block(WITH_HEADER, BlockKind.GROUP, 0, GROUP)
 
 
 @pytest.mark.parametrize(
@@ -298,11 +298,11 @@ IN_GROUP = BEGUN + block(BEGUN, BlockKind.GROUP, 0, GROUP)
     [
         (PLAIN, BlockKind.GROUP, GROUP, "expected the header"),
         (PLAIN, BlockKind.HEADER, b"\xff", "no BackupHeader in its block"),
-        (BEGUN, BlockKind.ITEMS, b"", "a block of kind 3 is out of place"),
-        (BEGUN, BlockKind.LEASES, b"", "a block of kind 5 is out of place"),
-        (BEGUN, BlockKind.HEADER, b"", "a block of kind 1 is out of place"),
-        (BEGUN, 9, b"", "a block of kind 9 is out of place"),
-        (BEGUN, BlockKind.GROUP, b"\xff", "no BackupGroup in its block"),
+        (WITH_HEADER, BlockKind.ITEMS, b"", "a block of kind 3 is out of place"),
+        (WITH_HEADER, BlockKind.LEASES, b"", "a block of kind 5 is out of place"),
+        (WITH_HEADER, BlockKind.HEADER, b"", "a block of kind 1 is out of place"),
+        (WITH_HEADER, 9, b"", "a block of kind 9 is out of place"),
+        (WITH_HEADER, BlockKind.GROUP, b"\xff", "no BackupGroup in its block"),
         (IN_GROUP, BlockKind.GROUP, GROUP, "group 1 is out of order"),
         (IN_GROUP, BlockKind.TRAILER, b"\xff", "no BackupTrailer in its block"),
         (
@@ -345,5 +345,5 @@ def test_malformed_leases_are_rejected() -> None:
 @given(st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
 def test_arbitrary_bytes_raise_only_backup_error(data: bytes) -> None:
-    for start in (b"", PLAIN, BEGUN):
+    for start in (b"", PLAIN, WITH_HEADER):
         assert isinstance(refused(start + data), BackupError)

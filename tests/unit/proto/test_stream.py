@@ -39,14 +39,14 @@ async def echo(_: object, context: ServicerContext) -> None:
         await context.write(frame)
 
 
-def with_stream(story: Callable[[Stream], Awaitable[None]]) -> None:
-    """Run `story` with the client end of a stream to an `echo` server."""
+def with_stream(scenario: Callable[[Stream], Awaitable[None]]) -> None:
+    """Run `scenario` with the client end of a stream to an `echo` server."""
 
     async def run() -> None:
         async with listening({ECHO: echo}) as address:
             stream = await dial(address, ECHO)
             try:
-                await story(stream)
+                await scenario(stream)
             finally:
                 await stream.close()
 
@@ -54,18 +54,18 @@ def with_stream(story: Callable[[Stream], Awaitable[None]]) -> None:
 
 
 def test_round_trip_time_after_close_is_none() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         await stream.write(b"a")
         await stream.read()
         assert stream.round_trip_seconds()
         await stream.close()
         assert stream.round_trip_seconds() is None
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 def test_frames_arrive_whole_and_in_order() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         frames = [b"", b"a", b"b" * 300_000, b"", b"c" * MESSAGE_BYTES_MAX]
         for frame in frames:
             await stream.write(frame)
@@ -74,7 +74,7 @@ def test_frames_arrive_whole_and_in_order() -> None:
             await stream.write(frame)
         assert [await stream.read() for _ in frames[:-1]] == frames[:-1]
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 @given(st.lists(st.binary(max_size=20), max_size=8), st.integers(1, 9))
@@ -89,7 +89,7 @@ async def test_frames_are_reassembled_from_any_fragmentation(
 
 
 def test_end_closes_both_directions_cleanly() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         await stream.write(b"the last word")
         stream.end()
         stream.end()
@@ -98,33 +98,33 @@ def test_end_closes_both_directions_cleanly() -> None:
         with pytest.raises(StreamBroken, match="closed"):
             await stream.write(b"one more thing")
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 def test_abort_reports_status_and_reason() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         await stream.write(b"refuse")
         with pytest.raises(StreamBroken, match="not for you") as refused:
             await stream.read()
         assert refused.value.status == "PERMISSION_DENIED"
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 def test_oversized_frame_breaks_stream_with_reason_on_both_sides() -> None:
-    heard: list[str] = []
+    received: list[str] = []
 
-    async def shout(_: object, context: ServicerContext) -> None:
+    async def uppercase(_: object, context: ServicerContext) -> None:
         """Send an oversized frame on request, and record why the stream broke."""
         try:
             if await context.read() == b"shout":
                 await context.write(b"x" * (MESSAGE_BYTES_MAX + 1))
             await context.read()
         except StreamBroken as broken:
-            heard.append(str(broken))
+            received.append(str(broken))
 
     async def run() -> None:
-        async with listening({ECHO: shout}) as address:
+        async with listening({ECHO: uppercase}) as address:
             for frame in (b"shout", b"x" * (MESSAGE_BYTES_MAX + 1)):
                 stream = await dial(address, ECHO)
                 await stream.write(frame)
@@ -133,7 +133,7 @@ def test_oversized_frame_breaks_stream_with_reason_on_both_sides() -> None:
                 await stream.leave()
 
     uvloop.run(run())
-    assert heard == ["a frame has 8,388,609 bytes; at most 8,388,608"] * 2
+    assert received == ["a frame has 8,388,609 bytes; at most 8,388,608"] * 2
 
 
 async def test_dial_falls_back_to_second_address() -> None:
@@ -176,11 +176,11 @@ def test_unknown_method_returns_unimplemented() -> None:
 
 
 @contextlib.asynccontextmanager
-async def somebody_else(first_words: bytes) -> AsyncIterator[str]:
-    """Run a non-kvorum server that sends `first_words`, and yield its address."""
+async def foreign_server(preamble: bytes) -> AsyncIterator[str]:
+    """Run a non-kvorum server that sends `preamble`, and yield its address."""
 
     async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(first_words)
+        writer.write(preamble)
         await writer.drain()
         writer.close()
         await writer.wait_closed()
@@ -193,7 +193,7 @@ async def somebody_else(first_words: bytes) -> AsyncIterator[str]:
 @pytest.mark.parametrize("words", [b"HTTP/1.1 400 Bad Request\r\n", b"\x00\x00\x18\x04\x00"])
 def test_non_kvorum_server_is_detected(words: bytes) -> None:
     async def run() -> None:
-        async with somebody_else(words) as address:
+        async with foreign_server(words) as address:
             stream = await dial(address, ECHO)
             with pytest.raises(StreamBroken, match="what answers is no node of kvorum"):
                 await stream.read()
@@ -206,7 +206,7 @@ def test_stalled_reader_blocks_writer_without_data_loss() -> None:
     """Buffers on both sides stay bounded, and the writer waits to send the rest."""
     frame = b"x" * 100_000
 
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         written = 0
 
         async def write() -> None:
@@ -226,7 +226,7 @@ def test_stalled_reader_blocks_writer_without_data_loss() -> None:
             assert await stream.read() == frame
         await writing
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 @pytest.mark.parametrize("words", [b"", b"kvorum/1 ", b"kvorum/1 " + b"x" * 100])
@@ -269,7 +269,7 @@ def test_preamble_timeout_does_not_apply_to_slow_handler(
 
 
 def test_deliver_to_stops_when_callback_raises() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         taken: list[bytes] = []
 
         def take(frame: bytes) -> None:
@@ -287,11 +287,11 @@ def test_deliver_to_stops_when_callback_raises() -> None:
             await stream.read()
         assert taken == [b"b", b"c"]
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 def test_read_works_after_callback_is_removed() -> None:
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         taken: list[bytes] = []
         stream.deliver_to(taken.append)
         stream.deliver_to(None)
@@ -299,7 +299,7 @@ def test_read_works_after_callback_is_removed() -> None:
         assert await stream.read() == b"a"
         assert taken == []
 
-    with_stream(story)
+    with_stream(scenario)
 
 
 class Flood(QueuedStream[bytes]):
@@ -321,7 +321,7 @@ class Flood(QueuedStream[bytes]):
 def test_driven_stream_with_slow_reader_loses_no_frames() -> None:
     """The pieces fill the send buffer, so the driving task must resume sending later."""
 
-    async def story(stream: Stream) -> None:
+    async def scenario(stream: Stream) -> None:
         flood = Flood()
         driving = asyncio.create_task(drive(flood, stream, lambda _: None))
         await asyncio.sleep(0)
@@ -334,4 +334,4 @@ def test_driven_stream_with_slow_reader_loses_no_frames() -> None:
         assert await driving == []
         assert flood.received == pieces
 
-    with_stream(story)
+    with_stream(scenario)

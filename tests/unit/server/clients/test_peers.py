@@ -308,6 +308,7 @@ async def test_disconnect_and_reconnect_are_reported(identities: tuple[int, int]
 
 
 @pytest.mark.parametrize("addresses", [("n3", "n2"), ("n3", "n3"), ("n2", "n2")])
+@pytest.mark.slow
 async def test_members_are_found_despite_wrong_addresses(addresses: tuple[str, str]) -> None:
     """Two members have swapped addresses, or both are listed at the same address."""
 

@@ -139,13 +139,13 @@ def bootstrap_record(data: Path) -> Bootstrap:
 
 def test_restored_nodes_form_one_cluster_with_all_items(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    told = [restore(wanted(tmp_path, name), quiet) for name in ("n1", "n2", "n3")]
-    assert len({answer["cluster_id"] for answer in told}) == 1
+    report = [restore(wanted(tmp_path, name), quiet) for name in ("n1", "n2", "n3")]
+    assert len({answer["cluster_id"] for answer in report}) == 1
     certificates = [bootstrap_record(tmp_path / name) for name in ("n1", "n2", "n3")]
     assert certificates[0] == certificates[1] == certificates[2]
     members = {member.name: member for member in certificates[0].members}
     assert len({member.identity for member in members.values()}) == 3
-    for name, answer in zip(("n1", "n2", "n3"), told, strict=True):
+    for name, answer in zip(("n1", "n2", "n3"), report, strict=True):
         recovered, manager, items = opened(tmp_path / name)
         assert recovered.identity == members[name].identity
         assert f"{recovered.identity:016x}" == answer["identity"]
@@ -161,11 +161,11 @@ def test_restored_nodes_form_one_cluster_with_all_items(tmp_path: Path) -> None:
 def test_the_new_cluster_has_another_id_and_the_old_settings(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     restore(wanted(tmp_path), quiet)
-    born = bootstrap_record(tmp_path / "n1")
-    assert born.cluster_id != b"old" * 5
-    assert len(born.cluster_id) == 16
-    assert born.settings["session_window"] == 64
-    assert born.initial_cluster_hash == InitialCluster.parse(CLUSTER).hash
+    record = bootstrap_record(tmp_path / "n1")
+    assert record.cluster_id != b"old" * 5
+    assert len(record.cluster_id) == 16
+    assert record.settings["session_window"] == 64
+    assert record.initial_cluster_hash == InitialCluster.parse(CLUSTER).hash
 
 
 @pytest.mark.parametrize(
@@ -200,8 +200,8 @@ def test_different_backup_files_give_different_clusters(tmp_path: Path) -> None:
 
 def test_a_node_without_a_replica_of_the_partition_gets_the_catalog_only(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    told = restore(wanted(tmp_path, "n3", replicas=2), quiet)
-    assert (told["items"], told["file_items"]) == (0, len(ITEMS))
+    report = restore(wanted(tmp_path, "n3", replicas=2), quiet)
+    assert (report["items"], report["file_items"]) == (0, len(ITEMS))
     recovered, manager, _ = opened(tmp_path / "n3")
     assert list(recovered.replicas) == [0]
     assert manager.view(1) is None
@@ -210,16 +210,16 @@ def test_a_node_without_a_replica_of_the_partition_gets_the_catalog_only(tmp_pat
 def test_several_partitions_keep_their_number(tmp_path: Path) -> None:
     second = BackupGroup(group=2, revision=500, index=600, term=2)
     file_of(tmp_path / "a.kvb", partitions=2, groups=(GROUP, second))
-    told = restore(wanted(tmp_path, revision_bump=1000), quiet)
-    assert told["items"] == 20
-    assert told["revisions"] == {"1": 1011, "2": 1500}
+    report = restore(wanted(tmp_path, revision_bump=1000), quiet)
+    assert report["items"] == 20
+    assert report["revisions"] == {"1": 1011, "2": 1500}
     assert bootstrap_record(tmp_path / "n1").partitions == 2
 
 
 def test_revisions_may_begin_above_those_of_an_earlier_restore(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    told = restore(wanted(tmp_path, revision_min=10**15), quiet)
-    assert told["revisions"] == {"1": 10**15}
+    report = restore(wanted(tmp_path, revision_min=10**15), quiet)
+    assert report["revisions"] == {"1": 10**15}
     lower = restore(wanted(tmp_path, revision_min=5, data=tmp_path / "lower"), quiet)
     assert lower["revisions"] == {"1": GROUP.revision + REVISION_BUMP_DEFAULT}
 
@@ -231,9 +231,9 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
     second = BackupGroup(group=2, revision=500, index=600, term=2)
     groups = (GROUP, second)
     file_of(tmp_path / "a.kvb", items, partitions=2, groups=groups, leases=leases, prefix=b"other ")
-    told = restore(wanted(tmp_path, partitions=3, revision_bump=1000), quiet)
-    assert told["items"] == 20
-    assert told["revisions"] == {"1": 1500, "2": 1500, "3": 1500}
+    report = restore(wanted(tmp_path, partitions=3, revision_bump=1000), quiet)
+    assert report["items"] == 20
+    assert report["revisions"] == {"1": 1500, "2": 1500, "3": 1500}
     assert bootstrap_record(tmp_path / "n1").partitions == 3
     found: list[BackupItem] = []
     for group in (1, 2, 3):
@@ -404,7 +404,7 @@ def test_subcommand_prints_progress_and_result_as_json(
 
 
 @pytest.mark.parametrize(
-    ("more", "code", "told"),
+    ("more", "code", "report"),
     [
         ((), 1, "a.kvb is not a kvorum backup"),
         (("--revision-bump", "0"), 2, "must be a number from 1"),
@@ -416,7 +416,11 @@ def test_subcommand_prints_progress_and_result_as_json(
     ],
 )
 def test_invalid_input_gives_one_line_error(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], code: int, told: str
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    more: tuple[str, ...],
+    code: int,
+    report: str,
 ) -> None:
     if code == 1 and not more:
         (tmp_path / "a.kvb").write_text("hello")
@@ -425,7 +429,7 @@ def test_invalid_input_gives_one_line_error(
     assert offline.run("restore", command(tmp_path, *more)) == code
     captured = capsys.readouterr()
     assert captured.err.count("\n") == 1
-    assert told in captured.err
+    assert report in captured.err
     assert left_in(tmp_path) == []
 
 

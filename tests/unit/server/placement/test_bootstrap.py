@@ -24,7 +24,7 @@ NOTHING: Mapping[str, Any] = MappingProxyType({})
 IDENTITIES = (11, 22, 33, 44, 55, 66)
 
 
-def founded(
+def bootstrapped(
     nodes: int,
     *,
     partitions: int = 1,
@@ -51,13 +51,13 @@ def founded(
 
 
 def test_catalog_is_on_every_node_with_limited_voters() -> None:
-    catalog = initial_configurations(founded(6))[0]
+    catalog = initial_configurations(bootstrapped(6))[0]
     assert len(catalog.voters) == CATALOG_VOTERS_MAX
     assert [catalog.identity_of(learner) for learner in catalog.learners] == [66]
 
 
 def test_partitions_spread_over_the_nodes() -> None:
-    groups = initial_configurations(founded(3, partitions=3, replicas=2))
+    groups = initial_configurations(bootstrapped(3, partitions=3, replicas=2))
     placed = [[member.identity for member in groups[group].members] for group in (1, 2, 3)]
     assert sorted(identity for held in placed for identity in held) == [11, 11, 22, 22, 33, 33]
     assert sorted(leader for leader, _ in placed) == [11, 22, 33]
@@ -65,7 +65,7 @@ def test_partitions_spread_over_the_nodes() -> None:
 
 def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> None:
     zones = {"n1": "a", "n2": "a", "n3": "b", "n4": "b"}
-    made = founded(4, partitions=8, replicas=2, zones=zones, weights={"n1": 2})
+    made = bootstrapped(4, partitions=8, replicas=2, zones=zones, weights={"n1": 2})
     assert [(member.zone, member.weight) for member in made.members[:2]] == [("a", 2), ("a", 1)]
     for group, configuration in initial_configurations(made).items():
         if group:
@@ -85,7 +85,7 @@ def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> 
     ],
 )
 def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: str) -> None:
-    made = founded(3)
+    made = bootstrapped(3)
     for name, value in change.items():
         setattr(made, name, value)
     assert reason in (flaw_in(made, ["raft"]) or "")
@@ -96,12 +96,12 @@ def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: st
 
 def test_more_replicas_than_nodes_are_rejected() -> None:
     with pytest.raises(ConfigError, match="replicas is 3, but initial_cluster names 2 nodes"):
-        founded(2)
+        bootstrapped(2)
 
 
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_write_quorum_applies_to_partitions_only(partitions: int) -> None:
-    made = founded(5, partitions=partitions, replicas=5, protocol="paxos", write_quorum=2)
+    made = bootstrapped(5, partitions=partitions, replicas=5, protocol="paxos", write_quorum=2)
     chosen = {group: one.write_quorum for group, one in initial_configurations(made).items()}
     assert chosen == {0: 0} | dict.fromkeys(range(1, partitions + 1), 2)
 
@@ -116,11 +116,11 @@ def test_write_quorum_applies_to_partitions_only(partitions: int) -> None:
 )
 def test_invalid_write_quorum_is_rejected(protocol: str, write_quorum: int, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
-        founded(3, protocol=protocol, write_quorum=write_quorum)
+        bootstrapped(3, protocol=protocol, write_quorum=write_quorum)
 
 
 def test_a_single_replica_is_a_write_quorum() -> None:
-    assert founded(1, replicas=1, protocol="paxos", write_quorum=1).write_quorum == 1
+    assert bootstrapped(1, replicas=1, protocol="paxos", write_quorum=1).write_quorum == 1
 
 
 def test_protocol_choices_match_implemented_protocols() -> None:
@@ -130,16 +130,16 @@ def test_protocol_choices_match_implemented_protocols() -> None:
 
 
 def test_option_overridden_by_cluster_is_reported() -> None:
-    assert not ignored_settings(Config(), founded(3))
-    assert not ignored_settings(Config(session_window=64), founded(3))
-    (line,) = ignored_settings(Config(session_window=7), founded(3))
+    assert not ignored_settings(Config(), bootstrapped(3))
+    assert not ignored_settings(Config(session_window=64), bootstrapped(3))
+    (line,) = ignored_settings(Config(session_window=7), bootstrapped(3))
     assert line.startswith("session_window is 7, but this cluster was created with 64")
 
 
 def test_cluster_settings_override_node_options() -> None:
-    told = Config(session_window=7, name="n2")
-    effective = with_cluster_settings(told, founded(3))
-    assert effective == dataclasses.replace(told, session_window=64)
+    configured = Config(session_window=7, name="n2")
+    effective = with_cluster_settings(configured, bootstrapped(3))
+    assert effective == dataclasses.replace(configured, session_window=64)
 
 
 def test_oversized_session_window_is_clamped() -> None:
@@ -151,4 +151,4 @@ def test_oversized_session_window_is_clamped() -> None:
 
 def test_too_many_partitions_are_rejected() -> None:
     with pytest.raises(ConfigError, match="partitions is 4294967296"):
-        founded(3, partitions=2**32)
+        bootstrapped(3, partitions=2**32)

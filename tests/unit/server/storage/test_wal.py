@@ -29,6 +29,7 @@ from kvorum_server.storage.record import (
 from kvorum_server.storage.segment import encode_write, segment_name
 from kvorum_server.storage.wal import MOVED_PART, SPARE_SEGMENTS, Recovered, WriteAheadLog
 from kvorum_server.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from tests.kit.tiers import slow_after
 from tests.simulator.checks.log_history import LogHistory
 from tests.simulator.world.disk import SimulatedDisk
 from tests.unit.server.storage.wal_setup import (
@@ -185,7 +186,7 @@ def test_superseded_entries_keep_no_segment() -> None:
 # --- Crashes ---
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", slow_after(15, range(50)))
 def test_any_crash_recovers_an_earlier_log_state(seed: int) -> None:
     print(f"seed {seed}: LogHistory({seed}).run(150)")
     history = LogHistory(seed)
