@@ -1,6 +1,8 @@
 """``python -m bench``: measure the speed, failover time and size of a local cluster.
 
     python -m bench [throughput]   operations per second, latency and CPU time, compared with etcd
+    python -m bench grpc           the gRPC API relative to etcd's; the cost of TLS and transports
+    python -m bench revisions      puts and gets relative to another revision (--baseline DIR)
     python -m bench counters       additions per second to one counter in each mode, and in etcd
     python -m bench coordination   locks, watches, leases and a counter, compared with etcd
     python -m bench failover       the outage after a kill -9 of the leader, compared with etcd
@@ -34,20 +36,24 @@ from bench import (
     disturbed,
     failover,
     growth,
+    grpc_serving,
     h2load,
     hops,
     idle,
     partitions,
     picture,
     protocols,
+    ratios,
     rebalancing,
     report,
+    revisions,
     size,
     start,
     throughput,
     transactions,
 )
 from bench.etcd_nodes import EtcdSystem
+from bench.grpc_endpoint import CONNECTIONS
 from bench.load import KEY_COUNT
 from bench.machine import describe
 from bench.systems import BY_HAND, IMPATIENT, GuardedSystem, KvorumSystem, SameNodes, Stage, System
@@ -58,6 +64,8 @@ from tests.kit.guarded import GuardedCluster
 
 WHATS = (
     "throughput",
+    "grpc",
+    "revisions",
     "counters",
     "coordination",
     "failover",
@@ -84,6 +92,8 @@ WATCHES = (0, 1, 100)
 PARTITIONS = (1, 4, 16, 64)
 LOADS = {
     "throughput": ("put,get,mixed,increment,cas", "1,64,256,1024", KEY_COUNT),
+    "grpc": ("", "", KEY_COUNT),
+    "revisions": ("put,get", "1,256", KEY_COUNT),
     "counters": (
         ",".join(f"add/{mode}{each}" for each in ("", "/each") for mode in get_args(CounterMode)),
         "64",
@@ -103,6 +113,8 @@ def main(arguments: Sequence[str]) -> None:
     options = parser.parse_args(arguments)
     if options.picture is not None and options.what != "throughput":
         parser.error("--picture works only with the throughput benchmark")
+    if options.what == "revisions" and options.baseline is None:
+        parser.error("the revisions benchmark requires --baseline")
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.directory) as name:
         directory = Path(name)
         machine = describe(directory)
@@ -122,6 +134,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             cells = await _throughput(options, directory)
             report.show_cells(cells)
             return cells
+        case "grpc" | "revisions":
+            return await _ratios(options, directory)
         case "coordination":
             return await _coordination(options, directory)
         case "failover":
@@ -186,6 +200,17 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
             print(moved.describe())
             return [moved]
     raise AssertionError(options.what)
+
+
+async def _ratios(options: argparse.Namespace, directory: Path) -> list[ratios.Comparison]:
+    settings = _settings(options)
+    if options.what == "grpc":
+        rows, connections = options.rows, options.connections
+        comparisons = await grpc_serving.measure(directory, rows, settings, connections, _log)
+    else:
+        comparisons = await revisions.measure(directory, options.baseline, settings, _log)
+    print(*ratios.table(comparisons), sep="\n")
+    return comparisons
 
 
 async def _throughput(options: argparse.Namespace, directory: Path) -> list[throughput.Cell]:
@@ -259,6 +284,24 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(filter(None, text.split(",")))
 
 
+def _rows(text: str) -> list[grpc_serving.Row]:
+    try:
+        return grpc_serving.select(_words(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _baseline(text: str) -> Path:
+    directory = Path(text).resolve()
+    for package in ("kvorum", "kvorum_proto", "kvorum_server"):
+        if not (directory / package).is_dir():
+            raise argparse.ArgumentTypeError(
+                f"{text} does not contain the package {package}; install the other revision with "
+                f"pip install --target {text} 'CHECKOUT[server]'"
+            )
+    return directory
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m bench",
@@ -280,6 +323,14 @@ def _parser() -> argparse.ArgumentParser:
         help=f"{','.join(SYSTEMS)}; and guarded: kvorum with TLS and users",
     )
     add("--python", default=sys.executable, help="the interpreter with requirements/bench.txt")
+    add(
+        "--rows",
+        type=_rows,
+        default=grpc_serving.ROWS,
+        help="for grpc: comma-separated words of row names, such as put-leader-256,watch",
+    )
+    add("--connections", type=int, default=CONNECTIONS, help="connections of the load, for grpc")
+    add("--baseline", type=_baseline, metavar="DIR", help="installed packages, for revisions")
     add("--keys", type=int, help="key count (default: 100,000; for size 1,000,000)")
     add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")
     add("--gigabytes", type=float, default=1.0, help="data per node, for rebalancing")

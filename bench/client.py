@@ -24,6 +24,10 @@ def connect(system: str, endpoints: str) -> Connection:
             from bench.kvorum_client import KvorumConnection
 
             return KvorumConnection(endpoints)
+        case "kvorum over grpc":
+            from bench.kvorum_client import KvorumConnection
+
+            return KvorumConnection(endpoints, transport="grpc")
         case "guarded kvorum":
             from bench.kvorum_client import KvorumConnection
 
@@ -56,8 +60,9 @@ async def serve(system: str, endpoints: str) -> None:
     """Connect to the system and run jobs until end of input."""
     if system == "etcd by h2load":
         from bench import h2load
+        from bench.grpc_endpoint import ETCD, Endpoint
 
-        await answer(partial(h2load.run, endpoints))
+        await answer(partial(h2load.run, Endpoint(ETCD, endpoints.split(",")[0])))
         return
     connection = connect(system, endpoints)
     try:

@@ -6,6 +6,7 @@ failover.
 
 import asyncio
 import shutil
+import sys
 from pathlib import Path
 
 from bench.etcd_gateway import status_of
@@ -20,7 +21,7 @@ class EtcdSystem:
     name = "etcd"
     operations = EVERYTHING
 
-    def __init__(self, directory: Path, python: str) -> None:
+    def __init__(self, directory: Path, python: str = sys.executable) -> None:
         self.python = python
         ports = free_ports(6)
         clients = [f"127.0.0.1:{port}" for port in ports[:3]]
@@ -36,11 +37,14 @@ class EtcdSystem:
             self._members[client] = ServerProcess(name, command, directory / f"{name}.log")
 
     @staticmethod
-    def missing(python: str) -> str:
-        """Return why etcd cannot be measured, or "" if it can."""
+    def missing(python: str = "") -> str:
+        """Return why etcd cannot be measured, or "" if it can.
+
+        If `python` is given, that interpreter must also have etcd's client library.
+        """
         if shutil.which("etcd") is None:
             return "etcd is not installed (Debian: apt-get install etcd-server)"
-        return missing_modules(python, "aetcd")
+        return missing_modules(python, "aetcd") if python else ""
 
     @property
     def processes(self) -> tuple[int, ...]:

@@ -1,25 +1,25 @@
-"""Drive etcd's gRPC API with ``h2load``, a load generator written in C.
+"""Drive a gRPC API with ``h2load``, a load generator written in C.
 
 A unary gRPC call is an HTTP/2 POST, so one encoded request can be sent repeatedly on many streams.
-The result approximates etcd's own limit on this machine, without a Python client.
+h2load uses one body per run, so all requests use the same key.
 
-h2load uses one body per run, so all requests use the same key. It sees only HTTP statuses, not gRPC
-errors, so the benchmark checks that etcd's revision increased once per put.
+h2load sees only the HTTP status, which is 200 even for a failed gRPC call. However, a failed call
+has no response body, so the benchmark checks the number of body bytes that h2load received.
 """
 
 import asyncio
+import dataclasses
+import re
 import shutil
-import struct
 import tempfile
 from array import array
 from collections.abc import Iterable
 from pathlib import Path
 
-from bench.etcd_gateway import revision_of
-from bench.load import VALUE_BYTES, Costs, Job, Measurement, Samples, key_of, measurement_of
+from bench.grpc_endpoint import Endpoint, framed, get_request, put_request
+from bench.load import Costs, Job, Measurement, Samples, measurement_of
 
 NAME = "etcd by h2load"
-CONNECTIONS_MAX = 64
 OPERATIONS = frozenset({"put", "get"})
 HTTP_OK = "200"
 
@@ -29,32 +29,6 @@ def missing() -> str:
     if shutil.which("h2load") is None:
         return "h2load is not installed (Debian: apt-get install nghttp2-client)"
     return ""
-
-
-def field(number: int, content: bytes) -> bytes:
-    """Encode a length-delimited protobuf field.
-
-    >>> field(1, b"key")
-    b'\\n\\x03key'
-    """
-    size, length = len(content), bytearray()
-    while size > 0x7F:
-        length.append(size & 0x7F | 0x80)
-        size >>= 7
-    length.append(size)
-    return bytes((number << 3 | 2, *length)) + content
-
-
-def call_of(operation: str) -> tuple[str, bytes]:
-    """Return the gRPC method and the uncompressed request body for `operation`.
-
-    >>> call_of("get")
-    ('Range', b'\\x00\\x00\\x00\\x00\\x12\\n\\x10key/000000000000')
-    """
-    method, message = "Range", field(1, key_of(0))
-    if operation == "put":
-        method, message = "Put", message + field(2, bytes(VALUE_BYTES))
-    return method, struct.pack(">?I", False, len(message)) + message
 
 
 def samples_of(log: Iterable[str]) -> Samples:
@@ -77,34 +51,61 @@ def samples_of(log: Iterable[str]) -> Samples:
     )
 
 
-async def run(endpoints: str, job: Job) -> Measurement:
-    """Run a job against the first endpoint."""
-    address = endpoints.split(",")[0]
-    method, body = call_of(job.operation)
+def failed_calls(summary: str, responses: int, reply_bytes: int) -> int:
+    """Return how many of the `responses` had no body, according to h2load's `summary`.
+
+    `reply_bytes` is the body size of a successful call.
+
+    >>> failed_calls("traffic: 2KB (2000) total, 90B (90) headers, 70B (70) data", 10, 10)
+    3
+    """
+    found = re.search(r"\((\d+)\) data", summary)
+    assert found, f"h2load did not report the received bytes:\n{summary}"
+    return max(0, responses - int(found[1]) // reply_bytes)
+
+
+async def run(endpoint: Endpoint, job: Job) -> Measurement:
+    """Run a put or get job against `endpoint` and return its measurement."""
+    method, request = endpoint.api.put, put_request(0)
+    if job.operation == "get":
+        await asyncio.to_thread(endpoint.call, method, request)
+        method, request = endpoint.api.get, get_request(0)
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
         body_path, log_path = Path(directory, "body"), Path(directory, "log")
-        body_path.write_bytes(body)
-        connections = min(job.in_flight, CONNECTIONS_MAX)
-        command = ["h2load", "--clients", str(connections), "--data", str(body_path)]
-        command += ["--max-concurrent-streams", str(job.in_flight // connections)]
-        command += ["--header", "content-type: application/grpc", "--header", "te: trailers"]
-        command += [f"http://{address}/etcdserverpb.KV/{method}"]
+        body_path.write_bytes(framed(request))
+        command = [*_command(endpoint, method, job.in_flight), "--data", str(body_path)]
         if job.warm_up_seconds:
             await _load(command, job.warm_up_seconds)
-        revision, before = revision_of(address), Costs.until_now(job.servers)
-        await _load([*command, "--log-file", str(log_path)], job.seconds)
+        # Replies contain the revision, so a later one may be a byte longer, but never shorter.
+        reply = framed(await asyncio.to_thread(endpoint.call, method, request))
+        before = Costs.until_now(job.servers)
+        summary = await _load([*command, "--log-file", str(log_path)], job.seconds)
         costs = Costs.until_now(job.servers) - before
         with log_path.open() as log:
             samples = samples_of(log)
-    written = revision_of(address) - revision
-    if job.operation == "put":
-        assert written >= len(samples.ended_ns), f"{written} of {len(samples.ended_ns)} puts"
-    return measurement_of(samples, costs)
+    samples.failures += failed_calls(summary, len(samples.ended_ns), len(reply))
+    # The elapsed time also includes the start and exit of the h2load process.
+    return measurement_of(samples, dataclasses.replace(costs, seconds=job.seconds))
 
 
-async def _load(command: list[str], seconds: float) -> None:
+def _command(endpoint: Endpoint, method: str, in_flight: int) -> list[str]:
+    connections = min(in_flight, endpoint.connections)
+    command = ["h2load", "--clients", str(connections)]
+    command += ["--max-concurrent-streams", str(in_flight // connections)]
+    command += ["--header", "content-type: application/grpc", "--header", "te: trailers"]
+    if endpoint.token:
+        command += ["--header", f"authorization: Bearer {endpoint.token}"]
+    if endpoint.ca:
+        return [*command, "--npn-list", "h2", f"https://{endpoint.address}{method}"]
+    return [*command, f"http://{endpoint.address}{method}"]
+
+
+async def _load(command: list[str], seconds: float) -> str:
+    """Run h2load for `seconds` and return its output."""
     duration = ("--duration", f"{seconds * 1000:.0f}ms")
     process = await asyncio.create_subprocess_exec(
-        *command, *duration, stdout=asyncio.subprocess.DEVNULL
+        *command, *duration, stdout=asyncio.subprocess.PIPE
     )
-    assert await process.wait() == 0, "h2load failed; see its error above"
+    output, _ = await process.communicate()
+    assert process.returncode == 0, "h2load failed; see its error above"
+    return output.decode()

@@ -22,7 +22,10 @@ PATIENCE_SECONDS = 30
 class KvorumConnection:
     """A client with sessions enabled, plus more clients for jobs that need one per call."""
 
-    def __init__(self, endpoints: str, files: Sequence[str] = ()) -> None:
+    def __init__(
+        self, endpoints: str, files: Sequence[str] = (), transport: kvorum.Transport = "frames"
+    ) -> None:
+        self._transport = transport
         self._endpoints = endpoints
         self._tls = kvorum.TLS(*files) if files else None
         self._clients = [self._connect()]
@@ -37,7 +40,9 @@ class KvorumConnection:
         self.increment = self._client.increment
 
     def _connect(self) -> kvorum.AsyncClient:
-        return kvorum.AsyncClient(self._endpoints, timeout=PATIENCE_SECONDS, tls=self._tls)
+        return kvorum.AsyncClient(
+            self._endpoints, timeout=PATIENCE_SECONDS, tls=self._tls, transport=self._transport
+        )
 
     async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
         return await self._client.compare_and_set(key, new, expected=old)

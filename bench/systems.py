@@ -6,6 +6,7 @@ systems. The caller removes the data directory. Processes are always stopped by 
 """
 
 import asyncio
+import os
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import Protocol
 
 from bench.load import Job, Measurement
-from tests.kit.cluster import Cluster, NodeProcess, eventually
+from tests.kit.cluster import Cluster, NodeProcess, eventually, python_path
 from tests.kit.guarded import GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -52,14 +53,17 @@ class System(Protocol):
 
 
 class KvorumSystem:
-    """A kvorum cluster."""
+    """A kvorum cluster. With `modules`, nodes and client import kvorum from that directory."""
 
     name = "kvorum"
     python = sys.executable
     operations = EVERYTHING
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, modules: Path | None = None) -> None:
         self.cluster = cluster
+        self.modules = modules
+        for node in cluster.nodes:
+            node.modules = modules
 
     @property
     def processes(self) -> tuple[int, ...]:
@@ -99,6 +103,12 @@ class GuardedSystem(KvorumSystem):
     async def endpoints(self) -> str:
         files = self.cluster.authority.user("root")
         return "#".join((self.cluster.endpoints, files.ca, files.certificate, files.key))
+
+
+class GrpcSystem(KvorumSystem):
+    """A kvorum cluster whose client uses the gRPC transport instead of frames."""
+
+    name = "kvorum over grpc"
 
 
 class SameNodes:
@@ -154,11 +164,15 @@ class ClientProcess:
     async def start(self) -> None:
         """Start the process; it connects on its first job."""
         endpoints = await self.system.endpoints()
+        environment = None
+        if isinstance(self.system, KvorumSystem):
+            environment = os.environ | {"PYTHONPATH": python_path(self.system.modules)}
         self._process = await asyncio.create_subprocess_exec(
             *(self.system.python, "-m", "bench.client", self.system.name, endpoints),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             cwd=ROOT,
+            env=environment,
             limit=HEADROOM_BYTES,
         )
 

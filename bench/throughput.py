@@ -25,6 +25,17 @@ class Settings:
     warm_up_seconds: float
     keys: int = KEY_COUNT
 
+    def job(self, operation: str, in_flight: int, servers: tuple[int, ...]) -> Job:
+        """Return the job for one round. `servers` are the PIDs whose CPU time is measured."""
+        return Job(
+            operation=operation,
+            in_flight=in_flight,
+            seconds=self.seconds,
+            warm_up_seconds=self.warm_up_seconds,
+            keys=self.keys,
+            servers=servers,
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Spread:
@@ -94,13 +105,6 @@ async def take_turns(
     for number in range(1, settings.rounds + 1):
         for name, client in clients.items():
             log(f"{name}: {operation}, {in_flight} in flight, round {number}/{settings.rounds}")
-            job = Job(
-                operation=operation,
-                in_flight=in_flight,
-                seconds=settings.seconds,
-                warm_up_seconds=settings.warm_up_seconds,
-                keys=settings.keys,
-                servers=client.system.processes,
-            )
+            job = settings.job(operation, in_flight, client.system.processes)
             measured[name].append(await client.run(job))
     return [Cell(name, operation, in_flight, tuple(all_)) for name, all_ in measured.items()]

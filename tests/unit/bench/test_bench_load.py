@@ -7,6 +7,7 @@ from array import array
 import pytest
 
 from bench import h2load
+from bench.grpc_endpoint import put_request
 from bench.load import (
     VALUE_BYTES,
     Costs,
@@ -18,7 +19,7 @@ from bench.load import (
     measurement_of,
     run,
 )
-from kvorum_proto.command_pb2 import Put
+from kvorum_proto.store_pb2 import PutRequest
 
 KEYS = 20
 
@@ -102,11 +103,9 @@ def test_costs_are_reported_per_operation() -> None:
     assert measurement.silences_ns == ((2_000_000, 4_000_000),)
 
 
-def test_h2load_put_has_default_value_size() -> None:
-    method, body = h2load.call_of("put")
-    # Key and value are also fields 1 and 2 of kvorum's `Put` message.
-    assert Put.FromString(body[5:]) == Put(key=key_of(0), value=bytes(VALUE_BYTES))
-    assert (method, body[:5]) == ("Put", b"\0" + (len(body) - 5).to_bytes(4, "big"))
+def test_encoded_grpc_put_is_a_valid_request() -> None:
+    expected = PutRequest(key=key_of(7), value=bytes(VALUE_BYTES))
+    assert PutRequest.FromString(put_request(7)) == expected
 
 
 def test_h2load_log_is_sorted_by_end_time() -> None:

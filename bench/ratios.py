@@ -1,0 +1,75 @@
+"""Compare the throughput of two systems in alternating rounds.
+
+Each round measures both systems back to back and yields one ratio, so slow changes in the speed of
+the machine cancel out. The order is reversed in every second round.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from statistics import median
+
+from bench.load import Measurement
+
+Run = Callable[[], Awaitable[Measurement]]
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The measurements of one workload on a system and on its baseline, by round."""
+
+    name: str
+    baseline_name: str
+    rounds: tuple[Measurement, ...]
+    baseline_rounds: tuple[Measurement, ...]
+
+    @property
+    def ratios(self) -> list[float]:
+        """The throughput of the system divided by that of the baseline, by round."""
+        pairs = zip(self.rounds, self.baseline_rounds, strict=True)
+        return [one.per_second / baseline.per_second for one, baseline in pairs]
+
+    def medians(self, metric: str, digits: int = 0) -> str:
+        """Format the medians of the Measurement field `metric` as "system / baseline"."""
+        return " / ".join(
+            f"{median(getattr(one, metric) for one in rounds):,.{digits}f}"
+            for rounds in (self.rounds, self.baseline_rounds)
+        )
+
+
+async def compare(
+    name: str, run: Run, baseline_name: str, run_baseline: Run, rounds: int
+) -> Comparison:
+    """Call `run` and `run_baseline` once per round. Raise AssertionError if any call failed."""
+    measured: list[Measurement] = []
+    baseline: list[Measurement] = []
+    sides = [(name, run, measured), (f"{name} ({baseline_name})", run_baseline, baseline)]
+    for _ in range(rounds):
+        for label, side, results in sides:
+            result = await side()
+            assert not result.failures, f"{label}: {result.failures} calls failed"
+            assert result.operations, f"{label}: no call completed; increase --seconds"
+            results.append(result)
+        sides.reverse()
+    return Comparison(name, baseline_name, tuple(measured), tuple(baseline))
+
+
+def row(comparison: Comparison) -> str:
+    """Format one comparison as a row of `table`."""
+    ratios = comparison.ratios
+    cells = (
+        comparison.name,
+        comparison.baseline_name,
+        f"{median(ratios):.2f} ({min(ratios):.2f}..{max(ratios):.2f})",
+        comparison.medians("per_second"),
+        comparison.medians("p99_ms", 1),
+        comparison.medians("servers_cpu_us"),
+        comparison.medians("client_cpu_us"),
+    )
+    return f"| {' | '.join(cells)} |"
+
+
+def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
+    """Yield the lines of a Markdown table."""
+    yield "| workload | baseline | ratio | per second | p99 ms | server CPU µs | client CPU µs |"
+    yield "|---|---|---|---|---|---|---|"
+    yield from map(row, comparisons)

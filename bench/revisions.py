@@ -1,0 +1,38 @@
+"""Compare this revision of kvorum with another one, each with its own server and client library."""
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from bench import ratios
+from bench.load import Job
+from bench.systems import KvorumSystem, Stage
+from bench.throughput import Settings
+from tests.kit.cluster import Cluster
+
+
+async def measure(
+    directory: Path, baseline: Path, settings: Settings, log: Callable[[str], None]
+) -> list[ratios.Comparison]:
+    """Measure both revisions. `baseline` is the directory with the other revision's packages."""
+    compiled = any(baseline.glob("kvorum_server/*/*.so"))
+    log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
+    systems = []
+    for name, modules in (("current", None), ("baseline", baseline)):
+        (directory / name).mkdir()
+        systems.append(KvorumSystem(Cluster(directory / name), modules))
+    comparisons = []
+    async with Stage(systems) as stage:
+        for client in stage.clients:
+            await client.run(Job(operation="fill", keys=settings.keys))
+        for operation in settings.operations:
+            for in_flight in settings.in_flight:
+                run, run_baseline = (
+                    partial(client.run, settings.job(operation, in_flight, client.system.processes))
+                    for client in stage.clients
+                )
+                name = f"{operation}, {in_flight} in flight"
+                result = await ratios.compare(name, run, "baseline", run_baseline, settings.rounds)
+                log(ratios.row(result))
+                comparisons.append(result)
+    return comparisons

@@ -1,0 +1,32 @@
+"""Tests for the alternating comparison of two systems."""
+
+from array import array
+
+import pytest
+
+from bench import ratios
+from bench.load import Costs, Measurement, Samples, measurement_of
+
+
+def side(name: str, rates: list[int], order: list[str], failures: int = 0) -> ratios.Run:
+    """Return a system that achieves `rates` in successive rounds, and logs them in `order`."""
+
+    async def run() -> Measurement:
+        order.append(name)
+        times = array("q", range(rates.pop(0)))
+        return measurement_of(Samples(times, times, failures), Costs(1.0, 0.0, 0.0, 0))
+
+    return run
+
+
+async def test_ratios_pair_the_measurements_of_each_round_in_alternating_order() -> None:
+    order: list[str] = []
+    run, baseline = side("a", [20, 90, 40], order), side("b", [10, 30, 40], order)
+    comparison = await ratios.compare("put", run, "etcd", baseline, 3)
+    assert "".join(order) == "abbaab"
+    assert ratios.row(comparison).startswith("| put | etcd | 2.00 (1.00..3.00) | 40 / 30 |")
+
+
+async def test_failed_call_aborts_the_comparison() -> None:
+    with pytest.raises(AssertionError, match=r"put \(etcd\): 2 calls failed"):
+        await ratios.compare("put", side("a", [5], []), "etcd", side("b", [5], [], 2), 1)
