@@ -65,7 +65,7 @@ async def test_srv_lookup_returns_ports_priorities_and_weights(names: DnsServer)
 
 
 @pytest.mark.parametrize(
-    ("kind", "name", "trouble"),
+    ("kind", "name", "error_text"),
     [
         ("srv", "nowhere.test", "does not exist"),
         ("dns", "nowhere.test", "does not exist"),

@@ -41,7 +41,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import FORGET_STEP_MS
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_transaction import puts, run_errands
+from tests.unit.server.kv.test_transaction import puts, run_group_requests
 
 PRIMARY, OTHER = 1, 2
 IDENTITY = TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
@@ -68,7 +68,7 @@ class Groups:
 
     def values(self) -> list[bytes | None]:
         """Let the groups resolve the transaction, then return the values of both keys."""
-        run_errands(self.groups[PRIMARY], self.groups[OTHER], 0)
+        run_group_requests(self.groups[PRIMARY], self.groups[OTHER], 0)
         return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
 
     def send_last_message(self) -> None:
@@ -179,7 +179,7 @@ def test_decision_retried_after_retention_has_unknown_outcome(
     ((group, decide),) = groups.coordinator.messages().items()
     if arrived:
         groups.send(group, decide)
-        run_errands(groups.groups[PRIMARY], groups.groups[OTHER], 0)
+        run_group_requests(groups.groups[PRIMARY], groups.groups[OTHER], 0)
     primary = groups.groups[PRIMARY]
     primary.level = level
     primary.stamp = IDENTITY.not_after + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
@@ -192,7 +192,7 @@ def test_decision_retried_after_retention_has_unknown_outcome(
         groups.round()  # At level 1 the primary must report "aborted".
     with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
         groups.round()
-    run_errands(groups.groups[OTHER], primary, groups.groups[OTHER].stamp + 1000)
+    run_group_requests(groups.groups[OTHER], primary, groups.groups[OTHER].stamp + 1000)
 
 
 def test_unconfirmed_decision_has_unknown_outcome(groups: Groups) -> None:
