@@ -17,8 +17,9 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 pytestmark = pytest.mark.timeout(600)
 
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
+LONGEST_SEEDS = {2, 6, 7, 10, 17, 20, 22, 23, 24, 30}
 SEEDS = [
-    pytest.param((seed, weather), marks=[pytest.mark.slow] * (seed % 3 == 0))
+    pytest.param((seed, weather), marks=[pytest.mark.slow] * (seed in LONGEST_SEEDS))
     for weather, seeds in FIXED_SEEDS.items()
     for seed in seeds
 ]

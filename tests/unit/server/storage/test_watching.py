@@ -3,6 +3,7 @@
 import dataclasses
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -161,6 +162,7 @@ class Scenario:
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(story=st.lists(steps, max_size=25))
+@pytest.mark.slow
 def test_every_watch_receives_history_once_and_in_order(
     story: list[list[Submission] | Asks | str],
 ) -> None:
