@@ -19,7 +19,8 @@ from itertools import pairwise
 from tests.chaos.records import Record
 from tests.chaos.workload import LEDGER, generation_of
 from tests.simulator.checks.linearizability import Call, Verdict, search
-from tests.simulator.checks.model import Decided, Found, Get, Item, Model, Put, Scan, Written
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import Decided, Found, Get, Item, Put, Scan, Written
 from tests.simulator.checks.traits import without_revisions
 
 STEPS_MAX = 400_000
@@ -47,7 +48,7 @@ def judge(
     If `ledger` is None because it could not be read, the ledger check is skipped.
     """
     verdicts = {
-        generation: search(calls, Model.unnumbered(), STEPS_MAX)
+        generation: search(calls, ModelState.unnumbered(), STEPS_MAX)
         for generation, calls in sorted(histories([*records, *final]).items())
     }
     lost = [] if ledger is None else list(lost_writes(records, ledger))

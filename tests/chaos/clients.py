@@ -20,7 +20,7 @@ from typing import TextIO
 import kvorum
 from tests.chaos.records import Record
 from tests.chaos.workload import Workload, is_compare_and_set
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     Decided,
     Delete,
     Deleted,

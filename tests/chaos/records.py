@@ -15,15 +15,26 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
-from tests.simulator.checks import model
+from tests.simulator.checks import operations
 from tests.simulator.checks.linearizability import NEVER, Call
 
 TYPES: dict[str, Callable[..., object]] = {
     kind.__name__: kind
     for kind in (
-        *(model.Put, model.Delete, model.Increment, model.Get, model.Scan, model.DeleteRange),
-        *(model.Transaction, model.Item, model.Written, model.Deleted, model.Incremented),
-        *(model.Found, model.Decided, model.Refused),
+        operations.Put,
+        operations.Delete,
+        operations.Increment,
+        operations.Get,
+        operations.Scan,
+        operations.DeleteRange,
+        operations.Transaction,
+        operations.Item,
+        operations.Written,
+        operations.Deleted,
+        operations.Incremented,
+        operations.Found,
+        operations.Decided,
+        operations.Refused,
     )
 }
 TUPLE = "tuple"
@@ -40,8 +51,8 @@ class Record:
     client: int
     begin_ns: int
     end_ns: int
-    operation: model.Operation
-    outcome: model.Outcome | None = None
+    operation: operations.Operation
+    outcome: operations.Outcome | None = None
     error: str = ""
     unknown: bool = False
 
@@ -68,7 +79,7 @@ class Record:
     def of(cls, line: str) -> "Record":
         """Parse a record from a line of JSON.
 
-        >>> record = Record(1, 5, 9, model.Put(b"key", b"1"), model.Written(0))
+        >>> record = Record(1, 5, 9, operations.Put(b"key", b"1"), operations.Written(0))
         >>> Record.of(record.line()) == record
         True
         """

@@ -18,7 +18,7 @@ from tests.chaos.records import Record, read
 from tests.chaos.report import REPORT, longest_silence_ms
 from tests.chaos.timeline import Bar, Span, pack, timeline_of
 from tests.chaos.workload import LEDGER, compare_and_set, prefix_of, scan_of
-from tests.simulator.checks.model import Decided, Found, Get, Item, Put, Written
+from tests.simulator.checks.operations import Decided, Found, Get, Item, Put, Written
 
 KEY = prefix_of(1) + b"register/0"
 SECOND = 1_000_000_000

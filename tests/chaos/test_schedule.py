@@ -19,7 +19,8 @@ from tests.chaos.workload import (
     is_compare_and_set,
     prefix_of,
 )
-from tests.simulator.checks.model import Delete, Model, Operation, Put, Scan, Transaction
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import Delete, Operation, Put, Scan, Transaction
 
 
 def test_schedule_is_determined_by_the_seed() -> None:
@@ -94,7 +95,7 @@ def test_operations_touch_only_the_current_generation() -> None:
 
 
 def test_failed_compare_and_set_returns_the_current_item() -> None:
-    model, _ = Model.unnumbered().apply(Put(b"key", b"1"))
+    model, _ = ModelState.unnumbered().apply(Put(b"key", b"1"))
     operation = compare_and_set(b"key", None, b"2")
     assert is_compare_and_set(operation)
     unchanged, outcome = model.apply(operation)

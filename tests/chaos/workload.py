@@ -10,7 +10,7 @@ whose keys are written only once and must all be present at the end if acknowled
 import random
 from dataclasses import dataclass, field
 
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     Delete,
     Get,
     Increment,

@@ -13,7 +13,7 @@ from functools import partial
 
 from kvorum import AsyncClient, KvorumError, UnknownOutcome
 from tests.simulator.checks.linearizability import NEVER, Call, check_keys
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     Found,
     Get,
     Increment,

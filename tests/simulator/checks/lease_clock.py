@@ -22,7 +22,8 @@ from itertools import pairwise
 from kvorum_server.types import Entry
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.leases import Expire, Granted, KeepAlive, LeaseName, Renewed, Revoke
-from tests.simulator.checks.model import Model, Operation, Outcome, Put, Written
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import Operation, Outcome, Put, Written
 from tests.simulator.world.scheduler import MILLISECOND
 from tests.simulator.world.world import Times
 
@@ -65,7 +66,12 @@ class LeaseClock:
         )
 
     def ran(
-        self, entry: Entry, operation: Operation, outcome: Outcome, before: Model, after: Model
+        self,
+        entry: Entry,
+        operation: Operation,
+        outcome: Outcome,
+        before: ModelState,
+        after: ModelState,
     ) -> None:
         """Update the deadlines after a command of `entry` was executed."""
         match operation, outcome:
@@ -90,7 +96,7 @@ class LeaseClock:
         self._deadlines[lease] = entry.stamp + ttl_ms
 
 
-def _lives(model: Model, lease: LeaseName) -> bool:
+def _lives(model: ModelState, lease: LeaseName) -> bool:
     if isinstance(lease, bytes):
         return bool(model.keys_under(lease))
     return any(one.identity == lease and not one.is_ending for one in model.leases)

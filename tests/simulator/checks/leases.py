@@ -1,4 +1,4 @@
-"""The lease operations, outcomes and state of the sequential model (``model.py``).
+"""The lease operations and outcomes that histories record, and the leases of a ``ModelState``.
 
 The model tracks the keys of each lease but has no clock. An ``Expire`` lists the leases to end, and
 ``lease_clock.py`` decides which those are.

@@ -25,7 +25,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from tests.simulator.checks.leases import Expire, Granted, Revoke, Revoked
-from tests.simulator.checks.model import (
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import (
     Decided,
     Deleted,
     DeleteRange,
@@ -33,7 +34,6 @@ from tests.simulator.checks.model import (
     Incremented,
     Item,
     LeaseOperation,
-    Model,
     Operation,
     Outcome,
     Put,
@@ -98,7 +98,7 @@ def check_history(history: Sequence[Call], steps_max: int = 100_000) -> Verdict:
 
     A single key's history explains a failure better, but it cannot account for leases.
     """
-    whole = search(history, Model.numbered(), steps_max)
+    whole = search(history, ModelState.numbered(), steps_max)
     if whole.linearizable or any(isinstance(call.operation, LeaseOperation) for call in history):
         return whole
     keys = check_keys(history, steps_max)
@@ -115,7 +115,7 @@ def check_keys(history: Sequence[Call], steps_max: int = 200_000) -> Verdict:
     undecided: Verdict | None = None
     steps = 0
     for keys, calls in partition(history):
-        verdict = search(calls, Model.unnumbered(), steps_max)
+        verdict = search(calls, ModelState.unnumbered(), steps_max)
         steps += verdict.steps
         if verdict.linearizable is False:
             named = ", ".join(map(repr, keys))
@@ -128,7 +128,7 @@ def check_keys(history: Sequence[Call], steps_max: int = 200_000) -> Verdict:
 def partition(history: Sequence[Call]) -> list[tuple[tuple[bytes, ...], list[Call]]]:
     """Return the sets of keys that are linked by operations, each with its calls.
 
-    >>> from tests.simulator.checks.model import Put
+    >>> from tests.simulator.checks.operations import Put
     >>> puts = [Put(key, b"") for key in (b"a", b"b", b"c")]
     >>> calls = [Call(0, 0, 9, put, Written(2 + n)) for n, put in enumerate(puts)]
     >>> [keys for keys, _ in partition([*calls, Call(0, 0, 9, Scan(b"b", b"d"), Found(4, ()))])]
@@ -217,7 +217,7 @@ def _rank(call: Call) -> int | None:
     return 2 * revision + (not mutates(call.outcome))
 
 
-def search(history: Sequence[Call], initial: Model, steps_max: int) -> Verdict:
+def search(history: Sequence[Call], initial: ModelState, steps_max: int) -> Verdict:
     """Search for an order of the calls that the model can execute from `initial`."""
     judged = (
         call
@@ -231,9 +231,9 @@ def search(history: Sequence[Call], initial: Model, steps_max: int) -> Verdict:
         calls = [_stripped(call) for call in calls]
     known = sum(1 << number for number, call in enumerate(calls) if call.outcome is not None)
     evidence = _Evidence(calls)
-    path: list[tuple[int, Model, Iterator[int]]] = [(0, initial, frontier.candidates(0))]
-    seen: set[tuple[int, Model]] = set()
-    deepest: tuple[int, Model] = (0, initial)
+    path: list[tuple[int, ModelState, Iterator[int]]] = [(0, initial, frontier.candidates(0))]
+    seen: set[tuple[int, ModelState]] = set()
+    deepest: tuple[int, ModelState] = (0, initial)
     steps = 0
     while path:
         placed, model, candidates = path[-1]
@@ -301,7 +301,7 @@ class _Evidence:
             quiet = range(item.mod_revision + 1, revision + 1)
             self._quiet.update((item.key, number) for number in quiet)
 
-    def contradicts(self, call: Call, before: Model, after: Model) -> bool:
+    def contradicts(self, call: Call, before: ModelState, after: ModelState) -> bool:
         """Return whether the evidence rules out that `call` turned `before` into `after`."""
         revision = after.revision
         if not revision:
@@ -366,7 +366,7 @@ class _Frontier:
         return sorted(window, key=lambda number: calls[number].end), deadline
 
 
-def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: Model) -> str:
+def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: ModelState) -> str:
     """Describe the longest order found and the calls that could not follow it."""
     lines = [
         f"{placed.bit_count()} of {len(calls)} operations can be put in order; then the model is",
@@ -382,7 +382,7 @@ def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: Mod
     return "\n".join(lines)
 
 
-def _tell(call: Call, model: Model) -> list[str]:
+def _tell(call: Call, model: ModelState) -> list[str]:
     end = "..." if call.end == NEVER else call.end
     return [
         f"    client {call.client} [{call.earliest}, {end}] {call.operation}",

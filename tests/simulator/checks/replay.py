@@ -38,7 +38,8 @@ from kvorum_server.types import Entry, EntryKind, GroupId
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.lease_clock import LeaseClock
 from tests.simulator.checks.leases import CHOSEN_MAX, PRIVATE, Expire
-from tests.simulator.checks.model import Model, Operation, Outcome, Put, Written
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import Operation, Outcome, Put, Written
 from tests.simulator.checks.translation import number_of, operation_of_submission, outcome_of
 
 SESSION_REFUSALS = frozenset(
@@ -67,8 +68,8 @@ class Applied:
     ran: Operation
     """Covers less than `asked` if a limit truncated the operation."""
     outcome: Outcome
-    before: Model
-    after: Model
+    before: ModelState
+    after: ModelState
 
     @property
     def changes(self) -> bool:
@@ -83,8 +84,8 @@ class Replay:
     group: GroupId
     config: Config
     applied: list[Applied] = field(default_factory=list)
-    model: Model = field(default_factory=Model.numbered)
-    past: dict[int, Model] = field(default_factory=dict)
+    model: ModelState = field(default_factory=ModelState.numbered)
+    past: dict[int, ModelState] = field(default_factory=dict)
     """The model after each revision."""
     clock: LeaseClock = field(default_factory=LeaseClock)
     events: list[WatchEvent] = field(default_factory=list)

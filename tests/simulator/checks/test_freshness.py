@@ -5,7 +5,7 @@ import pytest
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.freshness import CLOCK_GRAIN, check_freshness
 from tests.simulator.checks.linearizability import NEVER, Call
-from tests.simulator.checks.model import Found, Get, Put, Written
+from tests.simulator.checks.operations import Found, Get, Put, Written
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 KEY = b"k"

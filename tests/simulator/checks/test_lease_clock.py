@@ -21,10 +21,10 @@ from tests.simulator.checks.leases import (
     Revoke,
     Revoked,
 )
-from tests.simulator.checks.model import (
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import (
     Increment,
     Item,
-    Model,
     Operation,
     Outcome,
     Put,
@@ -40,9 +40,9 @@ from tests.simulator.world.scheduler import MILLISECOND
 from tests.simulator.world.world import Times
 
 
-def outcomes(*operations: Operation) -> tuple[Model, list[Outcome]]:
+def outcomes(*operations: Operation) -> tuple[ModelState, list[Outcome]]:
     """Apply `operations` to a new model and return the model and the outcomes."""
-    model, told = Model.numbered(), []
+    model, told = ModelState.numbered(), []
     for operation in operations:
         model, outcome = model.apply(operation)
         told.append(outcome)

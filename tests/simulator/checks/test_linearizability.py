@@ -13,7 +13,8 @@ from tests.simulator.checks.linearizability import (
     partition,
     search,
 )
-from tests.simulator.checks.model import (
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import (
     Decided,
     Delete,
     Deleted,
@@ -23,7 +24,6 @@ from tests.simulator.checks.model import (
     Increment,
     Incremented,
     Item,
-    Model,
     Operation,
     Outcome,
     Put,
@@ -187,7 +187,9 @@ def test_rejection_without_cause_is_detected() -> None:
 def test_search_over_step_limit_is_undecided() -> None:
     puzzle = [unknown(number, Put(A, b"%d" % number)) for number in range(12)]
     impossible = call(99, 100, Get(A), found(2, b"never written", 2))
-    assert search([*puzzle, impossible], Model.unnumbered(), steps_max=100).linearizable is None
+    assert (
+        search([*puzzle, impossible], ModelState.unnumbered(), steps_max=100).linearizable is None
+    )
 
 
 def test_explanation_names_key_and_expected_outcome() -> None:
@@ -232,7 +234,7 @@ def test_historical_reads_are_ignored() -> None:
 def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
     """With twelve concurrent clients, the search finishes only because revisions order it."""
     generator = random.Random(1)
-    model = Model.numbered()
+    model = ModelState.numbered()
     history: list[Call] = []
     for instant in range(2000):
         operation: Operation = generator.choice((Put(A, b"%d" % instant), Increment(A, 1), Get(A)))
@@ -246,7 +248,7 @@ def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
 def test_executed_histories_pass_and_forged_ones_do_not(seed: int) -> None:
     """Overlapping calls that the model executed pass, and one forged response fails."""
     generator = random.Random(seed)
-    model = Model.numbered()
+    model = ModelState.numbered()
     history: list[Call] = []
     for instant in range(0, 1500, 10):
         key = generator.choice((A, B))

@@ -12,7 +12,15 @@ from kvorum_proto.command_pb2 import (
     SessionOpen,
     Submission,
 )
-from tests.simulator.checks.model import Compact, DeleteRange, Found, Get, Put, Scan, Transaction
+from tests.simulator.checks.operations import (
+    Compact,
+    DeleteRange,
+    Found,
+    Get,
+    Put,
+    Scan,
+    Transaction,
+)
 from tests.simulator.checks.translation import (
     AFTER_ALL_KEYS,
     UnexpectedAnswer,

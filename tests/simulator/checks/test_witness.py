@@ -16,7 +16,8 @@ from kvorum_server.state_machine import MachineStatus
 from kvorum_server.types import Entry, EntryKind
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.linearizability import NEVER, Call, check_history
-from tests.simulator.checks.model import (
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import (
     Compact,
     Decided,
     Delete,
@@ -28,7 +29,6 @@ from tests.simulator.checks.model import (
     Increment,
     Incremented,
     Item,
-    Model,
     Operation,
     Outcome,
     Put,
@@ -349,7 +349,7 @@ def test_a_state_machine_that_computes_wrongly_is_found(monkeypatch: pytest.Monk
 def random_story(generator: random.Random) -> Story:
     """Return a correct history with overlapping calls and some lost responses."""
     story = Story()
-    model = Model.numbered()
+    model = ModelState.numbered()
     for number in range(60):
         key = generator.choice((A, B))
         operation: Operation = generator.choice(

@@ -13,7 +13,7 @@ from tests.simulator.checks.leases import (
     Revoke,
     Revoked,
 )
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     Compact,
     Decided,
     Delete,

@@ -1,4 +1,4 @@
-"""Translation between the operations of ``model.py`` and the messages of ``command.proto``.
+"""Translation between the operations of ``operations.py`` and the messages of ``command.proto``.
 
 Simulated clients translate operations to messages. The reverse direction decodes the log and the
 messages that the SDK generates, such as scan pages and the steps of a large delete. If a response
@@ -22,7 +22,7 @@ from tests.simulator.checks.leases import (
     Revoke,
     Revoked,
 )
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     INT64_MAX,
     INT64_MIN,
     Compact,
@@ -315,7 +315,7 @@ def outcome_of(
             return operation, Forgotten(result.compact.revision)
         case Get(), "get":
             items = (result.get.item,) if result.get.HasField("item") else ()
-            return operation, Found(result.get.revision, tuple(map(_item, items)))
+            return operation, Found(result.get.revision, tuple(map(item_of, items)))
         case Scan(), "range":
             return _scan_outcome(operation, result.range, reverse)
         case Transaction(), "txn":
@@ -336,7 +336,7 @@ def outcome_of(
 def _scan_outcome(
     scan: Scan, answer: command_pb2.RangeResult, reverse: bool
 ) -> tuple[Operation, Outcome]:
-    items = tuple(map(_item, answer.items))
+    items = tuple(map(item_of, answer.items))
     if reverse:
         start = answer.next_key + b"\0" if answer.next_key else scan.start
         return replace(scan, start=start), Found(answer.revision, items[::-1])
@@ -363,6 +363,7 @@ def _transaction_outcome(
     return replace(transaction, failure=tuple(ran)), decided
 
 
-def _item(item: command_pb2.Item) -> Item:
+def item_of(item: command_pb2.Item) -> Item:
+    """Convert an item message, replacing the ID of a private lease with ``PRIVATE``."""
     lease = item.lease if item.lease <= CHOSEN_MAX else PRIVATE
     return Item(item.key, item.value, item.create_revision, item.mod_revision, item.version, lease)

@@ -32,12 +32,12 @@ from kvorum_proto.command_pb2 import COMPACTED, FUTURE_REVISION
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.leases import Expire
 from tests.simulator.checks.linearizability import Call, mutates
-from tests.simulator.checks.model import (
+from tests.simulator.checks.model_state import ModelState
+from tests.simulator.checks.operations import (
     Compact,
     Forgotten,
     Found,
     Get,
-    Model,
     Operation,
     Outcome,
     Refused,
@@ -58,7 +58,7 @@ class Witness:
     history: Sequence[Call]
     places: dict[int, Place] = field(default_factory=dict)
     """The log position of each call, by its number in the history."""
-    models: list[Model] = field(default_factory=list)
+    models: list[ModelState] = field(default_factory=list)
     """The model before the first command and after each command."""
 
     def judge(self) -> None:
@@ -184,14 +184,14 @@ class Witness:
         require(early > 0, f"no state that ever was explains {call}")
         return early
 
-    def _answer(self, operation: Operation, model: Model) -> Outcome | None:
+    def _answer(self, operation: Operation, model: ModelState) -> Outcome | None:
         """Return the outcome of `operation` on `model`, or None if it would change the model."""
         if isinstance(operation, Get | Scan) and operation.revision:
             return self._answer_from_the_past(operation, model)
         after, outcome = model.apply(operation)
         return outcome if after is model else None
 
-    def _answer_from_the_past(self, operation: Get | Scan, model: Model) -> Outcome:
+    def _answer_from_the_past(self, operation: Get | Scan, model: ModelState) -> Outcome:
         if operation.revision > model.revision:
             return Refused(FUTURE_REVISION)
         if operation.revision < model.compacted_revision:

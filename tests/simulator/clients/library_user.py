@@ -31,7 +31,7 @@ from kvorum._core.results import RANGE, Decoder
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result
 from tests.simulator.checks.linearizability import NEVER, Call
-from tests.simulator.checks.model import DeleteRange, Get, Operation, Outcome, Refused, Scan
+from tests.simulator.checks.operations import DeleteRange, Get, Operation, Outcome, Refused, Scan
 from tests.simulator.checks.translation import (
     UnexpectedAnswer,
     operation_of_query,

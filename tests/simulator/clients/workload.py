@@ -15,7 +15,7 @@ import random
 from dataclasses import dataclass, field
 
 from tests.simulator.checks.leases import CHOSEN_MAX, Grant, KeepAlive, Revoke
-from tests.simulator.checks.model import (
+from tests.simulator.checks.operations import (
     INT64_MAX,
     INT64_MIN,
     Compact,

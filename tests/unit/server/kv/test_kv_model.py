@@ -35,9 +35,9 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.storage.rows import Table
+from tests.kit.kv_model import Model
+from tests.kit.kv_model_state import keys_of
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.kv_model import Model
-from tests.unit.server.kv.kv_model_state import keys_of
 
 CONFIG = Config(
     range_keys_max=3,

@@ -19,8 +19,8 @@ from kvorum_server.events import (
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.record import EntriesAppended
 from kvorum_server.types import EntryKind
-from tests.unit.server.kv.kv_model import Model
-from tests.unit.server.kv.kv_model_state import contains
+from tests.kit.kv_model import Model
+from tests.kit.kv_model_state import contains
 from tests.unit.server.kv.test_kv_model import CONFIG as SMALL
 from tests.unit.server.kv.test_kv_model import ENDS, KEYS, commands
 from tests.unit.server.kv.watch_harness import WatchedMachine

@@ -1,4 +1,8 @@
-"""A reference model of the key-value state machine that keeps a full dict per revision.
+"""The reference model of the key-value state machine. It keeps a full dict per revision.
+
+Property tests compare the state machine with it. The simulator and the chaos tests use it, through
+``simulator/checks/model_state.py``, to check logs and client histories. It shares only the protobuf
+messages with the product.
 
 The model has no rows, history, garbage collection or undo. A transaction works on a copy, which is
 discarded on rejection. Lease attachments are stored only on the keys. Agreement on random scenarios
@@ -27,7 +31,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from tests.unit.server.kv.kv_model_state import (
+from tests.kit.kv_model_state import (
     Budget,
     Lease,
     State,
@@ -61,6 +65,7 @@ class Model:
     leases_max: int
     lease_keys_max: int
     revision: int = 1
+    """The current revision. If it is 0, revisions are not counted and all stay 0."""
     compacted: int = 0
     states: dict[int, State] = field(default_factory=lambda: {1: {}})
     changes: list[Change] = field(default_factory=list)
@@ -69,6 +74,11 @@ class Model:
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease: int = 0
     level: int = 1
+
+    @property
+    def next_revision(self) -> int:
+        """The revision that the next change will get."""
+        return self.revision + 1 if self.revision else 0
 
     # --- Commands ---
 
@@ -97,7 +107,7 @@ class Model:
         except Refused as refused:
             return Result(error=Error(code=refused.code))
         if attempt.changed:
-            self.revision += 1
+            self.revision = self.next_revision
             self.states[self.revision] = attempt.state
             self.changes += attempt.changes
         self.leases = attempt.leases
@@ -165,7 +175,7 @@ class Attempt:
 
     def revision(self) -> int:
         """Return the revision that the group would have now."""
-        return self.model.revision + self.changed
+        return self.model.next_revision if self.changed else self.model.revision
 
     @property
     def changed(self) -> bool:
@@ -241,7 +251,7 @@ class Attempt:
         """Write a new version of a key."""
         self.touch(key)
         old = self.state.get(key)
-        revision = self.model.revision + 1
+        revision = self.model.next_revision
         if old is None:
             self.state[key] = Version(value, revision, revision, 1, lease)
         else:
@@ -253,7 +263,7 @@ class Attempt:
         """Delete a key and return its last version."""
         self.touch(key)
         old = self.state.pop(key)
-        deleted = Item(key=key, mod_revision=self.model.revision + 1)
+        deleted = Item(key=key, mod_revision=self.model.next_revision)
         self.changes.append((deleted, item(key, old)))
         self.forget_leases()
         return old
@@ -267,7 +277,7 @@ class Attempt:
     def put(self, put: Put, result: Result) -> None:
         key = put.key
         if put.sequential:
-            key += f"{self.model.revision + 1:016x}".encode()
+            key += f"{self.model.next_revision:016x}".encode()
             result.put.key = key
         if key in self.written:
             raise Refused(ErrorCode.INVALID_REQUEST)

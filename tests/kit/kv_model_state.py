@@ -1,12 +1,12 @@
 """Building blocks of the key-value model: versions, leases and reads."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Compare, Item, Range, Result
 
 
-@dataclass(frozen=True)
-class Version:
+class Version(NamedTuple):
     """A key's value and metadata."""
 
     value: bytes
