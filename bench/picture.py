@@ -18,8 +18,8 @@ from itertools import islice, pairwise, product
 from pathlib import Path
 
 from bench import report
+from bench.svg import line, text
 from bench.throughput import OUR_NAME, Cell
-from tests.ink import line, text
 
 WIDTH, MARGIN, HEAD_HEIGHT = 960, 28, 86
 PANEL_WIDTH = (WIDTH - 3 * MARGIN) / 2

@@ -54,7 +54,6 @@ class Evidence:
     records: tuple[Record, ...]
     blows: tuple[Blow, ...]
     reigns: tuple[Reign, ...]
-    starts: dict[str, tuple[int, ...]]
     resident_bytes_max: dict[str, int]
     judgement: Judgement
     violations: tuple[str, ...]
@@ -120,7 +119,6 @@ async def conduct(
             records=tuple(records),
             blows=tuple(sorted(conductor.blows, key=lambda blow: blow.begin_ns)),
             reigns=tuple(reign for log in nodes.logs.values() for reign in log.reigns),
-            starts={name: tuple(log.starts) for name, log in nodes.logs.items()},
             resident_bytes_max=nodes.resident_bytes_max,
             judgement=judgement,
             violations=tuple(violations),

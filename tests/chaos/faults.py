@@ -132,6 +132,23 @@ class Strike:
         return f"{self.victim.value} {self.fault}"
 
 
+def family_of(fault: Fault) -> str:
+    """Return the name under which the report groups `fault` with similar faults."""
+    match fault:
+        case Partition():
+            return "partition"
+        case BadLines():
+            return "degraded links"
+        case Kill() | Restart():
+            return "killed"
+        case Pause():
+            return "paused"
+        case FullDisk():
+            return "disk"
+        case Replace() | Swap():
+            return "members"
+
+
 def weather_of(
     fault: Fault, victims: Sequence[str], nodes: Sequence[str], clients: Sequence[str], choice: int
 ) -> Weather:

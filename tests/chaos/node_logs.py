@@ -38,8 +38,6 @@ class NodeLog:
     group: int = 1
     reigns: list[Reign] = field(default_factory=list)
     complaints: list[str] = field(default_factory=list)
-    starts: list[int] = field(default_factory=list)
-    """The times at which the node began to serve."""
     serving: bool = False
     """Whether the process is serving. Before that, SIGTERM may kill it without a clean exit."""
     _stopped: bool = False
@@ -74,7 +72,6 @@ class NodeLog:
             self._stopped = True
         elif event["event"] == "serving":
             self.serving, self._stopped = True, False
-            self.starts.append(at_ns)
             self.deposed(at_ns)
         elif event["event"] == "role" and event["group"] == self.group:
             self._role(str(event["role"]), int(event["term"]), at_ns)

@@ -1,7 +1,7 @@
 """JSON serialization of client operations, so that histories outlive their processes.
 
 Unlike the checker's ``Call``, a record also covers operations that failed without effect, which the
-report counts and draws. Times are nanoseconds on the machine's monotonic clock, which is shared
+report counts. Times are nanoseconds on the machine's monotonic clock, which is shared
 across namespaces.
 
 Model values (operations, outcomes, items) are written as ``["Put", key, value]``, tuples as

@@ -1,6 +1,6 @@
-"""Write the report of a run: a summary, metrics and a timeline picture.
+"""Write the report of a run: a summary, metrics and the list of injected faults.
 
-The report directory holds ``report.md``, ``timeline.svg``, the nodes' logs, and the client
+The report directory holds ``report.md``, the nodes' logs, and the client
 histories (see ``records``), which can be checked again. The report starts with the verdict and the
 command that reproduces the run.
 """
@@ -13,11 +13,10 @@ from statistics import median
 
 from tests.chaos.campaign import Evidence
 from tests.chaos.conductor import Blow
-from tests.chaos.picture import Heading, draw
+from tests.chaos.faults import family_of
 from tests.chaos.records import Record
-from tests.chaos.timeline import Timeline, family_of, timeline_of
 
-REPORT, PICTURE = "report.md", "timeline.svg"
+REPORT = "report.md"
 EXPLANATION_LINES_MAX = 40
 AFTERMATH_NS = 2_000_000_000
 """An outage that begins within this time after a fault is attributed to the fault."""
@@ -25,23 +24,9 @@ AFTERMATH_NS = 2_000_000_000
 
 def write(evidence: Evidence, directory: Path) -> Path:
     """Write the report and return the path of its Markdown file."""
-    (directory / PICTURE).write_text(draw(timeline(evidence), heading(evidence)))
     path = directory / REPORT
     path.write_text("\n".join(text(evidence)) + "\n")
     return path
-
-
-def timeline(evidence: Evidence) -> Timeline:
-    """Return the timeline from the start of the load to the end of the recovery."""
-    return timeline_of(
-        evidence.begin_ns,
-        evidence.recovered_ns,
-        sorted(evidence.resident_bytes_max),
-        evidence.records,
-        evidence.blows,
-        evidence.reigns,
-        evidence.starts,
-    )
 
 
 def verdict(evidence: Evidence) -> str:
@@ -54,18 +39,6 @@ def verdict(evidence: Evidence) -> str:
         f"decided ({judgement.undecided} were not); 0 of {judgement.ledger_writes:,} acknowledged "
         f"writes lost, 0 stale reads; back {evidence.recovery_seconds:.1f} s after the last fault"
     )
-
-
-def heading(evidence: Evidence) -> Heading:
-    """Return the heading for the picture."""
-    run, total = evidence.run, Counter(map(ending_of, evidence.records))
-    facts = (
-        f"{run.settings.nodes} nodes, {seconds_of(evidence):.0f} s, {len(evidence.blows)} faults, "
-        f"{total['acknowledged']:,} operations acknowledged, {total['failed']:,} failed, "
-        f"{total['unknown']:,} unknown"
-    )
-    title = f"kvorum under chaos, seed {run.seed}"
-    return Heading(title, facts, verdict(evidence), evidence.passed)
 
 
 def ending_of(record: Record) -> str:
@@ -81,11 +54,9 @@ def seconds_of(evidence: Evidence) -> float:
 def text(evidence: Evidence) -> Iterator[str]:
     """Yield the lines of the report."""
     run = evidence.run
-    yield f"# {heading(evidence).title}"
+    yield f"# kvorum under chaos, seed {run.seed}"
     yield ""
     yield f"**{'Passed' if evidence.passed else 'FAILED'}.** {verdict(evidence)}."
-    yield ""
-    yield f"![What happened when]({PICTURE})"
     yield ""
     yield "Again, with the same faults at the same times (what the machine does is its own affair):"
     yield ""

@@ -45,7 +45,7 @@ def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path
     text = (report / "report.md").read_text()
     assert "**Passed.**" in text
     assert f"--seed {SEED} --seconds {SECONDS}" in text
-    assert "<svg" in (report / "timeline.svg").read_text()
+    assert "| partition |" in text
     assert str(report) in done.stdout
     left = [path.name for path in NAMESPACES.glob(f"{NAME_PREFIX}-*")]
     assert not [name for name in left if not Path(f"/proc/{name.split('-')[2]}").exists()]

@@ -1,22 +1,18 @@
-"""The checks detect every kind of violation, and the picture shows every event."""
+"""The checks detect every kind of violation, and the report measures outages."""
 
 import json
 from dataclasses import replace
-from itertools import pairwise
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
 from tests.chaos.__main__ import cleared
 from tests.chaos.checks import Judgement, judge, lost_writes, revision_mistakes, stale_reads
 from tests.chaos.conductor import Blow
-from tests.chaos.faults import FullDisk, Kill, Partition, Pause, Shape, Strike, Victim
+from tests.chaos.faults import Kill, Strike, Victim
 from tests.chaos.node_logs import NodeLog, Reign, leader_of
-from tests.chaos.picture import Heading, draw
 from tests.chaos.records import Record, read
 from tests.chaos.report import REPORT, longest_silence_ms
-from tests.chaos.timeline import Bar, Span, pack, timeline_of
 from tests.chaos.workload import LEDGER, compare_and_set, prefix_of, scan_of
 from tests.simulator.checks.operations import Decided, Found, Get, Item, Put, Written
 
@@ -146,78 +142,18 @@ def test_errors_and_non_json_lines_are_reported(tmp_path: Path) -> None:
     assert log.serving
 
 
-# --- Picture ---
-
-
-def blow(fault: Kill | Pause | FullDisk | Partition, begin: int, end: int) -> Blow:
-    strike = Strike(begin, end - begin, fault, Victim.LEADER, 0)
-    return Blow(strike, ("n1",), begin * SECOND, end * SECOND)
-
-
-BLOWS = [
-    blow(Kill(), 2, 4),
-    blow(Partition(Shape.DEAF), 3, 8),
-    blow(Pause(), 40, 42),
-    blow(FullDisk(brim=True), 50, 52),
-]
-RECORDS = [
-    put(1 * SECOND, 1 * SECOND + 1, b"1", 2),
-    Record(1, SECOND, 3 * SECOND, Put(KEY, b"2"), None, "Unavailable: ..."),
-    Record(1, SECOND, 61 * SECOND, Put(KEY, b"3"), None, "UnknownOutcome: ...", unknown=True),
-]
-
-
-def test_timeline_contains_faults_leadership_and_operations() -> None:
-    reigns = [Reign("n1", 1, 0, 2 * SECOND), Reign("n2", 2, 3 * SECOND)]
-    starts = {"n1": (0, 6 * SECOND, 9 * SECOND)}
-    timeline = timeline_of(0, 60 * SECOND, ["n1", "n2"], RECORDS, BLOWS, reigns, starts)
-    assert timeline.seconds == 60
-    assert [bar.row for bar in timeline.bars] == [0, 1, 0, 0]
-    assert {bar.family for bar in timeline.bars} == {"killed", "partition", "paused", "disk"}
-    first, second = timeline.lanes
-    assert Span(0, 2, "leader", "1") in first.spans
-    assert Span(2, 6, "down") in first.spans, "until it serves again"
-    assert {span.state for span in first.spans} == {"leader", "down", "paused", "full"}
-    assert second.spans == (Span(3, 60, "leader", "2"),), "to the end"
-    assert timeline.buckets[4].acknowledged == 1
-    assert timeline.buckets[12].failed == 1
-    assert timeline.buckets[-1].unknown == 1, "what ended later is at the end"
-
-
-def test_bars_are_packed_without_overlap() -> None:
-    bars = pack([Bar(begin, begin + 2.5, "", "") for begin in range(10)])
-    assert max(bar.row for bar in bars) == 2
-    named = pack([Bar(0, 1, "a long name", ""), Bar(1.5, 9, "short", ""), Bar(9, 10, "", "")])
-    assert [bar.row for bar in named] == [0, 1, 0], "the name needs room, too"
-    for row in range(3):
-        ours = [bar for bar in bars if bar.row == row]
-        assert all(one.end <= other.begin for one, other in pairwise(ours))
-
-
-def test_the_picture_is_valid_and_names_everything() -> None:
-    timeline = timeline_of(0, 60 * SECOND, ["n1", "n2"], RECORDS, BLOWS, [], {})
-    heading = Heading("under <chaos>", "2 nodes", "all is well", passed=True)
-    root = ElementTree.fromstring(draw(timeline, heading))
-    words = " ".join(element.text or "" for element in root.iter())
-    for name in ("under <chaos>", "all is well", "n1 hears nobody", "n1 SIGSTOP", "0:55", "n2"):
-        assert name in words
-    assert float(root.attrib["height"]) > 2 * 150, "a minute has two staves"
-
-
-@pytest.mark.parametrize("seconds", [0, 1, 29, 31, 3600])
-def test_a_picture_can_be_drawn_of_any_length(seconds: int) -> None:
-    timeline = timeline_of(0, seconds * SECOND, ["n1"], [], [], [], {})
-    assert ElementTree.fromstring(draw(timeline, Heading("", "", "", passed=False))) is not None
+# --- Report ---
 
 
 def test_longest_silence_counts_only_gaps_caused_by_the_fault() -> None:
+    kill = Blow(Strike(2, 2, Kill(), Victim.LEADER, 0), ("n1",), 2 * SECOND, 4 * SECOND)
     ends = [second * SECOND for second in (0, 3, 5, 6, 16, 30)]
-    assert longest_silence_ms(ends[:4], BLOWS[0]) == pytest.approx(2000), "from 3 to 5"
-    assert longest_silence_ms(ends[:2], BLOWS[0]) == pytest.approx(1000), "what was before is not"
-    assert longest_silence_ms(ends, BLOWS[0]) == pytest.approx(2000), "from 6 is too late"
+    assert longest_silence_ms(ends[:4], kill) == pytest.approx(2000), "from 3 to 5"
+    assert longest_silence_ms(ends[:2], kill) == pytest.approx(1000), "what was before is not"
+    assert longest_silence_ms(ends, kill) == pytest.approx(2000), "from 6 is too late"
     ends.remove(6 * SECOND)
-    assert longest_silence_ms(ends, BLOWS[0]) == pytest.approx(11_000), "to its end"
-    assert longest_silence_ms([], BLOWS[0]) == 0
+    assert longest_silence_ms(ends, kill) == pytest.approx(11_000), "to its end"
+    assert longest_silence_ms([], kill) == 0
 
 
 def test_report_directory_is_cleared_only_if_it_holds_a_report(tmp_path: Path) -> None:

@@ -5,11 +5,9 @@ from itertools import pairwise
 
 import pytest
 
-from tests.chaos.faults import Shape, Victim
+from tests.chaos.faults import Shape, Victim, family_of
 from tests.chaos.nemesis import DECK, FIRST_STRIKE_SECONDS, is_weather, plan
-from tests.chaos.picture import FAMILY_COLOURS
 from tests.chaos.test_chaos import SECONDS, SEED
-from tests.chaos.timeline import family_of
 from tests.chaos.workload import (
     LEDGER,
     Workload,
@@ -21,6 +19,8 @@ from tests.chaos.workload import (
 )
 from tests.simulator.checks.model_state import ModelState
 from tests.simulator.checks.operations import Delete, Operation, Put, Scan, Transaction
+
+FAMILIES = {"partition", "degraded links", "killed", "paused", "disk", "members"}
 
 
 def test_schedule_is_determined_by_the_seed() -> None:
@@ -49,7 +49,7 @@ def test_network_faults_sometimes_overlap_other_faults() -> None:
 
 def test_long_schedule_covers_every_fault_kind_and_target() -> None:
     strikes = plan(1, 1200)
-    assert {family_of(strike.fault) for strike in strikes} == set(FAMILY_COLOURS)
+    assert {family_of(strike.fault) for strike in strikes} == FAMILIES
     assert {strike.victim for strike in strikes} == set(Victim)
     shapes = {strike.fault.shape for strike in strikes if hasattr(strike.fault, "shape")}
     assert shapes == set(Shape)
@@ -58,7 +58,7 @@ def test_long_schedule_covers_every_fault_kind_and_target() -> None:
 
 def test_smoke_test_schedule_covers_every_fault_family() -> None:
     families = {family_of(strike.fault) for strike in plan(SEED, SECONDS)}
-    assert families == set(FAMILY_COLOURS), "choose another seed"
+    assert families == FAMILIES, "choose another seed"
 
 
 def operations_of(seed: str, count: int) -> list[Operation]:

@@ -1,6 +1,6 @@
-"""SVG lines and text, shared by all generated pictures.
+"""SVG lines and text for the charts of ``picture.py``.
 
-Each picture must define styles for ``text`` and its classes ``pale`` and ``light``. Coordinates are
+Each chart must define styles for ``text`` and its classes ``pale`` and ``light``. Coordinates are
 in pixels.
 """
 
