@@ -80,8 +80,8 @@ def campaign(options: argparse.Namespace, made: Network) -> int:
     directory = options.report or Path(f"chaos-report-{options.seed}")
     if not cleared(directory):
         print(
-            f"tests.chaos: {directory} is not empty and holds no report of an earlier run; remove "
-            "it, or name another one with --report",
+            f"tests.chaos: {directory} is not empty and is not a report directory; remove it or "
+            "choose another directory with --report",
             file=sys.stderr,
         )
         return 2
@@ -143,16 +143,46 @@ def _parser() -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("what", nargs="?", choices=("campaign", "failover"), default="campaign")
-    add("--minutes", type=float, default=10.0, help="how long faults strike (10)")
-    add("--seconds", type=float, default=0.0, help="the same in seconds")
-    add("--nodes", type=int, default=3, choices=(3, 4, 5), help="how many (3)")
-    add("--consensus", choices=PROTOCOLS, default=PROTOCOL_DEFAULT, help="how they agree (raft)")
-    add("--write-quorum", type=int, default=0, help="with paxos: so many keep a write")
-    add("--seed", type=int, default=random.randrange(1_000_000), help="of the faults; random")
-    add("--report", type=Path, metavar="DIRECTORY", help="chaos-report-SEED")
-    add("--disk-mebibytes", type=int, default=256, help="of a node's small disk (256); 0: none")
-    add("--kind", choices=KINDS, default="kill", help="how the leader dies, for failover (kill)")
-    add("--times", type=int, default=20, help="how often it dies, for failover (20)")
+    add("--minutes", type=float, default=10.0, help="duration of the fault injection (default: 10)")
+    add("--seconds", type=float, default=0.0, help="duration in seconds; overrides --minutes")
+    add("--nodes", type=int, default=3, choices=(3, 4, 5), help="number of nodes (default: 3)")
+    add(
+        "--consensus",
+        choices=PROTOCOLS,
+        default=PROTOCOL_DEFAULT,
+        help="consensus protocol (default: raft)",
+    )
+    add(
+        "--write-quorum",
+        type=int,
+        default=0,
+        help="replicas that must store a write, with paxos (default: a majority)",
+    )
+    add(
+        "--seed",
+        type=int,
+        default=random.randrange(1_000_000),
+        help="seed of the fault schedule (default: random)",
+    )
+    add(
+        "--report",
+        type=Path,
+        metavar="DIRECTORY",
+        help="output directory (default: chaos-report-SEED)",
+    )
+    add(
+        "--disk-mebibytes",
+        type=int,
+        default=256,
+        help="size of each node's tmpfs disk, or 0 to use the machine's disk (default: 256)",
+    )
+    add(
+        "--kind",
+        choices=KINDS,
+        default="kill",
+        help="failover: type of leader failure (default: kill)",
+    )
+    add("--times", type=int, default=20, help="failover: number of leader failures (default: 20)")
     return parser
 
 

@@ -96,7 +96,7 @@ async def conduct(
             recovered_ns = time.monotonic_ns()
             await asyncio.gather(*(client.end() for client in clients))
         records = read(client.history for client in clients)
-        tell(f"{len(records)} operations; the last reads and the verdict")
+        tell(f"{len(records)} operations; reading the final state and checking the histories")
         final: list[Record] = []
         ledger: dict[bytes, bytes] | None = None
         try:
@@ -159,7 +159,7 @@ async def _watched(
             nodes.inspect()
             tell(progress_line(time.monotonic() - began, nodes.leader(), clients))
             if nodes.violations or not all(client.running for client in clients):
-                raise Unwell("the run was ended early, because of what else is wrong")
+                raise Unwell("the run was aborted because a node or client process failed")
         await task
     finally:
         task.cancel()
@@ -197,15 +197,15 @@ async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
     except TimeoutError:
         late = [client.host for client in clients if not is_back(client.progress)]
         raise Unwell(
-            f"{' and '.join(late)} could not read and write {RECOVERY_SECONDS_MAX:g} s after the "
-            "end of the last fault"
+            f"{' and '.join(late)} still could not read and write {RECOVERY_SECONDS_MAX:g} s "
+            "after the last fault ended"
         ) from None
 
 
 async def _final_reads(
     nodes: Nodes, records: Sequence[Record]
 ) -> tuple[list[Record], dict[bytes, bytes]]:
-    """Read every generation and the ledger with linearizable reads at the end of the run.
+    """Read all keys with linearizable reads at the end of the run.
 
     Raise Unwell if a read fails.
     """
@@ -217,15 +217,15 @@ async def _final_reads(
             for generation in sorted(filter(None, generations)):
                 final.append(await attempt(kv, FINAL_CLIENT, scan_of(generation)))
                 if final[-1].error:
-                    raise Unwell(f"the last reads failed: {final[-1].error}")
+                    raise Unwell(f"reading the final state failed: {final[-1].error}")
     except KvorumError as error:
-        raise Unwell(f"the last reads failed: {error}") from None
+        raise Unwell(f"reading the final state failed: {error}") from None
     return final, ledger
 
 
 def _memory(nodes: Nodes) -> list[str]:
     return [
-        f"{name} took {resident >> 20} MiB of memory"
+        f"{name} used {resident >> 20} MiB of memory; the limit is {RESIDENT_BYTES_MAX >> 20} MiB"
         for name, resident in nodes.resident_bytes_max.items()
         if resident > RESIDENT_BYTES_MAX
     ]

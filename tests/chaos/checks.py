@@ -29,7 +29,7 @@ REVISION_MISTAKES_MAX = 5
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """The result of the checks. ``undecided`` counts generations whose search hit its limit."""
+    """The result of the checks. ``undecided`` counts the searches that hit their step limit."""
 
     operations: int
     generations: int
@@ -75,7 +75,7 @@ def complaint(generation: int, verdict: Verdict) -> str:
 
 
 def histories(records: Iterable[Record]) -> dict[int, list[Call]]:
-    """Return the calls of each generation, without revisions."""
+    """Return the calls on each generation (set of keys), without revisions."""
     found: dict[int, list[Call]] = defaultdict(list)
     for record in records:
         call, generation = record.call, generation_of(record.operation)
@@ -89,7 +89,7 @@ def histories(records: Iterable[Record]) -> dict[int, list[Call]]:
 
 
 def acknowledged_in_ledger(records: Iterable[Record]) -> Iterator[Put]:
-    """Yield every acknowledged write to the ledger."""
+    """Yield every acknowledged write to the ledger, the keys that are written only once."""
     for record in records:
         operation = record.operation
         if isinstance(operation, Put) and operation.key.startswith(LEDGER) and record.outcome:
@@ -100,7 +100,10 @@ def lost_writes(records: Iterable[Record], ledger: Mapping[bytes, bytes]) -> Ite
     """Yield a message for each acknowledged write that is missing from the final ledger."""
     for put in acknowledged_in_ledger(records):
         if ledger.get(put.key) != put.value:
-            yield f"{put.key!r} was acknowledged as {put.value!r} and is {ledger.get(put.key)!r}"
+            yield (
+                f"lost write: {put.key!r} was acknowledged with the value {put.value!r}, but its "
+                f"final value is {ledger.get(put.key)!r}"
+            )
 
 
 # --- Revisions ---
@@ -122,7 +125,7 @@ def revision_mistakes(records: Iterable[Record]) -> Iterator[str]:
     by_revision = sorted(writes, key=lambda pair: pair[0])
     for (one, first), (two, second) in pairwise(by_revision):
         if one == two:
-            yield f"revision {one} was given to {first.operation} and to {second.operation}"
+            yield f"revision {one} was assigned to both {first.operation} and {second.operation}"
     acknowledged = sorted(writes, key=lambda pair: pair[1].end_ns)
     latest, position = 0, 0
     for revision, record in sorted(writes, key=lambda pair: pair[1].begin_ns):
@@ -130,7 +133,10 @@ def revision_mistakes(records: Iterable[Record]) -> Iterator[str]:
             latest = max(latest, acknowledged[position][0])
             position += 1
         if revision < latest:
-            yield f"{record.operation} got revision {revision} after {latest} was acknowledged"
+            yield (
+                f"{record.operation} got revision {revision} after revision {latest} had been "
+                "acknowledged"
+            )
 
 
 def stale_reads(records: Iterable[Record]) -> Iterator[str]:
@@ -158,4 +164,7 @@ def stale_reads(records: Iterable[Record]) -> Iterator[str]:
             position += 1
         progress[item.key] = (position, latest)
         if item.mod_revision < latest:
-            yield f"client {record.client} read {item} when revision {latest} was known"
+            yield (
+                f"stale read: client {record.client} read {item} after revision {latest} had been "
+                "observed"
+            )

@@ -98,14 +98,14 @@ async def perform(kv: kvorum.AsyncClient, operation: Operation) -> Outcome:
         case Transaction():
             return await _transaction(kv, operation)
         case _:
-            raise ValueError(f"no worker asks for {operation}")
+            raise ValueError(f"the workload does not generate {operation}")
 
 
 async def _compare_and_set(kv: kvorum.AsyncClient, operation: Transaction) -> Outcome:
     ((key, expected),) = operation.expected
     (put,) = operation.success
     assert isinstance(put, Put)
-    assert not isinstance(expected, int), "workers expect values"
+    assert not isinstance(expected, int), "the workload compares only values"
     try:
         done = await kv.compare_and_set(key, put.value, expected=expected)
     except kvorum.Conflict as conflict:
@@ -136,7 +136,7 @@ def _part(part: Part) -> kvorum.Operation:
         case Scan(start, end):
             return kvorum.Scan(start=start, end=end)
         case _:
-            raise ValueError(f"no worker asks for {part} in a transaction")
+            raise ValueError(f"the workload does not generate {part} in a transaction")
 
 
 def _part_outcome(result: kvorum.OperationResult) -> Outcome:
@@ -148,7 +148,7 @@ def _part_outcome(result: kvorum.OperationResult) -> Outcome:
         case kvorum.ScanResult():
             return Found(0, tuple(map(_item, result.items)))
         case _:
-            raise ValueError(f"{result} is no answer to what was asked")
+            raise ValueError(f"the result {result} does not match the requested operation")
 
 
 def _item(item: kvorum.Item) -> Item:

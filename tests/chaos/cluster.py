@@ -139,17 +139,17 @@ class Nodes:
         try:
             code = await asyncio.to_thread(node.wait)
         except subprocess.TimeoutExpired:
-            self.violations.append(f"{name} did not end within {PATIENCE_SECONDS:g} s of SIGTERM")
+            self.violations.append(f"{name} did not exit within {PATIENCE_SECONDS:g} s of SIGTERM")
             node.kill()
             return
         self.logs[name].read()
         if code and (self.logs[name].serving or code != -signal.SIGTERM):
-            self.violations.append(f"{name} ended with code {code} after SIGTERM")
+            self.violations.append(f"{name} exited with code {code} after SIGTERM")
         self.logs[name].ended(time.monotonic_ns())
 
     def revive(self, name: str) -> None:
         """Restart a node that was killed or terminated."""
-        assert name in self._down_by_order, f"{name} was not taken down"
+        assert name in self._down_by_order, f"{name} cannot be restarted because it was not stopped"
         if not self.by_name[name].running:
             self.by_name[name].start()
         self._down_by_order.discard(name)
@@ -176,7 +176,7 @@ class Nodes:
 
     def lose_disk(self, name: str) -> None:
         """Permanently delete the data of a stopped node."""
-        assert not self.by_name[name].running, f"{name} still uses its disk"
+        assert not self.by_name[name].running, f"{name} must be stopped before its data is deleted"
         if name in self.disks:
             self.disks[name].unmount()
             self.disks[name].mount()
@@ -209,7 +209,7 @@ class Nodes:
             if not node.running:
                 last_words = (node.log.splitlines() or ["nothing"])[-1]
                 self.violations.append(
-                    f"{name} ended by itself with code {node.wait()}; its last words: {last_words}"
+                    f"{name} exited unexpectedly with code {node.wait()}; last output: {last_words}"
                 )
                 self._down_by_order.add(name)
                 self.logs[name].ended(time.monotonic_ns())
@@ -261,7 +261,9 @@ class ClientProcess:
         code = await asyncio.wait_for(self._process.wait(), PATIENCE_SECONDS)
         await self._listener
         if code:
-            raise RuntimeError(f"the clients on {self.host} ended with code {code}; see above")
+            raise RuntimeError(
+                f"the client process on {self.host} exited with code {code}; see its output above"
+            )
 
     async def kill(self) -> None:
         """Kill the process if it is still running."""

@@ -1,8 +1,8 @@
 """Execute a fault schedule: choose targets, inject and undo faults, and record the times.
 
 The active network faults are combined into one ``Weather`` value, which is applied again whenever a
-fault begins or ends. If there is no leader, a strike's choice number selects its target, so every
-scheduled strike happens. All faults are undone at the end, even after an error.
+fault begins or ends. If there is no leader, a fault's ``choice`` number selects its target, so
+every scheduled fault is injected. All faults are undone at the end, even after an error.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from tests.chaos.topology import Weather
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """An executed strike, with its targets and its start and end in monotonic nanoseconds."""
+    """An injected fault, with its targets and its start and end in monotonic nanoseconds."""
 
     strike: Strike
     victims: tuple[str, ...]

@@ -42,7 +42,7 @@ class CutOff:
         self._network.set(Weather(cuts=apart([victim.name], others)))
 
     def undo(self, victim: Victim) -> None:
-        assert victim.running, f"{victim.name} ended although only its cable was cut"
+        assert victim.running, f"{victim.name} exited during a network partition"
         self._network.set(Weather())
 
 
@@ -55,7 +55,7 @@ def blow_of(kind: str, network: Network) -> Blow:
             return Stop()
         case "partition":
             return CutOff(network)
-    raise ValueError(f"{kind} is none of {', '.join(KINDS)}")
+    raise ValueError(f"unknown failure kind {kind!r}; use one of {', '.join(KINDS)}")
 
 
 async def outages_of(

@@ -33,13 +33,13 @@ class Victim(enum.Enum):
 class Shape(enum.Enum):
     """The directions that a partition cuts, relative to its target."""
 
-    ISOLATED = "is cut off"
-    MINORITY = "is in the minority"
-    DEAF = "hears nobody"
-    MUTE = "is not heard"
-    ONE_WAY = "is not heard by one"
-    BRIDGE = "alone sees both sides"
-    CLIENTS = "is cut off from clients"
+    ISOLATED = "isolated from its peers"
+    MINORITY = "in a minority partition"
+    DEAF = "cannot receive from its peers"
+    MUTE = "cannot send to its peers"
+    ONE_WAY = "cannot send to one peer"
+    BRIDGE = "bridges a partition"
+    CLIENTS = "isolated from clients"
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ class FullDisk:
     brim: bool
 
     def __str__(self) -> str:
-        return "disk full to the brim" if self.brim else "disk nearly full"
+        return "disk completely full" if self.brim else "disk nearly full"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class Replace:
     """A replacement after the loss of a disk."""
 
     def __str__(self) -> str:
-        return "loses its disk, is replaced"
+        return "replaced after a disk loss"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ class Swap:
     """A replacement by the spare host."""
 
     def __str__(self) -> str:
-        return "is swapped for the spare"
+        return "replaced by the spare host"
 
 
 Fault = Partition | BadLines | Kill | Pause | Restart | FullDisk | Replace | Swap

@@ -36,12 +36,14 @@ async def swap(nodes: Nodes, name: str) -> None:
             while nodes.by_name[name].running:
                 await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
-        nodes.violations.append(f"{name} was removed and still runs {LEAVE_SECONDS_MAX:g} s later")
+        nodes.violations.append(
+            f"{name} is still running {LEAVE_SECONDS_MAX:g} s after its removal"
+        )
     nodes.retire(name)
 
 
 async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
-    """Request the replacement, start the new node, and return whether all groups settled."""
+    """Request the replacement, start the new node, and return whether the change completed."""
     try:
         async with asyncio.timeout(SETTLE_SECONDS_MAX), nodes.cluster.client() as kv:
             address = nodes.place(new_name).address
@@ -50,7 +52,7 @@ async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
                     await kv.replace_member(name, new_name=new_name, address=address)
                     break
                 except InvalidRequest as refusal:
-                    nodes.violations.append(f"the replacement of {name} was refused: {refusal}")
+                    nodes.violations.append(f"the replacement of {name} was rejected: {refusal}")
                     return False
                 except KvorumError:
                     await asyncio.sleep(POLL_SECONDS)

@@ -86,7 +86,7 @@ DECK = (
 
 
 def plan(seed: int, seconds: float, deck: Sequence[Card] = DECK) -> tuple[Strike, ...]:
-    """Return the strikes of a run, all of which end within `seconds`.
+    """Return the fault schedule of a run. All faults end within `seconds`.
 
     >>> plan(7, 60) == plan(7, 60)
     True
@@ -115,7 +115,7 @@ def _cards(generator: random.Random, deck: Sequence[Card]) -> Iterator[Card]:
 
 
 def _after(strike: Strike, at: float, generator: random.Random) -> float:
-    """Return the start time of the strike that follows `strike`."""
+    """Return the start time of the fault that follows `strike`."""
     if is_weather(strike.fault) and generator.random() < OVERLAP_CHANCE:
         return at + strike.lasts_seconds * generator.uniform(0.3, 0.9)
     return at + strike.lasts_seconds + generator.uniform(*PEACE_SECONDS)

@@ -31,11 +31,11 @@ PORT = 7400
 def missing() -> str:
     """Return why this machine cannot create the network, or an empty string if it can."""
     if sys.platform != "linux":
-        return "network namespaces are a thing of Linux"
+        return "network namespaces require Linux"
     if os.geteuid() != 0:
-        return "only root may make network namespaces"
+        return "creating network namespaces requires root"
     if shutil.which("ip") is None:
-        return "there is no ip command (Debian: apt-get install iproute2)"
+        return "the ip command is missing (Debian: apt-get install iproute2)"
     if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
         return f"{TUN_DEVICE} cannot be opened"
     name = f"{NAME_PREFIX}-{os.getpid()}-probe"
@@ -78,7 +78,7 @@ class Network:
         self._slow_path: subprocess.Popen[str] | None = None
 
     def make(self) -> None:
-        """Create the namespaces, links and routes, and start the slow path."""
+        """Create the namespaces, links and routes, and start the ``slow_path`` process."""
         topology = self.topology
         for namespace in topology.namespaces():
             command(["ip", "netns", "add", namespace])
@@ -107,7 +107,7 @@ class Network:
         assert self._slow_path.stdout is not None
         line = self._slow_path.stdout.readline().strip()
         if line != word:
-            raise NetworkError(f"the slow path said {line!r} instead of {word!r}")
+            raise NetworkError(f"the slow_path process printed {line!r}, expected {word!r}")
 
     def set(self, weather: Weather) -> None:
         """Apply the network conditions `weather`."""

@@ -15,10 +15,10 @@ def need_namespaces() -> None:
     """Skip the calling test if network namespaces are unavailable."""
     reason = missing()
     if reason:
-        pytest.skip(f"real networks need root and namespaces: {reason}")
+        pytest.skip(f"this test requires network namespaces: {reason}")
 
 
 def need_mounts() -> None:
     """Skip the calling test if it cannot mount a tmpfs."""
     if os.geteuid() != 0:
-        pytest.skip("a disk of the test's own needs root")
+        pytest.skip("mounting a tmpfs requires root")

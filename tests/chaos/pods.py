@@ -41,7 +41,7 @@ class Pods:
         self.names = DnsServer(DNS_ADDRESS, 53)
 
     def make(self) -> None:
-        """Create the bridge and the grave, and start the DNS server in the bridge's namespace."""
+        """Create the bridge and sinkhole namespaces, and start the DNS server on the bridge."""
         domains = f"search {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"
         self._resolver.write_text(f"nameserver {DNS_ADDRESS}\n{domains}")
         command(["ip", "netns", "add", self._bridge])

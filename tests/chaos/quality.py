@@ -40,7 +40,7 @@ class Quality:
         if self.loss:
             parts.append(f"{self.loss:.0%} lost")
         if self.duplicates:
-            parts.append(f"{self.duplicates:.0%} twice")
+            parts.append(f"{self.duplicates:.0%} duplicated")
         if self.kilobits_per_second:
             parts.append(f"{self.kilobits_per_second:g} kbit/s")
         return ", ".join(parts) or "perfect"

@@ -35,9 +35,9 @@ def verdict(evidence: Evidence) -> str:
     if not evidence.passed:
         return f"{len(evidence.violations)} violations; the first: {evidence.violations[0][:150]}"
     return (
-        f"Linearizable in all {judgement.generations - judgement.undecided} generations that were "
-        f"decided ({judgement.undecided} were not); 0 of {judgement.ledger_writes:,} acknowledged "
-        f"writes lost, 0 stale reads; back {evidence.recovery_seconds:.1f} s after the last fault"
+        f"{judgement.generations - judgement.undecided} key sets linearizable, "
+        f"{judgement.undecided} undecided; 0 of {judgement.ledger_writes:,} acknowledged writes "
+        f"lost; 0 stale reads; recovered {evidence.recovery_seconds:.1f} s after the last fault"
     )
 
 
@@ -58,12 +58,12 @@ def text(evidence: Evidence) -> Iterator[str]:
     yield ""
     yield f"**{'Passed' if evidence.passed else 'FAILED'}.** {verdict(evidence)}."
     yield ""
-    yield "Again, with the same faults at the same times (what the machine does is its own affair):"
+    yield "To inject the same faults at the same times (process scheduling will differ), run:"
     yield ""
     yield f"    make chaos ARGS='{command_line(evidence)}'"
     yield ""
     if evidence.violations:
-        yield "## What is wrong"
+        yield "## Violations"
         yield ""
         for violation in evidence.violations:
             lines = violation.splitlines()
@@ -87,23 +87,23 @@ def _figures(evidence: Evidence) -> Iterator[str]:
     judgement = evidence.judgement
     total = Counter(map(ending_of, evidence.records))
     memory = max(evidence.resident_bytes_max.values(), default=0)
-    yield "## Figures"
+    yield "## Metrics"
     yield ""
-    yield "| figure | value |"
+    yield "| metric | value |"
     yield "|---|---|"
     for name, value in (
         ("duration", f"{seconds_of(evidence):.0f} s"),
         ("operations acknowledged", f"{total['acknowledged']:,}"),
         ("operations failed, without effect", f"{total['failed']:,}"),
         ("operations with unknown outcome", f"{total['unknown']:,}"),
-        ("generations of keys judged", f"{judgement.generations}"),
-        ("generations given up by the checker", f"{judgement.undecided}"),
-        ("acknowledged writes to the ledger", f"{judgement.ledger_writes:,}"),
-        ("of them lost", f"{judgement.lost_writes}"),
+        ("key sets checked for linearizability", f"{judgement.generations}"),
+        ("key sets undecided at the step limit", f"{judgement.undecided}"),
+        ("acknowledged writes to write-once keys", f"{judgement.ledger_writes:,}"),
+        ("lost writes", f"{judgement.lost_writes}"),
         ("stale reads", f"{judgement.stale_reads}"),
         ("leaders elected", f"{len(evidence.reigns)}"),
         ("recovery after the last fault", f"{evidence.recovery_seconds:.2f} s"),
-        ("most memory of a node", f"{memory >> 20} MiB"),
+        ("peak memory of a node", f"{memory >> 20} MiB"),
     ):
         yield f"| {name} | {value} |"
     yield ""
@@ -115,17 +115,17 @@ def _faults(evidence: Evidence) -> Iterator[str]:
     silences = {blow: longest_silence_ms(ends, blow) for blow in evidence.blows}
     yield "## Faults"
     yield ""
-    yield "A silence is the longest time without an acknowledged operation, all clients together,"
-    yield "that began during a fault or in the two seconds after it."
+    yield "An outage is the longest interval in which no client had an operation acknowledged."
+    yield "It is attributed to a fault if it began during the fault or within two seconds after it."
     yield ""
-    yield "| kind | faults | median silence | longest silence |"
+    yield "| kind | faults | median outage | longest outage |"
     yield "|---|---|---|---|"
     families = Counter(family_of(blow.strike.fault) for blow in evidence.blows)
     for family, count in sorted(families.items()):
         of_family = [ms for b, ms in silences.items() if family_of(b.strike.fault) == family]
         yield f"| {family} | {count} | {median(of_family):,.0f} ms | {max(of_family):,.0f} ms |"
     yield ""
-    yield "| at | lasted | fault | silence |"
+    yield "| start | duration | fault | outage |"
     yield "|---|---|---|---|"
     for blow in evidence.blows:
         at = (blow.begin_ns - evidence.begin_ns) / 1e9
@@ -153,9 +153,9 @@ def _errors(records: Sequence[Record]) -> Iterator[str]:
     kinds = Counter(record.error.partition(":")[0] for record in records if record.error)
     if not kinds:
         return
-    yield "## Errors that clients met"
+    yield "## Client errors"
     yield ""
-    yield "| error | times |"
+    yield "| error | count |"
     yield "|---|---|"
     for kind, times in kinds.most_common():
         yield f"| {kind} | {times:,} |"

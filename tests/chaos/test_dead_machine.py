@@ -51,7 +51,7 @@ async def test_silent_machine_failure_is_detected_by_all_peers(tmp_path: Path) -
             cluster.start()
             assert run(net, *KVORUM, *endpoints, "put", "k", "v").returncode == 0
             net.set(Weather(cuts=apart(["n3"], ["n1", "n2", "client"])))
-            await eventually(is_out_of_the_cluster, "nobody is connected with n3")
+            await eventually(is_out_of_the_cluster, "the other nodes report n3 as disconnected")
             refused = run(net, *KVORUM, *endpoints, "member", "remove", "n2", "--no-wait")
             assert refused.returncode == 5, refused
             assert "n3 not connected" in refused.stderr

@@ -65,13 +65,15 @@ async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
         await kv.put("kept", "before")
         for disk in disks.values():
             disk.fill(NEARLY_BYTES)
-        await eventually(lambda: refused(kv), "writes are refused")
+        await eventually(lambda: refused(kv), "writes are rejected")
         item = await kv.get("kept")
         assert item is not None
         assert item.value == b"before"
-        assert (await kv.delete("kept")).deleted, "what makes room goes on"
+        assert (await kv.delete("kept")).deleted, (
+            "operations that free space must still be accepted"
+        )
         for node in cluster.nodes:
-            await eventually(partial(alarm_of, cluster, node), f"{node.name} warns")
+            await eventually(partial(alarm_of, cluster, node), f"{node.name} reports an alarm")
 
         for disk in disks.values():
             disk.free()
@@ -83,7 +85,7 @@ async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
         async def calm() -> bool:
             return not any([await alarm_of(cluster, node) for node in cluster.nodes])
 
-        await eventually(calm, "the alarms have ended")
+        await eventually(calm, "the alarms are cleared")
 
 
 async def test_completely_full_disks_cause_no_data_loss_or_crash(tmp_path: Path) -> None:
@@ -104,12 +106,14 @@ async def test_completely_full_disks_cause_no_data_loss_or_crash(tmp_path: Path)
         with contextlib.suppress(KvorumError):
             while True:
                 await write(timeout=0.5)
-                assert len(acknowledged) < WRITES_MAX, "somebody should have noticed by now"
-        assert all(node.running for node in cluster.nodes), "a full disk ends no process"
+                assert len(acknowledged) < WRITES_MAX, (
+                    "no write was rejected although the disks are full"
+                )
+        assert all(node.running for node in cluster.nodes), "a full disk must not terminate a node"
         assert await kv.get("kept/000000") is not None
         for disk in disks.values():
             disk.free()
-        await kv.put("again", "there is room")
+        await kv.put("again", "writes are accepted again")
         for node in cluster.nodes:
             node.signal(signal.SIGKILL)
             node.wait()
@@ -128,7 +132,7 @@ async def test_node_starts_on_a_full_disk_and_catches_up_when_space_is_freed(
         node.kill()
         disks[node.name].fill(0)
         node.start()
-        await eventually(partial(alarm_of, cluster, node), "it serves, and warns")
+        await eventually(partial(alarm_of, cluster, node), "the node serves and reports an alarm")
         async with AsyncClient(node.address) as reader:
             item = await reader.get("kept", max_staleness=60)
             assert item is not None
@@ -140,5 +144,5 @@ async def test_node_starts_on_a_full_disk_and_catches_up_when_space_is_freed(
         async def caught_up() -> bool:
             return await cluster.applied(node) >= index
 
-        await eventually(caught_up, "it is back with all that it had")
+        await eventually(caught_up, "the node has caught up")
         assert "quarantined" not in node.log

@@ -67,9 +67,9 @@ def test_visible_failed_write_is_a_violation() -> None:
 
 def test_stale_read_is_reported_as_stale() -> None:
     old, new = put(1, 10, b"1", 2), put(20, 30, b"2", 3)
-    assert list(stale_reads([old, new, got(25, 40, b"1", 2)])) == [], "both were on their way"
+    assert list(stale_reads([old, new, got(25, 40, b"1", 2)])) == [], "the read overlaps the write"
     (stale,) = stale_reads([old, new, got(31, 40, b"1", 2)])
-    assert "when revision 3 was known" in stale
+    assert "after revision 3 had been observed" in stale
     assert verdict(old, new, got(31, 40, b"1", 2)).stale_reads == 1
     read_by_others = [old, got(20, 30, b"2", 3, 2), got(31, 40, b"1", 2)]
     assert len(list(stale_reads(read_by_others))) == 1, "a value that was read must not vanish"
@@ -79,9 +79,9 @@ def test_duplicate_or_decreasing_revisions_are_detected() -> None:
     one, other = put(1, 10, b"1", 2), put(20, 30, b"2", 3)
     assert list(revision_mistakes([one, other])) == []
     (twice,) = revision_mistakes([one, replace(other, outcome=Written(2))])
-    assert "revision 2 was given to" in twice
+    assert "revision 2 was assigned to both" in twice
     (backwards,) = revision_mistakes([replace(one, outcome=Written(4)), other])
-    assert "got revision 3 after 4" in backwards
+    assert "got revision 3 after revision 4" in backwards
 
 
 def test_missing_acknowledged_ledger_write_is_detected() -> None:
@@ -90,7 +90,7 @@ def test_missing_acknowledged_ledger_write_is_detected() -> None:
     failed = Record(1, 1, 10, Put(LEDGER + b"other", b"1"), None, "Busy: ...")
     assert list(lost_writes([kept, failed], {key: b"1"})) == []
     (lost,) = lost_writes([kept, failed], {})
-    assert "acknowledged as b'1' and is None" in lost
+    assert "with the value b'1', but its final value is None" in lost
 
 
 def test_histories_round_trip_through_files(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ def test_histories_round_trip_through_files(tmp_path: Path) -> None:
     paths = [tmp_path / "one", tmp_path / "other"]
     for path, record in zip(paths, records, strict=True):
         path.write_text(record.line())
-    assert read(paths) == [records[1], records[0]], "by their beginning"
+    assert read(paths) == [records[1], records[0]], "records are sorted by start time"
 
 
 # --- Logs ---
@@ -116,12 +116,12 @@ def test_leadership_is_tracked_as_the_log_grows(tmp_path: Path) -> None:
     text = line(1, "serving") + line(2, "role", group=1, role="leader", term=3)
     log.path.write_text(text[:-10])
     log.read()
-    assert log.reigns == [], "half a line says nothing"
+    assert log.reigns == [], "an incomplete line is ignored"
     log.path.write_text(text + line(4, "role", group=0, role="follower", term=9))
     log.read()
     assert log.reigns == [Reign("n1", 3, 2 * SECOND + 100)]
     newer = NodeLog("n2", tmp_path / "n2.log", 0, reigns=[Reign("n2", 4, 3 * SECOND)])
-    assert leader_of([log, newer]) == "n2", "the other one has not noticed yet"
+    assert leader_of([log, newer]) == "n2", "the higher term takes precedence"
     newer.deposed(5 * SECOND)
     assert leader_of([log, newer]) == "n1"
     log.ended(6 * SECOND)
@@ -138,7 +138,7 @@ def test_errors_and_non_json_lines_are_reported(tmp_path: Path) -> None:
     with log.path.open("a") as file:
         file.write(line(3, "stopped") + "CancelledError\n" + line(4, "serving") + "bad news\n")
     log.read()
-    assert log.complaints[2:] == ["bad news"], "what gRPC says after the end is not the node's"
+    assert log.complaints[2:] == ["bad news"], "gRPC output after shutdown is ignored"
     assert log.serving
 
 
@@ -148,19 +148,23 @@ def test_errors_and_non_json_lines_are_reported(tmp_path: Path) -> None:
 def test_longest_silence_counts_only_gaps_caused_by_the_fault() -> None:
     kill = Blow(Strike(2, 2, Kill(), Victim.LEADER, 0), ("n1",), 2 * SECOND, 4 * SECOND)
     ends = [second * SECOND for second in (0, 3, 5, 6, 16, 30)]
-    assert longest_silence_ms(ends[:4], kill) == pytest.approx(2000), "from 3 to 5"
-    assert longest_silence_ms(ends[:2], kill) == pytest.approx(1000), "what was before is not"
-    assert longest_silence_ms(ends, kill) == pytest.approx(2000), "from 6 is too late"
+    assert longest_silence_ms(ends[:4], kill) == pytest.approx(2000), "the gap from 3 s to 5 s"
+    assert longest_silence_ms(ends[:2], kill) == pytest.approx(1000), (
+        "time before the fault is excluded"
+    )
+    assert longest_silence_ms(ends, kill) == pytest.approx(2000), (
+        "a gap that begins at 6 s is too late"
+    )
     ends.remove(6 * SECOND)
-    assert longest_silence_ms(ends, kill) == pytest.approx(11_000), "to its end"
+    assert longest_silence_ms(ends, kill) == pytest.approx(11_000), "a gap is counted to its end"
     assert longest_silence_ms([], kill) == 0
 
 
 def test_report_directory_is_cleared_only_if_it_holds_a_report(tmp_path: Path) -> None:
     directory = tmp_path / "report"
     assert cleared(directory)
-    (directory / "n1.log").write_text("what a node of an earlier run complained of")
-    assert not cleared(directory), "it may be somebody's data"
+    (directory / "n1.log").write_text("log of an earlier run")
+    assert not cleared(directory), "a directory without a report may hold user data"
     (directory / REPORT).write_text("# kvorum under chaos")
     assert cleared(directory)
     assert not list(directory.iterdir())

@@ -53,9 +53,11 @@ async def test_system_resolver_returns_only_live_nodes(tmp_path: Path) -> None:
             for node, address in zip(cluster.nodes, addresses, strict=True):
                 node.start("--dns-listen", f"{address}:53")
             run_on_client(net, resolver, *BY_NAME, "put", "greeting", "hello")
-            await eventually(lambda: only_these_are_named(addresses), "all are named")
+            await eventually(lambda: only_these_are_named(addresses), "DNS lists all nodes")
             cluster.nodes[0].kill()
             assert run_on_client(net, resolver, *BY_NAME, "get", "greeting") == "hello\n"
-            await eventually(lambda: only_these_are_named(addresses[1:]), "two are named")
+            await eventually(
+                lambda: only_these_are_named(addresses[1:]), "DNS lists the two remaining nodes"
+            )
         finally:
             cluster.end()

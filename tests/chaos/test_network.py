@@ -77,7 +77,7 @@ def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
     assert source == "n2"
     assert target in others
     bridge = cuts(Shape.BRIDGE)
-    assert len(bridge) == 2 * 2 * 2, "two nodes on each side cannot speak with the other two"
+    assert len(bridge) == 2 * 2 * 2, "two nodes on each side are separated from the other two"
     assert all("n2" not in direction for direction in bridge)
     small = {node for node in NODES if ("n2", node) not in cuts(Shape.MINORITY)}
     assert len(small) == 2, "the victim and one other"
@@ -171,13 +171,13 @@ def test_cuts_and_delays_affect_packets_until_removed(hosts: Network) -> None:
     assert reach(hosts, "n1", "n2") is not None
     hosts.set(Weather(cuts=between(["n1"], ["n2"])))
     assert reach(hosts, "n1", "n2") is None
-    assert reach(hosts, "n2", "n1") is None, "no connection without an answer"
+    assert reach(hosts, "n2", "n1") is None, "a handshake needs both directions"
     assert reach(hosts, "n1", "n3") is not None
     delayed = Quality(delay_ms=50)
     hosts.set(Weather(bad=dict.fromkeys(apart(["n1"], ["n2"]), delayed)))
     seconds = reach(hosts, "n1", "n2")
     assert seconds is not None
-    assert seconds >= 0.1, "there and back"
+    assert seconds >= 0.1, "the delay applies in both directions"
     quick = reach(hosts, "n1", "n3")
     assert quick is not None
     assert quick < seconds

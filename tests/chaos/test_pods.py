@@ -74,7 +74,7 @@ class StatefulSet:
         assert to_client is not None
         assert from_client is not None
         answer = await asyncio.to_thread(exchange, to_client, from_client)
-        assert answer, f"the client has failed at {request!r}"
+        assert answer, f"the client failed on the request {request!r}"
         return answer
 
     async def looked_for(self, name: str) -> None:
@@ -85,7 +85,7 @@ class StatefulSet:
         async def often() -> bool:
             return self.pods.names.asked[question] >= before + QUESTIONS
 
-        await eventually(often, f"{name} is looked for")
+        await eventually(often, f"DNS receives queries for {name}")
 
     async def connected(self, *names: str) -> None:
         """Wait until each node in `names` reports that it is connected to all others."""
@@ -95,7 +95,7 @@ class StatefulSet:
             said = dict(zip(NODES, (await self.ask("nodes")).split(), strict=True))
             return all(said[name] == "+".join(NODES) for name in names)
 
-        await eventually(are_connected, f"{', '.join(names)} are connected with all")
+        await eventually(are_connected, f"{', '.join(names)} are connected to all other nodes")
 
     async def is_whole(self) -> None:
         """Wait until all nodes are connected and the client has reached each one as leader."""

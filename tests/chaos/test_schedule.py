@@ -27,7 +27,9 @@ def test_schedule_is_determined_by_the_seed() -> None:
     assert plan(3, 120) == plan(3, 120)
     assert plan(3, 120) != plan(4, 120)
     longer = plan(3, 240)
-    assert longer[: len(plan(3, 120))] == plan(3, 120), "a longer run begins like a shorter one"
+    assert longer[: len(plan(3, 120))] == plan(3, 120), (
+        "a longer schedule starts with the shorter one"
+    )
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -39,7 +41,9 @@ def test_schedule_fits_its_duration_and_process_faults_do_not_overlap(seed: int)
     assert [s.at_seconds for s in strikes] == sorted(s.at_seconds for s in strikes)
     hands = [strike for strike in strikes if not is_weather(strike.fault)]
     for one, other in pairwise(hands):
-        assert one.at_seconds + one.lasts_seconds < other.at_seconds, "two hands at once"
+        assert one.at_seconds + one.lasts_seconds < other.at_seconds, (
+            "process or disk faults overlap"
+        )
 
 
 def test_network_faults_sometimes_overlap_other_faults() -> None:

@@ -55,8 +55,8 @@ class Topology:
     hosts: tuple[str, ...]
 
     def __post_init__(self) -> None:
-        assert len(set(self.hosts)) == len(self.hosts), "hosts have different names"
-        assert len(self.hosts) < HUB_NUMBER, "a run has one network of 253 hosts"
+        assert len(set(self.hosts)) == len(self.hosts), "host names must be unique"
+        assert len(self.hosts) < HUB_NUMBER, "the subnet of a run has at most 253 hosts"
 
     @property
     def prefix(self) -> str:
@@ -70,7 +70,7 @@ class Topology:
 
     def namespace(self, host: str) -> str:
         """Return the namespace name of `host`."""
-        assert host in self.hosts, f"{host} is no host of this run"
+        assert host in self.hosts, f"unknown host {host}"
         return f"{self.prefix}-{host}"
 
     def address(self, host: str) -> str:
@@ -116,7 +116,7 @@ class Topology:
         ]
 
     def slow_path_setup(self) -> list[str]:
-        """Return ``ip`` batch lines that route the hub to the slow path's existing device."""
+        """Return ``ip`` batch lines that route the hub to the TUN device of ``slow_path``."""
         return [
             f"link set {SLOW_DEVICE} up",
             f"route add default dev {SLOW_DEVICE} table {SLOW_TABLE}",

@@ -28,7 +28,7 @@ READS, INCREMENTS, TRANSACTIONS = 0.42, 0.12, 0.10
 
 
 def generation_at(now_ns: int) -> int:
-    """Return the generation that is current at `now_ns`."""
+    """Return the number of the generation (set of keys) that is in use at `now_ns`."""
     return now_ns // (GENERATION_SECONDS * 1_000_000_000)
 
 
@@ -59,7 +59,7 @@ def generation_of(operation: Operation) -> int | None:
         case Scan(start=key) | Transaction(expected=((key, _),)):
             pass
         case _:
-            raise ValueError(f"no worker asks for {operation}")
+            raise ValueError(f"the workload does not generate {operation}")
     if not key.startswith(GENERATIONS):
         return None
     return int(key[len(GENERATIONS) : len(GENERATIONS) + 12])

@@ -8,9 +8,9 @@
     python -m tests.simulator --scenario counting      processes that use the real library
     python -m tests.simulator --mutant forget_the_vote --seed 1 --trace
 
-The default profile is the general swarm. A mutant is a bug that is patched into the product for one
-run. It uses its own profile and scenario by default, and the run stops at the first seed that
-detects it.
+The default profile, ``general_swarm``, lets the seed choose all faults. A mutant is a bug that is
+patched into the product for one run. It uses its own profile and scenario by default, and the run
+stops at the first seed that detects it.
 
 A seed produces the same run, and the same trace hash, on every machine and in every process. The
 exit status is 1 if a seed fails. To run many seeds on all cores, see
@@ -34,14 +34,21 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     mutants = sorted(each.name for each in MUTANTS)
     profiles = ", ".join(sorted(each.__name__ for each in PROFILES))
-    parser.add_argument("--seeds", type=int, default=20, help="how many seeds to run")
-    parser.add_argument("--first", type=int, default=1, help="the first of them")
-    parser.add_argument("--seed", type=int, help="run this one only")
-    parser.add_argument("--trace", action="store_true", help="print the timeline while it runs")
-    parser.add_argument("--verbose", action="store_true", help="print options and figures")
+    parser.add_argument(
+        "--seeds", type=int, default=20, help="number of seeds to run (default: 20)"
+    )
+    parser.add_argument("--first", type=int, default=1, help="first seed (default: 1)")
+    parser.add_argument("--seed", type=int, help="run only this seed")
+    parser.add_argument("--trace", action="store_true", help="print the timeline during the run")
+    parser.add_argument(
+        "--verbose", action="store_true", help="print the options and statistics of each seed"
+    )
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument(
-        "--profile", type=_known, metavar="NAME", help=f"one or, with + between, more of {profiles}"
+        "--profile",
+        type=_known,
+        metavar="NAME",
+        help=f"fault profile, or several joined with +: {profiles}",
     )
     what = parser.add_mutually_exclusive_group()
     what.add_argument(
@@ -57,7 +64,7 @@ def _known(name: str) -> str:
     try:
         profile(name)
     except KeyError as error:
-        raise argparse.ArgumentTypeError(f"there is no profile {error}") from None
+        raise argparse.ArgumentTypeError(f"unknown profile {error}") from None
     return name
 
 

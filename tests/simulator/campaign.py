@@ -49,27 +49,38 @@ Result = TypeVar("Result")
 HISTORIES_PER_TASK = 100
 
 GENERAL_SEEDS_MAX = 500
-"""The number of general swarm seeds within which a mutant must be detected."""
+"""The number of seeds of the default profile within which a mutant must be detected."""
 
 
 def parse_arguments(arguments: list[str]) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator.campaign", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
-    parser.add_argument("--seeds", type=int, default=5000, help="how many seeds (5000)")
-    parser.add_argument("--first", type=int, default=1, help="the first of them (1)")
     parser.add_argument(
-        "--histories", type=int, default=10_000, help="how many of cores, for each protocol (10000)"
+        "--seeds", type=int, default=5000, help="number of seeds to run (default: 5000)"
     )
-    parser.add_argument("--hours", type=float, help="run until then instead of counting seeds")
-    parser.add_argument("--jobs", type=int, default=usable_cores(), help="worker processes")
-    parser.add_argument("--stop", action="store_true", help="end at the first failure")
-    parser.add_argument("--report", type=Path, help="write this name with .json and .md")
+    parser.add_argument("--first", type=int, default=1, help="first seed (default: 1)")
+    parser.add_argument(
+        "--histories",
+        type=int,
+        default=10_000,
+        help="consensus core histories per protocol (default: 10000)",
+    )
+    parser.add_argument(
+        "--hours", type=float, help="run for this many hours instead of a number of seeds"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=usable_cores(), help="number of worker processes"
+    )
+    parser.add_argument("--stop", action="store_true", help="stop at the first failure")
+    parser.add_argument(
+        "--report", type=Path, help="write the report to this path, with the suffixes .json and .md"
+    )
     parser.add_argument(
         "--mutants",
         action=argparse.BooleanOptionalAction,
         default=True,
-        help="run the mutants against the general swarm afterwards (yes)",
+        help="afterwards, search for each mutant with the default profile (default: yes)",
     )
     return parser.parse_args(arguments)
 
@@ -141,7 +152,7 @@ class Campaign:
         self._spread(run, seeds, take)
 
     def run_mutants(self, seeds_max: int) -> None:
-        """Run every mutant against the general swarm."""
+        """Search for every mutant with the default profile, which is not tuned for any of them."""
         task = self.progress.add_task("mutants", total=len(MUTANTS), note="")
         seeds = range(1, seeds_max + 1)
 
@@ -193,7 +204,7 @@ def seeds_of(options: argparse.Namespace) -> tuple[Iterator[int], int | None]:
 def print_hunts(console: Console, hunts: Sequence[Hunt]) -> None:
     """Print the number of seeds needed to detect each mutant."""
     for each in hunts:
-        seeds = f"not within {each.tried}" if each.seed is None else str(each.seed)
+        seeds = f"not detected in {each.tried}" if each.seed is None else str(each.seed)
         console.print(f"{each.name:<45} {seeds:>15} {each.seconds:>7.1f} s", highlight=False)
 
 

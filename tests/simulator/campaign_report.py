@@ -20,7 +20,7 @@ HOUR_MS = 3_600_000
 PLAY_EVERY = 5
 """Every Nth seed runs a scenario."""
 ORDERED_WEATHER_AT = 3
-"""Seeds with this remainder rotate through the profiles, which the swarm rarely generates."""
+"""Seeds with this remainder rotate through the named profiles, which are rare by chance."""
 ORDERED_WEATHER = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
 
 
@@ -127,13 +127,13 @@ def as_markdown(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
         "",
         "| | |",
         "|---|---:|",
-        f"| histories of consensus cores | {totals.histories:,} |",
-        f"| of these failed | {len(totals.failed_histories)} |",
+        f"| consensus core histories | {totals.histories:,} |",
+        f"| failed histories | {len(totals.failed_histories)} |",
         f"| seeds | {totals.seeds:,} |",
-        f"| failed | {len(totals.failures)} |",
+        f"| failed seeds | {len(totals.failures)} |",
         f"| virtual hours | {totals.virtual_hours:.1f} |",
-        f"| operations of clients | {totals.operations:,} |",
-        f"| of these with an unknown outcome | {totals.unknown:,} |",
+        f"| client operations | {totals.operations:,} |",
+        f"| operations with an unknown outcome | {totals.unknown:,} |",
         f"| turns | {totals.turns:,} |",
         f"| frames delivered | {totals.frames:,} |",
         f"| histories undecided | {totals.undecided} |",
@@ -148,13 +148,13 @@ def as_markdown(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
             f"`{replay_command(seed, scenario=scenario_of(seed), profile=weather_of(seed))}`",
         ]
     if hunts:
-        lines += ["", "## Mutants against the general swarm", ""]
-        lines += ["| mutant | the mistake | seen in | seeds needed |", "|---|---|---|---:|"]
+        lines += ["", "## Mutant detection with the default profile", ""]
+        lines += ["| mutant | bug | origin | seeds needed |", "|---|---|---|---:|"]
         lines += [_row(hunt) for hunt in hunts]
     return "\n".join(lines) + "\n"
 
 
 def _row(hunt: Hunt) -> str:
     broken = mutant(hunt.name)
-    needed = f"not within {hunt.tried}" if hunt.seed is None else str(hunt.seed)
+    needed = f"not detected in {hunt.tried}" if hunt.seed is None else str(hunt.seed)
     return f"| {hunt.name} | {broken.mistake} | {broken.seen_in} | {needed} |"

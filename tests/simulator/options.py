@@ -65,7 +65,7 @@ class Options:
     # Mean time between two faults of a kind; 0 = never
     crash_every: int
     ambush: float
-    """The fraction of single-machine crashes that happen within a step."""
+    """The fraction of single-machine crashes that interrupt an append, sync, send or recovery."""
     crash_all: float
     """The fraction of crashes that affect all nodes simultaneously."""
     graceful: float
@@ -87,7 +87,7 @@ class Options:
     clog_every: int
     clog_mean: int
     swizzle: float
-    """The fraction of clogs that affect the links of several machines in turn."""
+    """The fraction of link stalls that affect the links of several machines in turn."""
     pause_every: int
     pause_mean: int
     slow_every: int
@@ -110,7 +110,7 @@ class Options:
     change_every: int
     """The mean interval between membership changes, or 0 for none."""
     drains: float
-    """The fraction of operator tasks that drain a member or undo a drain.
+    """The fraction of membership changes that drain a member or undo a drain.
 
     It applies to runs with several partitions, which must then end balanced.
     """
@@ -133,7 +133,7 @@ class Options:
     value_bytes: int
     """The length of most values, or 0 for plain numbers."""
     operations_max: int
-    """The total number of operations of all clients, spread over the safety phase."""
+    """The total number of operations of all clients while faults are injected."""
     reads: float
     """The fraction of operations that are reads. Every third client only reads."""
     stale: float
@@ -153,11 +153,11 @@ class Options:
     safety: int
     liveness: int
     core_first: bool
-    """Whether a quorum has to make progress on its own before everything is repaired."""
+    """Whether a minimal quorum must make progress on its own before everything is repaired."""
 
     @property
     def think_mean(self) -> int:
-        """The time between a client's bursts that spreads its operations over the safety phase."""
+        """The pause between a client's bursts that spreads its operations over the fault phase."""
         burst = (1 + self.in_flight) / 2
         return int(self.safety * burst * self.clients / self.operations_max)
 

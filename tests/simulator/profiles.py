@@ -66,7 +66,7 @@ def slow_answers(options: Options) -> Options:
 def slow_commit_points(options: Options) -> Options:
     """Like ``working_cluster``, with one partition and slow disks.
 
-    Client faults then mostly hit the step that commits.
+    Client faults then mostly occur while a transaction commits.
     """
     return replace(
         working_cluster(options),

@@ -97,7 +97,10 @@ class Simulation:
         nodes = self.cluster.members
         with self.cluster.network.good_for_now():
             while not all(_has_level(node, level) for node in nodes):
-                require(scheduler.now < self.options.liveness, "the feature level is not raised")
+                require(
+                    scheduler.now < self.options.liveness,
+                    "the feature level was not raised in time",
+                )
                 self.nemesis.operator.tell(command)
                 scheduler.run(until=scheduler.now + LIVENESS_STEP)
 
@@ -109,7 +112,7 @@ class Simulation:
             process.over = True
         self.scheduler.run(until=self.scheduler.now + GOODBYE)
         for process in self.cluster.processes:
-            require(process.has_ended, f"{process.name} does not end: {process.describe()}")
+            require(process.has_ended, f"{process.name} did not exit: {process.describe()}")
             process.check_end()
 
     def close(self) -> None:
@@ -118,10 +121,10 @@ class Simulation:
             return
         OPEN.remove(self)
         stuck = [process.name for process in self.cluster.processes if not process.bury()]
-        require(not stuck, f"the code of {stuck} goes on however often it is cancelled")
+        require(not stuck, f"the tasks of {stuck} keep running after repeated cancellation")
 
     def settle(self) -> None:
-        """Run the liveness phase."""
+        """Repair the faults and check that clients and replicas make progress."""
         self.nemesis.stop()
         if self.options.core_first:
             self._live(self.nemesis.repair_core())
@@ -154,14 +157,15 @@ class Simulation:
             missing = self._missing(core)
         if missing:
             raise Violation(
-                f"no progress in {self.options.liveness // SECOND} s of calm: {missing}"
+                f"no progress within {self.options.liveness // SECOND} s after the faults "
+                f"stopped: {missing}"
             )
         self.trace.note("cluster", "converged")
 
     def _missing(self, core: Sequence[Node] | None) -> str:
         for client in self.cluster.clients:
             if not client.idle:
-                return f"client {client.endpoint} waits: {client.describe()}"
+                return f"client {client.endpoint} is still waiting: {client.describe()}"
         missing = self.nemesis.operator.missing() if core is None else ""
         if not missing and core is None and self.options.drains:
             missing = missing_to_be_even(self.cluster)

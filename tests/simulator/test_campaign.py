@@ -83,7 +83,7 @@ def test_report_lists_failures_and_undetected_mutants() -> None:
     )
     assert again in text
     assert "| forget_the_vote | A restarted node does not know" in text
-    assert "| not within 500 |" in text
+    assert "| not detected in 500 |" in text
     assert json.loads(as_json(facts, totals, hunts))["totals"]["failures"] == {
         "5": "Violation: a count is wrong"
     }

@@ -29,10 +29,10 @@ def test_regression_seed_passes(protocol: str, seed: int) -> None:
 @pytest.mark.parametrize("broken", MUTANTS, ids=lambda broken: broken.name)
 def test_core_mutant_is_detected(broken: CoreMutant) -> None:
     caught = next((seed for seed in broken.seeds() if broken.run(seed).failure), None)
-    assert caught is not None, f"{broken.name} went unnoticed through {SEEDS_MAX} seeds"
+    assert caught is not None, f"{broken.name} was not detected in {SEEDS_MAX} seeds"
     print(f"{broken.name}: seed {caught}")
     sound = run_cores(caught, broken.protocol, broken.profile)
-    assert not sound.failure, "the history fails without the mistake, too"
+    assert not sound.failure, "the history also fails without the mutant"
 
 
 def test_a_seed_gives_the_same_history_twice() -> None:

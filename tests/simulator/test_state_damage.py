@@ -77,7 +77,7 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
     while unfound(cluster) and simulation.scheduler.now < deadline:
         simulation.scheduler.run(until=simulation.scheduler.now + SECOND)
     assert cluster.harmed == {GROUP}
-    assert not unfound(cluster), f"seed {seed}: the row was never found"
+    assert not unfound(cluster), f"seed {seed}: the corrupt row was not detected"
     while (missing := cluster.converged()) and simulation.scheduler.now < deadline:
         simulation.scheduler.run(until=simulation.scheduler.now + SECOND)
     assert not missing

@@ -90,13 +90,13 @@ def _prepare() -> None:
 def _end_with_the_parent() -> None:
     """Exit when the parent exits, because a killed parent cannot terminate its workers."""
     parent = multiprocessing.parent_process()
-    assert parent is not None, "workers are spawned"
+    assert parent is not None, "this function must run in a spawned worker process"
     parent.join()
     os._exit(1)
 
 
 def _give_up(signal_number: int, frame: FrameType | None) -> None:
-    raise TimeoutError(f"the run has not ended after {RUN_SECONDS_MAX} s of real time")
+    raise TimeoutError(f"the run did not finish within {RUN_SECONDS_MAX} s of real time")
 
 
 def run_one(

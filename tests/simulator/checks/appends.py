@@ -77,7 +77,7 @@ class Deed:
 
 
 Deeds = Mapping[int, Deed]
-"""Keyed by the position of the transaction in the history."""
+"""The effects of each transaction, keyed by its position in the history."""
 
 
 def check_appends(history: Sequence[Transaction]) -> None:
@@ -128,7 +128,9 @@ def _deeds(history: Sequence[Transaction], writers: Mapping[Version, int]) -> De
             for value in values:
                 writer = writers.get((key, value))
                 if writer is None:
-                    raise _violation(f"nobody has appended {value} to {key}", deed.transaction)
+                    raise _violation(
+                        f"read of {value} in {key}, which no transaction appended", deed.transaction
+                    )
                 if history[writer].outcome == "aborted":
                     raise _violation("aborted read (G1a)", deed.transaction, history[writer])
                 if writer not in happened:
@@ -143,12 +145,14 @@ def _deed(transaction: Transaction) -> Deed:
     for step in transaction.steps:
         own = tuple(deed.appended.get(step.key, ()))
         if isinstance(step, Append):
-            assert step.key in deed.found, f"{transaction} has not read {step.key} before"
+            assert step.key in deed.found, (
+                f"{transaction} appends to {step.key} without reading it first"
+            )
             deed.appended.setdefault(step.key, []).append(step.value)
             continue
         before = step.values[: len(step.values) - len(own)]
         if before + own != step.values or deed.found.setdefault(step.key, before) != before:
-            raise _violation(f"it reads {step.key} again and finds something else", transaction)
+            raise _violation(f"non-repeatable read of {step.key}", transaction)
     return deed
 
 
@@ -160,7 +164,7 @@ def _followers(deeds: Deeds) -> dict[Version, int]:
             other = followers.setdefault(deed.version(key), number)
             if other != number:
                 raise _violation(
-                    f"lost update: two append to the same version of {key}",
+                    f"lost update: two transactions append to the same version of {key}",
                     deeds[other].transaction,
                     deed.transaction,
                 )
@@ -182,13 +186,13 @@ def _check_past(deeds: Deeds, followers: Mapping[Version, int]) -> None:
     for deed in deeds.values():
         for key, values in deed.found.items():
             if values != pasts[key][: len(values)]:
-                raise _violation(f"{key} never was {list(values)}", deed.transaction)
+                raise _violation(f"{key} never had the value {list(values)}", deed.transaction)
             if values and deed.version(key) not in whole:
                 raise _violation(f"intermediate read (G1b) of {key}", deed.transaction)
 
 
 def _add_time(graph: Graph, deeds: Deeds) -> None:
-    """Add real-time edges from each transaction to all later ones, through a chain of stops."""
+    """Add real-time edges from each transaction to all later ones, through auxiliary nodes."""
     ends = deque(
         sorted(
             (deed.transaction.end, number)

@@ -155,13 +155,16 @@ class Checkers:
     ) -> None:
         for entry in entries:
             where = f"{self._name(node)}, group {group}, entry {entry.index}"
-            require(entry.index > log.start, f"{where}: replaces an entry that was cut")
+            require(entry.index > log.start, f"{where}: replaces an entry that was compacted")
             require(entry.index <= log.last + 1, f"{where}: leaves a gap after {log.last}")
             del log.entries[entry.index - log.start - 1 :]
             chain = extend(log.chain(log.last), entry)
             log.entries.append(Link(entry, chain))
             known = self.matching.setdefault((group, entry.index, entry.term), chain)
-            require(known == chain, f"log matching: {where} of term {entry.term} exists twice")
+            require(
+                known == chain,
+                f"log matching: {where} of term {entry.term} differs between two logs",
+            )
             if live and entry.kind is EntryKind.CONFIGURATION:
                 self.nodes[node].changes.setdefault(group, []).append(entry.index)
 
@@ -169,8 +172,8 @@ class Checkers:
         self, node: NodeId, group: GroupId, old: HardState, new: HardState
     ) -> None:
         where = f"{self._name(node)}, group {group}: {old} became {new}"
-        require(new.term >= old.term, f"the term fell: {where}")
-        require(new.commit >= old.commit, f"the commit index fell: {where}")
+        require(new.term >= old.term, f"the term decreased: {where}")
+        require(new.commit >= old.commit, f"the commit index decreased: {where}")
         if new.term == old.term:
             require(old.vote in (0, new.vote), f"a second vote in one term: {where}")
 
@@ -178,7 +181,10 @@ class Checkers:
         if index == 0:
             return EMPTY_CHAIN
         chains = self.agreed.get(group, [])
-        require(index <= len(chains), f"group {group}: {index} was kept before it was committed")
+        require(
+            index <= len(chains),
+            f"group {group}: a checkpoint covers the uncommitted entry {index}",
+        )
         return chains[index - 1][0].chain
 
     def promised(self, node: NodeId, envelope: Envelope) -> None:
@@ -194,12 +200,13 @@ class Checkers:
             case VoteResponse(term, granted=True):
                 require(
                     (hard.term, hard.vote) == (term, envelope.target_replica) or hard.term > term,
-                    f"{self._name(node)} gave a vote in term {term} before it was durable",
+                    f"{self._name(node)} granted a vote in term {term} before the vote was durable",
                 )
             case VoteRequest(term):
                 require(
                     (hard.term, hard.vote) == (term, envelope.source_replica) or hard.term > term,
-                    f"{self._name(node)} asked for votes in term {term} before its own was durable",
+                    f"{self._name(node)} requested votes in term {term} before its own vote was "
+                    "durable",
                 )
             case _:
                 return
@@ -259,8 +266,9 @@ class Checkers:
             histories.append({group: log.fingerprint() for group, log in possible.items()})
         require(
             actual in histories,
-            f"{self._name(node)} recovered {actual}; synced was {histories[0]}, "
-            f"then {len(shadow.unsynced)} writes up to {histories[-1]}",
+            f"{self._name(node)} recovered {actual}, expected a state between the synced one, "
+            f"{histories[0]}, and the one after {len(shadow.unsynced)} unsynced writes, "
+            f"{histories[-1]}",
         )
 
     # --- Status ---
@@ -286,8 +294,10 @@ class Checkers:
         where = f"{shadow.name}, group {group}"
         for name in ("term", "commit", "applied", "revision", "compacted_revision"):
             was, has = getattr(before, name), getattr(now, name)
-            require(has >= was, f"{where}: {name} fell from {was} to {has}")
-        require(status.applied <= status.commit, f"{where}: applied more than is committed")
+            require(has >= was, f"{where}: {name} decreased from {was} to {has}")
+        require(
+            status.applied <= status.commit, f"{where}: the applied index exceeds the commit index"
+        )
         if status.role is Role.LEADER:
             self._check_leader(node, group, status)
             self._check_matched(node, group, before, status)
@@ -331,7 +341,7 @@ class Checkers:
         for replica, index in status.matched.items():
             was = before.matched.get(replica, 0) if same_term else 0
             where = f"{self._name(node)}, group {group}: matched index of replica {replica}"
-            require(index >= was, f"{where} fell from {was} to {index}")
+            require(index >= was, f"{where} decreased from {was} to {index}")
             if index == was or index <= log.start:
                 continue
             other = self._durable(group, replica)
@@ -354,14 +364,16 @@ class Checkers:
         log = self.nodes[node].current[group]
         agreed = self.agreed.setdefault(group, [])
         name = self._name(node)
-        require(commit <= log.last, f"{name} committed {commit}, its log ends at {log.last}")
+        require(
+            commit <= log.last, f"{name} committed entry {commit}, but its log ends at {log.last}"
+        )
         for index in range(max(log.start, before.commit), commit):
             chain = log.chain(index + 1)
             if index < len(agreed):
                 require(
                     agreed[index][0].chain == chain,
-                    f"state machine safety: {name} committed another entry {index + 1} of "
-                    f"group {group} than was committed before",
+                    f"state machine safety: {name} committed an entry {index + 1} of group "
+                    f"{group} that differs from the one committed earlier",
                 )
             else:
                 require(index == len(agreed), f"entry {index + 1} was committed before {index}")
@@ -377,7 +389,7 @@ class Checkers:
                 owner = self.owners.setdefault((group, member.replica), member.identity)
                 require(
                     owner == member.identity,
-                    f"entry {entry.index} of group {group} gives the id {member.replica} again",
+                    f"entry {entry.index} of group {group} reuses the replica ID {member.replica}",
                 )
 
     def _check_quorum(
@@ -428,7 +440,7 @@ class Checkers:
             require(
                 quorums_meet(before, after),
                 f"{self._name(node)} changed the configuration of group {group} from {before} to "
-                f"{after}: a quorum of each may have no voter in common",
+                f"{after}, whose quorums may not intersect",
             )
 
     def _check_figures(self, node: NodeId, group: GroupId, machine: MachineStatus) -> None:
@@ -442,7 +454,7 @@ class Checkers:
         )
 
     def moved(self, node: NodeId, group: GroupId, applied: int) -> bool:
-        """Return whether `applied` changed since this process last compared its rows."""
+        """Return whether the applied index changed since this node's rows were last compared."""
         compared = self.nodes[node].compared
         before = compared.get(group, 0)
         compared[group] = applied

@@ -12,8 +12,8 @@ identify the anomaly. Like Elle (Kingsbury and Alvaro, 2020), ``find_circle`` se
 severe type first, and it returns the shortest such cycle for readability. Checking an acyclic
 history takes time linear in the number of edges.
 
-*Stops* are auxiliary nodes that connect many transactions to many others with one edge per
-transaction instead of one per pair. An edge that leaves a stop has no kind and continues the edge
+*Auxiliary nodes* connect many transactions to many others with one edge per
+transaction instead of one per pair. An edge that leaves such a node has no kind and continues the edge
 that led there.
 """
 
@@ -27,9 +27,9 @@ class Kind(Enum):
     """The reason that transaction {0} precedes transaction {1}, concerning the key {2}."""
 
     WRITE = "{0} changed {2} before {1} did"
-    READ = "{1} read what {0} had done to {2}"
-    MISSED = "{0} read {2} without what {1} did to it"
-    TIME = "{0} had ended before {1} began"
+    READ = "{1} read {0}'s write to {2}"
+    MISSED = "{0} read {2} before {1}'s write"
+    TIME = "{0} ended before {1} began"
 
 
 SEARCHES = (
@@ -47,7 +47,7 @@ TRIES_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """A dependency. `kind` is None for an edge that leaves a stop."""
+    """A dependency. `kind` is None for an edge that leaves an auxiliary node."""
 
     source: int
     target: int
@@ -58,14 +58,14 @@ class Edge:
         """Describe the dependency, using the given transaction names.
 
         >>> Edge(1, 2, Kind.MISSED, "x").reason("T1", "T2")
-        'T1 read x without what T2 did to it'
+        "T1 read x before T2's write"
         """
-        assert self.kind is not None, "a stop has no reason of its own"
+        assert self.kind is not None, "an edge that leaves an auxiliary node has no description"
         return self.kind.value.format(source, target, self.about)
 
 
 class Graph:
-    """A graph whose nodes are numbered: first the transactions, then the stops."""
+    """A graph whose nodes are numbered: first the transactions, then the auxiliary nodes."""
 
     def __init__(self, transactions: int) -> None:
         self.transactions = transactions
@@ -121,7 +121,7 @@ def find_circle(graph: Graph) -> list[Edge]:
                 break
         if shortest:
             return shortest
-    assert not knot, "a knot has a circle"
+    assert not knot, "a graph without sources and sinks must contain a cycle"
     return []
 
 

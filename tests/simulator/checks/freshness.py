@@ -50,6 +50,6 @@ def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
         floor, number = newest[position]
         require(
             shown >= floor,
-            f"too old by more than {budget / MILLISECOND:g} ms: {call}\n"
-            f"shows revision {shown}; {floor} had been told by {history[number]}",
+            f"stale by more than {budget / MILLISECOND:g} ms: {call}\nshows revision {shown}, but "
+            f"revision {floor} had been returned to {history[number]}",
         )

@@ -33,19 +33,24 @@ def check_balances(transfers: Sequence[Transfer], balances: Mapping[str, int]) -
         expected[transfer.target] += transfer.amount
     for account in sorted({*expected, *balances}):
         has, owed = balances.get(account, 0), expected[account]
-        require(has == owed, f"lost update: account {account} has {has} and not {owed}")
+        require(has == owed, f"lost update: account {account} has {has}, expected {owed}")
 
 
 def check_total(balances: Mapping[str, int]) -> None:
     """Check that a snapshot of all accounts sums to zero."""
     total = sum(balances.values())
-    require(total == 0, f"half a transfer: the accounts {dict(balances)} have {total} together")
+    require(
+        total == 0, f"partial transfer: the accounts {dict(balances)} sum to {total}, expected 0"
+    )
 
 
 def check_room(present: Sequence[str], places: int) -> None:
     """Check that at most `places` places are taken."""
     taken = len(present)
-    require(taken <= places, f"phantom: {sorted(present)} have taken {taken} of {places} places")
+    require(
+        taken <= places,
+        f"phantom: {sorted(present)} have booked {taken} places, but only {places} exist",
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,5 +78,5 @@ def check_visibility(sightings: Sequence[Sighting]) -> None:
             before = next(by_end, None)
         require(
             highest is None or highest.number <= sighting.number,
-            f"half a transaction: {sighting} after {highest}",
+            f"partially visible transaction: {sighting} after {highest}",
         )

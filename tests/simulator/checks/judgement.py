@@ -30,7 +30,7 @@ def replay_all(cluster: Cluster, group: GroupId = KEY_GROUP) -> Replay:
         for node in cluster.holders(group)
         if node.manager is not None
     ]
-    require(bool(applied), "nobody holds a replica any more")
+    require(bool(applied), "no node holds a replica of the group")
     # Acknowledged entries are on all replicas. Skip newer ones that some have not applied.
     log = checkers.log(group)[: min(applied)]
     return replay(group, cluster.options.config, log, checkers.states.get(group, {}))

@@ -116,8 +116,9 @@ def check_lives(lives: Sequence[Life], times: Times, *, clock_drift: float, jump
         least = life.ttl_ms * MILLISECOND / (1 + clock_drift) - rounding - jumps * jump
         require(
             end - begin >= least,
-            f"lease {life.lease!r} of {life.ttl_ms} ms, renewed by entry {life.renewed.index}, "
-            f"expired by entry {life.ended.index}, {(end - begin) / MILLISECOND:g} ms later",
+            f"lease {life.lease!r} of {life.ttl_ms} ms expired early: renewed by entry "
+            f"{life.renewed.index} and expired by entry {life.ended.index}, only "
+            f"{(end - begin) / MILLISECOND:g} ms later",
         )
 
 
@@ -134,6 +135,7 @@ def check_pace(log: Sequence[Entry], times: Times, *, clock_drift: float, jump: 
         most = max(0, end - begin) * (1 + clock_drift) + 2 * ROUNDING + jumps * jump
         require(
             passed <= most,
-            f"{passed / MILLISECOND:g} ms of log time passed between the entries {before.index} "
-            f"and {after.index}, and {(end - begin) / MILLISECOND:g} ms in truth",
+            f"log time ran fast: it advanced by {passed / MILLISECOND:g} ms between the entries "
+            f"{before.index} and {after.index}, but only {(end - begin) / MILLISECOND:g} ms "
+            "elapsed",
         )

@@ -10,10 +10,10 @@ assigns its ID, so the model identifies it by its key.
 from dataclasses import dataclass
 
 CHOSEN_MAX = 1023
-"""IDs assigned by the group are larger, because they are derived from log indexes."""
+"""The highest lease ID that a client may choose. IDs assigned by the group are larger."""
 
 PRIVATE = 1 << 62
-"""A placeholder for the ID of any private lease."""
+"""A placeholder for the ID of any private lease, which a put with a TTL creates."""
 
 LeaseName = int | bytes
 """The id that a client has chosen, or the key of a private lease."""

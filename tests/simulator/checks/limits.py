@@ -28,13 +28,13 @@ def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
     yield "waiting queries", requests.readers.waiting, config.pending_commands_max
     yield "sessions", replica.machine.status().sessions, config.sessions_max
     yield "leases", replica.machine.status().leases, config.leases_max
-    yield "chunks under way", replica.transfers.chunks_under_way, config.snapshot_window
+    yield "snapshot chunks in flight", replica.transfers.chunks_under_way, config.snapshot_window
     # The leader limits uncommitted entries separately, because they cannot be compacted. A follower
     # accepts whole messages.
     uncommitted_max = min(config.log_inflight_bytes_max, config.log_bytes_max)
     log_bytes_max = LOG_OVERRUN * config.log_bytes_max + uncommitted_max
     log_bytes_max += config.append_bytes_max + ENTRY_SLACK_BYTES
-    yield "bytes of uncut log", replica.consensus.log_bytes, log_bytes_max
+    yield "bytes of uncompacted log", replica.consensus.log_bytes, log_bytes_max
 
 
 def check_limits(name: str, replica: Replica, config: Config) -> None:
@@ -42,5 +42,5 @@ def check_limits(name: str, replica: Replica, config: Config) -> None:
     for queue, length, limit in queues(replica, config):
         require(
             length <= limit,
-            f"{name}, group {replica.group}: {length} {queue}, at most {limit} are allowed",
+            f"{name}, group {replica.group}: {length} {queue}; the limit is {limit}",
         )

@@ -106,7 +106,7 @@ def check_history(history: Sequence[Call], steps_max: int = 100_000) -> Verdict:
     if keys.linearizable is False:
         return replace(keys, steps=steps)
     if whole.linearizable is False:
-        return Verdict(False, steps, f"the whole model: {whole.explanation}")
+        return Verdict(False, steps, f"all keys together: {whole.explanation}")
     return replace(whole, steps=steps)
 
 
@@ -268,7 +268,7 @@ def search(history: Sequence[Call], initial: ModelState, steps_max: int) -> Verd
 
 
 def _stripped(call: Call) -> Call:
-    """Return `call` without revisions. The frontier preserves their order."""
+    """Return `call` without revisions. ``_Frontier`` still enforces their order."""
     return call if call.outcome is None else replace(call, outcome=without_revisions(call.outcome))
 
 
@@ -369,15 +369,16 @@ class _Frontier:
 def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: ModelState) -> str:
     """Describe the longest order found and the calls that could not follow it."""
     lines = [
-        f"{placed.bit_count()} of {len(calls)} operations can be put in order; then the model is",
+        f"{placed.bit_count()} of {len(calls)} operations can be linearized, after which the "
+        "state is",
         f"    revision {model.revision}: " + ", ".join(map(str, model.items)),
-        "and none of these can come next:",
+        "and none of these operations can come next:",
     ]
     for number in frontier.window(placed)[0]:
         lines += _tell(calls[number], model)
         earlier = frontier.waits_for(number, placed)
         if earlier is not None:
-            lines.append("        by its revision it comes after:")
+            lines.append("        its revision places it after:")
             lines += _tell(calls[earlier], model)
     return "\n".join(lines)
 

@@ -167,7 +167,9 @@ class LogHistory:
             self.random.choices(acts, weights=(60, 25, 5, 4, 2, 1, 3))[0]()
             self.log.check_invariants()
             used_bytes = self.disk.capacity_bytes - self.disk.free_bytes()
-            assert used_bytes == self.log.disk_bytes, "files that the log does not know of"
+            assert used_bytes == self.log.disk_bytes, (
+                "the disk has files that the log does not track"
+            )
 
     def open(self) -> None:
         """Open the log and check the recovered state, which is durable from now on."""
@@ -179,7 +181,9 @@ class LogHistory:
         assert recovered.fresh == (self.boots == 1)
         assert (recovered.identity, recovered.boot) == (4711, self.boots)
         came_back = [model for model in self.possible if model.matches(recovered)]
-        assert came_back, f"boot {self.boots}: a state that never was: {recovered}"
+        assert came_back, (
+            f"boot {self.boots}: the recovered state matches no prefix of the writes: {recovered}"
+        )
         # Writes without a lasting effect produce equal models, so keep the newest.
         self.possible = [came_back[-1]]
 
@@ -210,7 +214,7 @@ class LogHistory:
         self.possible = [self.model]
 
     def claim(self) -> None:
-        """Write a claim, as the log does after an idle period."""
+        """Record in the log how much of it is durable, as the log does after an idle period."""
         self.log.claim()
 
     def crash(self) -> None:

@@ -38,7 +38,8 @@ def check_quiet_time(cluster: Cluster) -> None:
             lost = began + elapsed - now
             require(
                 lost <= elapsed // 2,
-                f"{leader.name} leads {lost} ms behind {before.name}, of {elapsed} ms of silence",
+                f"log time on the new leader {leader.name} is {lost} ms behind that of "
+                f"{before.name}, after {elapsed} ms without writes",
             )
             return
         if before.manager is None:
@@ -53,7 +54,7 @@ def _wait(cluster: Cluster, milliseconds: int) -> None:
 
 def _voters(cluster: Cluster) -> list[Node]:
     configuration = cluster.newest_configuration(KEY_GROUP, cluster.members)
-    assert configuration is not None, "somebody holds the group"
+    assert configuration is not None, "no node holds a replica of the group"
     voters = {one.identity for one in configuration.members if one.replica in configuration.voters}
     return [node for node in cluster.members if node.identity in voters]
 

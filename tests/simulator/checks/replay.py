@@ -66,7 +66,7 @@ class Applied:
     sequence: int
     asked: Operation
     ran: Operation
-    """Covers less than `asked` if a limit truncated the operation."""
+    """The operation that ran, which covers less than `asked` if a limit truncated it."""
     outcome: Outcome
     before: ModelState
     after: ModelState
@@ -117,16 +117,16 @@ class Replay:
             for name in ("revision", "compacted_revision"):
                 was, now = getattr(before, name), getattr(self.model, name)
                 told = getattr(status, name)
-                require(told == now, f"{where}: {name} is {told} and not {now}")
-                require(now >= was, f"{where}: {name} fell from {was} to {now}")
+                require(told == now, f"{where}: {name} is {told}, expected {now}")
+                require(now >= was, f"{where}: {name} decreased from {was} to {now}")
             private = sum(item.lease == PRIVATE for item in self.model.items)
             leases = len(self.model.leases) + private
-            require(status.leases == leases, f"{where}: {status.leases} leases and not {leases}")
+            require(status.leases == leases, f"{where}: {status.leases} leases, expected {leases}")
             if entry.index in seen:
                 other, node = seen[entry.index]
                 require(
                     other == status,
-                    f"{where}: node {node} has {other}, the log alone gives {status}",
+                    f"{where}: node {node} has {other}, but replaying the log gives {status}",
                 )
         self.events = all_that_happened(overlay.engine, space=1)
         return self
@@ -145,7 +145,7 @@ class Replay:
             if known is not None:
                 require(
                     encoded == known or code in LATE_REFUSALS,
-                    f"{where}: executed again or answered otherwise: first "
+                    f"{where}: a duplicate command got a different result: first "
                     f"{Result.FromString(known)}, now {result}",
                 )
                 return
@@ -162,7 +162,7 @@ class Replay:
         ran, outcome = outcome_of(operation, result)
         before = self.model
         self.model, expected = before.apply(ran)
-        require(outcome == expected, f"{where}: {ran} gave {outcome}, expected {expected}")
+        require(outcome == expected, f"{where}: {ran} returned {outcome}, expected {expected}")
         self.clock.ran(entry, ran, outcome, before, self.model)
         self.past.setdefault(self.model.revision, self.model)
         self.applied.append(
@@ -175,7 +175,7 @@ class Replay:
             if isinstance(one.ran, Put) and isinstance(one.outcome, Written) and one.ran.ttl_ms:
                 key = one.outcome.key or one.ran.key
                 answer = machine.read(Query(get=Get(key=key)))
-                assert isinstance(answer, Result), "a key is read at once"
+                assert isinstance(answer, Result), "a point read must complete immediately"
                 if answer.get.item.lease > CHOSEN_MAX:
                     self.clock.named(answer.get.item.lease, key)
 

@@ -18,14 +18,14 @@ EMPTY_CHAIN: Chain = b""
 
 
 def extend(chain: Chain, entry: Entry) -> Chain:
-    """Return `chain` extended by `entry`."""
+    """Return the hash of a log that has the hash `chain` and is extended by `entry`."""
     head = b"%d %d %d %d " % (entry.term, entry.kind, entry.stamp, entry.level)
     return blake2b(chain + head + entry.payload, digest_size=12).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """An entry of a log and the chain up to it."""
+    """A log entry and the hash of the log up to and including it."""
 
     entry: Entry
     chain: Chain
@@ -47,7 +47,7 @@ class ShadowLog:
         return self.start + len(self.entries)
 
     def chain(self, index: int) -> Chain:
-        """Return the chain up to `index`, which must be at least ``start``."""
+        """Return the hash of the log up to `index`, which must be at least ``start``."""
         return self.base if index == self.start else self.entries[index - self.start - 1].chain
 
     def entry(self, index: int) -> Entry:
@@ -83,7 +83,7 @@ class Look:
 
 @dataclass(slots=True)
 class ShadowNode:
-    """The logs of one node: with everything it appended, and with what was synced only."""
+    """Two copies of a node's logs: with all appended records, and with only the synced ones."""
 
     name: str = ""
     current: dict[GroupId, ShadowLog] = field(default_factory=dict)

@@ -25,22 +25,25 @@ def check_replicas(cluster: Cluster) -> None:
         for entry in cluster.checkers.log(group):
             if entry.kind is EntryKind.CONFIGURATION:
                 voters = Configuration.decode(entry.payload).voters
-                require(len(voters) >= wanted, f"entry {entry.index} of group {group}: {voters}")
+                require(
+                    len(voters) >= wanted,
+                    f"entry {entry.index} of group {group} leaves too few voters: {voters}",
+                )
 
 
 def missing_to_be_even(cluster: Cluster) -> str:
     """Describe a remaining imbalance, or return an empty string if there is none."""
     roster = cluster.roster()
     if roster is None:
-        return "nobody has a catalog"
+        return "no node has a catalog replica"
     for group in cluster.key_groups:
         seats = roster.placements[group].seats
         wanted = {(seat.identity, seat.voter) for seat in seats}
         configuration = cluster.newest_configuration(group, cluster.members)
-        assert configuration is not None, "somebody holds every group"
+        assert configuration is not None, "every group must have a replica"
         held = {(m.identity, m.replica in configuration.voters) for m in configuration.members}
         if held != wanted:
-            return f"group {group} is held by {sorted(held)} and not by {sorted(wanted)}"
+            return f"group {group} is held by {sorted(held)}, expected {sorted(wanted)}"
         leader = cluster.node_of(roster.preferred_leader(group))
         if leader.manager is None or not leader.manager.replicas[group].is_leader:
             return f"group {group} is not led by {leader.name}"

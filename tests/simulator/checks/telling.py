@@ -24,28 +24,28 @@ def check_telling(
                 _, oldest = gaps.pop(0)
                 require(
                     oldest <= compacted_revision + 1,
-                    f"{diary.wanted} was told that all before {oldest} was compacted, and only "
-                    f"{compacted_revision} was",
+                    f"{diary.wanted}: compaction was reported up to revision {oldest}, but the "
+                    f"compacted revision is {compacted_revision}",
                 )
                 since = max(since, oldest)
             if event.item.mod_revision < since or not _wants(diary.wanted, event):
                 continue
             if told == len(diary.events):
                 missed = not diary.is_over and event.item.mod_revision < diary.since
-                require(not missed, f"{diary.wanted} was never told of {event}")
+                require(not missed, f"{diary.wanted} never received {event}")
                 break
             expected = event
             if not diary.wanted.previous:
                 expected = WatchEvent(item=event.item)
             require(
                 diary.events[told] == expected,
-                f"{diary.wanted}, event {told + 1}: told {diary.events[told]}, "
-                f"and it was {expected}",
+                f"{diary.wanted}, event {told + 1}: received {diary.events[told]}, expected "
+                f"{expected}",
             )
             told += 1
         require(
             told == len(diary.events),
-            f"{diary.wanted} was told what never happened: {diary.events[told:]}",
+            f"{diary.wanted} received events that are not in the log: {diary.events[told:]}",
         )
 
 

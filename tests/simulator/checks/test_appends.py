@@ -55,49 +55,49 @@ ANOMALIES = {
         one("A", x(), add_x(1), outcome="aborted"),
         one("B", x(1)),
     ),
-    "nobody has appended 7 to x": (one("A", x(7)),),
+    "read of 7 in x, which no transaction appended": (one("A", x(7)),),
     "intermediate read (G1b) of x": (
         one("A", x(), add_x(1), add_x(2)),
         one("B", x(1)),
     ),
-    "it reads x again and finds something else": (
+    "non-repeatable read of x": (
         one("A", x(), add_x(1)),
         one("B", x(), x(1)),
     ),
-    "lost update: two append to the same version of x": (
+    "lost update: two transactions append to the same version of x": (
         one("A", x(), add_x(1)),
         one("B", x(), add_x(2)),
     ),
-    "x never was [2, 1]": (
+    "x never had the value [2, 1]": (
         one("A", x(), add_x(1)),
         one("B", x(1), add_x(2)),
         one("C", x(2, 1)),
     ),
-    "circular information flow (G1c): B read what A had done to x; A read what B had done to y": (
+    "circular information flow (G1c): B read A's write to x; A read B's write to y": (
         one("A", x(), add_x(1), y(2)),
         one("B", x(1), y(), add_y(2)),
     ),
-    "read skew (G-single): B read y without what A did to it; B read what A had done to x": (
+    "read skew (G-single): B read y before A's write; B read A's write to x": (
         one("A", x(), add_x(1), y(), add_y(2)),
         one("B", x(1), y()),
     ),
-    "write skew: A read y without what B did to it; B read x without what A did to it": (
+    "write skew: A read y before B's write; B read x before A's write": (
         one("A", x(), y(), add_x(1)),
         one("B", x(), y(), add_y(2)),
     ),
-    "long fork: C read y without what B did to it; D read what B had done to y; "
-    "D read x without what A did to it; C read what A had done to x": (
+    "long fork: C read y before B's write; D read B's write to y; D read x before A's write; C "
+    "read A's write to x": (
         one("A", x(), add_x(1)),
         one("B", y(), add_y(2)),
         one("C", x(1), y()),
         one("D", x(), y(2)),
     ),
-    "stale read: A had ended before B began; B read x without what A did to it": (
+    "stale read: A ended before B began; B read x before A's write": (
         one("A", x(), add_x(1), end=10),
         one("B", x(), begin=11),
     ),
-    "real-time violation: B had ended before C began; C read y without what D did to it; "
-    "D read x without what B did to it": (
+    "real-time violation: B ended before C began; C read y before D's write; D read x before B's "
+    "write": (
         one("B", x(), add_x(1), end=10),
         one("C", y(), begin=11),
         one("D", x(), y(), add_y(2)),
@@ -121,10 +121,12 @@ def test_write_cycle_is_reported_before_read_anomalies() -> None:
 
 def test_unknown_outcome_is_resolved_by_later_reads() -> None:
     unknown = one("A", x(), add_x(1), end=10, outcome="unknown")
-    assert not anomaly(unknown, one("B", x(), begin=20, end=30)), "it may not have happened"
+    assert not anomaly(unknown, one("B", x(), begin=20, end=30)), (
+        "a transaction with an unknown outcome may have aborted"
+    )
     assert not anomaly(
         unknown, one("B", x(), begin=20, end=30), one("C", x(1), begin=40, end=50)
-    ), "it may have happened late"
+    ), "a transaction with an unknown outcome may commit late"
     seen, late = one("C", x(1), begin=20, end=30), one("D", x(), begin=40)
     assert anomaly(unknown, seen, late).startswith("stale read")
 
@@ -136,7 +138,7 @@ def test_violation_reports_shortest_cycle_with_its_operations() -> None:
         check_appends([*others, late])
     lines = str(raised.value).splitlines()
     assert len(lines) == 3
-    assert lines[0].startswith("stale read: T20 had ended before late began; late read x without")
+    assert lines[0].startswith("stale read: T20 ended before late began; late read x before")
     assert lines[1].startswith("  T20, 200 to 209, committed: x is [0, 1, 2")
 
 

@@ -177,9 +177,9 @@ def test_two_leaders_in_one_term_are_detected() -> None:
 @pytest.mark.parametrize(
     ("new", "complaint"),
     [
-        (HardState(1, 1, 2), "the term fell"),
+        (HardState(1, 1, 2), "the term decreased"),
         (HardState(2, 3, 2), "a second vote"),
-        (HardState(2, 1, 1), "the commit index fell"),
+        (HardState(2, 1, 1), "the commit index decreased"),
     ],
 )
 def test_hard_state_regression_is_detected(new: HardState, complaint: str) -> None:
@@ -192,7 +192,7 @@ def test_hard_state_regression_is_detected(new: HardState, complaint: str) -> No
 def test_vote_sent_before_sync_is_detected() -> None:
     cluster = Cluster()
     cluster.append(2, HardStateChanged(GROUP, 2, HardState(1, 1, 0)))
-    with pytest.raises(Violation, match="gave a vote in term 1 before"):
+    with pytest.raises(Violation, match="granted a vote in term 1 before"):
         cluster.send(2, VoteResponse(1, True))
     cluster.sync(2)
     cluster.send(2, VoteResponse(1, True))
@@ -200,7 +200,7 @@ def test_vote_sent_before_sync_is_detected() -> None:
 
 def test_vote_request_sent_before_sync_is_detected() -> None:
     cluster = Cluster()
-    with pytest.raises(Violation, match="asked for votes in term 1 before"):
+    with pytest.raises(Violation, match="requested votes in term 1 before"):
         cluster.send(1, VoteRequest(1, 0, 0), target=2)
 
 
@@ -335,7 +335,7 @@ def test_unacknowledged_match_index_is_detected() -> None:
 
 def test_match_index_decrease_within_term_is_detected() -> None:
     cluster = agreed()
-    with pytest.raises(Violation, match="matched index of replica 2 fell from 2 to 1"):
+    with pytest.raises(Violation, match="matched index of replica 2 decreased from 2 to 1"):
         cluster.look(1, commit=2, leads=True, matched={1: 2, 2: 1})
 
 
@@ -356,7 +356,7 @@ def test_reused_replica_id_is_detected() -> None:
             content = replace(change(place), payload=configuration.encode())
             cluster.log(replica, content)
         if configuration is again:
-            with pytest.raises(Violation, match="gives the id 3 again"):
+            with pytest.raises(Violation, match="reuses the replica ID 3"):
                 cluster.look(1, commit=place, leads=True, configuration=without)
         else:
             cluster.look(1, commit=place, leads=True, configuration=without)
@@ -410,13 +410,13 @@ class Figures:
 def test_decreasing_counter_is_detected(figures: Figures, name: str) -> None:
     cluster = agreed()
     Figures().show(cluster)
-    with pytest.raises(Violation, match=f"{name} fell from 2 to 1"):
+    with pytest.raises(Violation, match=f"{name} decreased from 2 to 1"):
         figures.show(cluster)
 
 
 def test_applying_uncommitted_entry_is_detected() -> None:
     cluster = agreed()
-    with pytest.raises(Violation, match="applied more than is committed"):
+    with pytest.raises(Violation, match="the applied index exceeds the commit index"):
         cluster.look(2, commit=1, applied=2)
 
 
@@ -441,13 +441,13 @@ def test_different_rows_at_same_index_are_detected() -> None:
 def test_replacing_compacted_entry_is_detected() -> None:
     cluster = agreed()
     cluster.write(2, LogCut(GROUP, 2, 2, 1, 2, THREE))
-    with pytest.raises(Violation, match="replaces an entry that was cut"):
+    with pytest.raises(Violation, match="replaces an entry that was compacted"):
         cluster.log(2, entry(2, term=2))
 
 
 def test_snapshot_of_uncommitted_entries_is_detected() -> None:
     cluster = agreed()
-    with pytest.raises(Violation, match="3 was kept before it was committed"):
+    with pytest.raises(Violation, match="a checkpoint covers the uncommitted entry 3"):
         cluster.write(3, SnapshotInstalled(GROUP, 3, 2, SnapshotMeta(3, 1, 3, THREE)))
 
 

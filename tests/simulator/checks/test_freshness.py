@@ -28,17 +28,17 @@ def test_a_read_that_began_before_the_write_ended_may_miss_it() -> None:
 
 
 def test_read_missing_acknowledged_write_is_detected() -> None:
-    with pytest.raises(Violation, match=r"(?s)client=2.*had been told by Call\(client=1"):
+    with pytest.raises(Violation, match=r"(?s)client=2.*had been returned to Call\(client=1"):
         check_freshness([wrote(0, 10, 2), read(11, 30, 1)], clock_drift=0.0)
 
 
 def test_revision_decrease_between_reads_is_detected() -> None:
-    with pytest.raises(Violation, match="shows revision 4; 5 had been told"):
+    with pytest.raises(Violation, match="shows revision 4, but revision 5 had been returned"):
         check_freshness([read(0, 10, 5), read(11, 20, 4)], clock_drift=0.0)
 
 
 def test_revision_decrease_between_writes_is_detected() -> None:
-    with pytest.raises(Violation, match="shows revision 4; 5 had been told"):
+    with pytest.raises(Violation, match="shows revision 4, but revision 5 had been returned"):
         check_freshness([wrote(0, 10, 5), wrote(11, 20, 4)], clock_drift=0.0)
 
 
@@ -47,7 +47,7 @@ def test_staleness_bound_is_measured_from_read_start() -> None:
     written = wrote(0, SECOND, 2)
     in_time = SECOND + bound + CLOCK_GRAIN
     check_freshness([written, read(in_time, 9 * SECOND, 1, bound)], clock_drift=0.0)
-    with pytest.raises(Violation, match="too old by more than 102 ms"):
+    with pytest.raises(Violation, match="stale by more than 102 ms"):
         check_freshness([written, read(in_time + 1, 9 * SECOND, 1, bound)], clock_drift=0.0)
 
 
@@ -55,7 +55,7 @@ def test_a_slow_clock_stretches_the_bound() -> None:
     bound = 100 * MILLISECOND
     history = [wrote(0, SECOND, 2), read(SECOND + 110 * MILLISECOND, 9 * SECOND, 1, bound)]
     check_freshness(history, clock_drift=0.2)
-    with pytest.raises(Violation, match="too old"):
+    with pytest.raises(Violation, match="stale by more than"):
         check_freshness(history, clock_drift=0.0)
 
 

@@ -18,13 +18,13 @@ TRANSFERS = [Transfer("a", "b", 5), Transfer("b", "c", 2), Transfer("a", "c", 1)
 def test_balance_not_matching_transfers_is_detected() -> None:
     check_balances(TRANSFERS, {"a": -6, "b": 3, "c": 3})
     check_balances([], {})
-    with pytest.raises(Violation, match="lost update: account a has -5 and not -6"):
+    with pytest.raises(Violation, match="lost update: account a has -5, expected -6"):
         check_balances(TRANSFERS, {"a": -5, "b": 3, "c": 2})
 
 
 def test_partial_transfer_is_detected_in_total() -> None:
     check_total({"a": -6, "b": 3, "c": 3})
-    with pytest.raises(Violation, match=r"half a transfer: .* have 2 together"):
+    with pytest.raises(Violation, match=r"partial transfer: .* sum to 2, expected 0"):
         check_total({"a": -6, "b": 5, "c": 3})
 
 

@@ -151,7 +151,7 @@ def test_expiry_of_renewed_lease_is_detected(monkeypatch: pytest.MonkeyPatch) ->
     entries = log((0, Grant(5, 100)), (50, KeepAlive((5,))), (100, [5]))
     assert judged(entries).model.leases
     end_what_was_renewed(monkeypatch)
-    with pytest.raises(Violation, match="entry 3: 0 leases and not 1"):
+    with pytest.raises(Violation, match="entry 3: 0 leases, expected 1"):
         judged(entries)
 
 

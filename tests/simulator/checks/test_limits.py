@@ -1,4 +1,4 @@
-"""Tests of the queue limit checker, which check correct replicas against lowered limits."""
+"""Tests of the queue limit checker, using correct replicas and lowered limits."""
 
 from dataclasses import replace
 
@@ -26,12 +26,12 @@ def busy() -> Machine:
 
 def test_too_many_pending_commands_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.simulator.checks.limits.CONCLUSIONS_MAX", 1)
-    with pytest.raises(Violation, match="n1, group 1: 100 pending commands, at most 51"):
+    with pytest.raises(Violation, match="n1, group 1: 100 pending commands; the limit is 51"):
         check(busy(), replace(CONFIG, pending_commands_max=50))
 
 
 def test_too_many_waiting_queries_are_detected() -> None:
-    with pytest.raises(Violation, match="100 waiting queries, at most 95"):
+    with pytest.raises(Violation, match="100 waiting queries; the limit is 95"):
         check(busy(), replace(CONFIG, pending_commands_max=95))
 
 
@@ -41,7 +41,7 @@ def test_oversized_log_is_detected() -> None:
         machine.propose(put(b"%d" % number))
         machine.settle()
     check(machine, CONFIG)
-    with pytest.raises(Violation, match="bytes of uncut log"):
+    with pytest.raises(Violation, match="bytes of uncompacted log"):
         check(machine, replace(CONFIG, log_bytes_max=1, append_bytes_max=1))
 
 
@@ -52,7 +52,7 @@ def test_every_queue_has_a_name_and_a_limit() -> None:
         "waiting queries",
         "sessions",
         "leases",
-        "chunks under way",
-        "bytes of uncut log",
+        "snapshot chunks in flight",
+        "bytes of uncompacted log",
     }
     assert all(limit > 0 for limit in found.values())

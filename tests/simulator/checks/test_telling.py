@@ -57,10 +57,10 @@ def claim_a_gap(one: Diary) -> None:
         ((2, 3, 5, 6, 7), None, "event 3"),
         ((2, 3, 3, 4, 5, 6, 7), None, "event 3"),
         ((2, 3, 5, 4, 6, 7), None, "event 3"),
-        ((2, 3, 4, 5, 6, 7, 8), None, "never happened"),
-        ((2, 3, 4, 5, 6, 7), end_early, "was never told"),
+        ((2, 3, 4, 5, 6, 7, 8), None, "not in the log"),
+        ((2, 3, 4, 5, 6, 7), end_early, "never received"),
         ((2, 3, 4, 5, 6, 7), forge, "event 4"),
-        ((2, 3, 4, 5, 6, 7), claim_a_gap, "only 3 was"),
+        ((2, 3, 4, 5, 6, 7), claim_a_gap, "the compacted revision is 3"),
     ],
 )
 def test_wrong_watch_delivery_is_detected(
@@ -80,5 +80,5 @@ def test_redelivered_event_must_match_original() -> None:
     one.hear(event(3))
     assert len(one.events) == 2
     one.resume(2)
-    with pytest.raises(Violation, match="and now"):
+    with pytest.raises(Violation, match="redelivered as"):
         one.hear(event(4))

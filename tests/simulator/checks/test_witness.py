@@ -141,7 +141,7 @@ def test_read_of_future_write_is_detected() -> None:
 def test_stale_read_of_nonexistent_state_is_detected() -> None:
     story = two_writes()
     story.history.append(Call(7, 40, 50, Get(B), found(3, item(B, b"9", 3)), staleness=0))
-    with pytest.raises(Violation, match="no state that ever was"):
+    with pytest.raises(Violation, match="no state of the log matches"):
         story.check()
 
 
@@ -158,14 +158,14 @@ def test_write_that_disappears_between_reads_is_detected() -> None:
 def test_acknowledged_write_missing_from_log_is_detected() -> None:
     story = two_writes()
     del story.log[-1]
-    with pytest.raises(Violation, match="acknowledged, and not in the log"):
+    with pytest.raises(Violation, match="acknowledged write is not in the log"):
         story.check()
 
 
 def test_sessionless_write_missing_from_log_is_detected() -> None:
     story = two_writes()
     story.tell(40, 50, Put(A, b"3"), Written(4))
-    with pytest.raises(Violation, match="acknowledged, and not in the log"):
+    with pytest.raises(Violation, match="acknowledged write is not in the log"):
         story.check()
 
 
@@ -173,7 +173,7 @@ def test_response_differing_from_log_is_detected() -> None:
     story = Story()
     story.commit(Increment(A, 5), 1)
     story.tell(0, 10, Increment(A, 5), Incremented(2, 6), 1)
-    with pytest.raises(Violation, match="answered otherwise than entry 2"):
+    with pytest.raises(Violation, match="differs from entry 2"):
         story.check()
 
 
@@ -198,7 +198,7 @@ def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> No
     story.commit(Put(A, b"1"), 1)
     monkeypatch.setattr("kvorum_server.kv.session.SessionTable.judge", lambda *_: None)
     monkeypatch.setattr("kvorum_server.kv.session.Session.keep", lambda *_: None)
-    with pytest.raises(Violation, match="executed again or answered otherwise"):
+    with pytest.raises(Violation, match="a duplicate command got a different result"):
         story.check()
 
 
@@ -207,7 +207,7 @@ def test_a_command_without_session_that_was_sent_once_and_logged_twice_is_found(
     for _ in range(2):
         story.commit(Increment(A, 1), 0, session=0)
     story.tell(0, 10, Increment(A, 1), Incremented(2, 1))
-    with pytest.raises(Violation, match="sent once and applied again"):
+    with pytest.raises(Violation, match="was applied twice"):
         story.check()
 
 
@@ -233,7 +233,7 @@ def test_unknown_write_visible_before_it_was_sent_is_detected() -> None:
 def test_effect_of_rejected_command_is_detected() -> None:
     story = two_writes()
     del story.history[-1]
-    with pytest.raises(Violation, match="its client was told that nothing was done"):
+    with pytest.raises(Violation, match="was reported as not applied"):
         story.check()
 
 
@@ -244,7 +244,7 @@ def test_historical_read_must_match_past_state() -> None:
     story.tell(40, 50, Get(A, 4), Refused(command_pb2.FUTURE_REVISION))
     story.check()
     story.tell(40, 50, Get(A, 1), found(3, item(A, b"1", 2)))
-    with pytest.raises(Violation, match="no state that ever was"):
+    with pytest.raises(Violation, match="no state of the log matches"):
         story.check()
 
 
@@ -263,7 +263,7 @@ def test_read_of_compacted_revision_must_be_rejected() -> None:
 def test_compacted_error_before_any_compaction_is_detected() -> None:
     story = two_writes()
     story.tell(40, 50, Get(A, 2), Refused(command_pb2.COMPACTED))
-    with pytest.raises(Violation, match="no state that ever was"):
+    with pytest.raises(Violation, match="no state of the log matches"):
         story.check()
 
 
@@ -293,7 +293,7 @@ def test_nested_transaction_is_checked_as_one_step() -> None:
     story.tell(20, 30, whole, Decided(3, True, (Written(0), nested)), 2)
     story.check()
     story.history[-1] = replace(story.history[-1], outcome=Decided(3, True, (Written(0), seen)))
-    with pytest.raises(Violation, match="answered otherwise"):
+    with pytest.raises(Violation, match="differs from entry"):
         story.check()
 
 

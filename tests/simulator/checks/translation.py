@@ -104,9 +104,9 @@ def submission_of(operation: Operation) -> command_pb2.Submission:
             revoke = command_pb2.LeaseRevoke(lease=lease)
             return command_pb2.Submission(lease_revoke=revoke)
         case Expire():
-            raise ValueError("only a leader ends leases")
+            raise ValueError("only a leader proposes lease expiry")
         case Get() | Scan():
-            raise ValueError(f"{operation} is a read")
+            raise ValueError(f"{operation} is a read, not a command")
         case _:
             assert_never(operation)
 
@@ -330,7 +330,7 @@ def outcome_of(
         case Expire(), "done":
             return operation, Expired()
         case _:
-            raise UnexpectedAnswer(f"{operation} was answered {result}")
+            raise UnexpectedAnswer(f"unexpected response to {operation}: {result}")
 
 
 def _scan_outcome(
@@ -348,13 +348,13 @@ def _transaction_outcome(
 ) -> tuple[Transaction, Decided]:
     branch = transaction.success if answer.succeeded else transaction.failure
     if len(branch) != len(answer.results):
-        raise UnexpectedAnswer(f"{transaction} was answered {answer}")
+        raise UnexpectedAnswer(f"unexpected response to {transaction}: {answer}")
     ran: list[Part] = []
     outcomes: list[Outcome] = []
     for part, result in zip(branch, answer.results, strict=True):
         did, outcome = outcome_of(part, result)
         if not isinstance(did, Part) or not isinstance(outcome, PartOutcome):
-            raise UnexpectedAnswer(f"{part} inside a transaction was answered {result}")
+            raise UnexpectedAnswer(f"unexpected response to {part} inside a transaction: {result}")
         ran.append(did)
         outcomes.append(replace(outcome, revision=0))
     decided = Decided(answer.revision, answer.succeeded, tuple(outcomes))

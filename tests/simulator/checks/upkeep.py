@@ -12,7 +12,7 @@ from tests.simulator.checks.checkers import require
 
 
 class UpkeepCheck:
-    """Raises Violation when upkeep in any partition is more than `late_ms` overdue."""
+    """Raises Violation when maintenance in any partition is more than `late_ms` overdue."""
 
     def __init__(self, cluster, late_ms):
         self._cluster = cluster
@@ -51,7 +51,7 @@ class UpkeepCheck:
             not_after, _ = DECIDED_KEY.unpack(key)
             _, decided_at, _ = DECIDED_ROW.unpack_from(row)
             if len(row) > DECIDED_ROW.size:
-                self._require_on_time(replica, "settling a transaction", decided_at)
+                self._require_on_time(replica, "finishing a decided transaction", decided_at)
             else:
                 due_at = max(not_after + kept_ms, decided_at)
                 self._require_on_time(replica, "deleting a transaction record", due_at)
@@ -72,7 +72,7 @@ class UpkeepCheck:
             self._compared[replica.group] = (round_of, revision, None)
         elif changed_at is not None:
             due_at = changed_at + self._config.state_hash_interval_ms
-            self._require_on_time(replica, "the comparison of states", due_at)
+            self._require_on_time(replica, "the state comparison", due_at)
         elif revision > known_revision:
             self._compared[replica.group] = (round_of, revision, replica.log_time)
 

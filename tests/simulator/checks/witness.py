@@ -94,7 +94,7 @@ class Witness:
                 lost.append(number)
             elif _has_effect(call.outcome):
                 positions = nameless.get((call.operation, call.outcome))
-                require(bool(positions), f"acknowledged, and not in the log: {call}")
+                require(bool(positions), f"an acknowledged write is not in the log: {call}")
                 assert positions is not None
                 self.places[number] = 2 * positions.popleft() + 2
         self._find_lost(lost, nameless.values())
@@ -102,13 +102,13 @@ class Witness:
     def _check_acknowledged(self, call: Call, position: int | None) -> None:
         if call.outcome is None:
             return
-        require(position is not None, f"acknowledged, and not in the log: {call}")
+        require(position is not None, f"an acknowledged write is not in the log: {call}")
         assert position is not None
         one = self.replayed.applied[position]
         require(
             (one.ran, one.outcome) == (call.operation, call.outcome),
-            f"{call} was answered otherwise than entry {one.index} of the log: {one.ran} gave "
-            f"{one.outcome}",
+            f"the response of {call} differs from entry {one.index} of the log, in which "
+            f"{one.ran} returned {one.outcome}",
         )
 
     def _find_lost(self, lost: list[int], left: Iterable[deque[int]]) -> None:
@@ -129,14 +129,14 @@ class Witness:
 
     def _require_owners(self) -> None:
         owned = set(self.places.values())
-        require(len(owned) == len(self.places), "two calls share one effect")
+        require(len(owned) == len(self.places), "two calls match the same log command")
         for position, one in enumerate(self.replayed.applied):
             mine = 2 * position + 2 in owned or not one.changes or _is_automatic(one)
             require(
                 mine,
                 f"entry {one.index} of the log applied {one.asked} (session {one.session}, "
-                f"sequence {one.sequence}), which no client waited for: nobody sent it, it was "
-                "sent once and applied again, or its client was told that nothing was done",
+                f"sequence {one.sequence}), which matches no client call: it was never sent, was "
+                "applied twice, or was reported as not applied",
             )
 
     # --- Real-time order ---
@@ -161,13 +161,16 @@ class Witness:
                 continue
             require(
                 place > bound or (place == bound and place % 2 == 1),
-                f"not linearizable: {self._tell(call, place)}\n"
-                f"began after this had ended: {bound_by and self._tell(bound_by, bound)}",
+                f"not linearizable: {self._tell(call, place)}\nbegan after this call had ended: "
+                f"{bound_by and self._tell(bound_by, bound)}",
             )
             heapq.heappush(ended, (call.end, number, place))
 
     def _gap(self, call: Call, bound: Place, revisions: list[int]) -> Place:
-        """Return the first matching gap at or after `bound`, or else an earlier matching gap."""
+        """Return the first position between commands at which the read gets its response.
+
+        Positions at or after `bound` are preferred.
+        """
         assert call.outcome is not None
         revision = revision_of(call.outcome)
         low, high = 0, len(self.models)
@@ -181,7 +184,7 @@ class Witness:
             if place >= bound:
                 return place
             early = place
-        require(early > 0, f"no state that ever was explains {call}")
+        require(early > 0, f"no state of the log matches {call}")
         return early
 
     def _answer(self, operation: Operation, model: ModelState) -> Outcome | None:
@@ -197,7 +200,7 @@ class Witness:
         if operation.revision < model.compacted_revision:
             return Refused(COMPACTED)
         _, outcome = self.replayed.past[operation.revision].apply(replace(operation, revision=0))
-        assert isinstance(outcome, Found), "a read finds"
+        assert isinstance(outcome, Found), "a historical read must return items"
         return replace(outcome, revision=model.revision)
 
     def _tell(self, call: Call, place: Place) -> str:
@@ -206,7 +209,7 @@ class Witness:
         kind = "read" if is_read(call.operation) else "write"
         return (
             f"{kind} of client {call.client} [{call.earliest}, {end}] {call.operation} saw "
-            f"{call.outcome}, which was so at revision {model.revision} (place {place})"
+            f"{call.outcome}, which matches revision {model.revision} (position {place})"
         )
 
 

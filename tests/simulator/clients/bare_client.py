@@ -66,7 +66,7 @@ class Asker(Protocol):
     completed: int
     unknown: int
     patient: bool
-    """True in the quiet phase, in which requests are never abandoned."""
+    """Whether the faults have stopped, after which requests are never abandoned."""
 
     def start(self) -> None:
         """Start the workload."""
@@ -167,7 +167,8 @@ class Client:
     def describe(self) -> str:
         """Describe the pending operations."""
         return (
-            f"{self.budget} to start, {self.waiting} for a session, {list(self.requests.values())}"
+            f"{self.budget} operations to start, {self.waiting} waiting for a session, in flight: "
+            f"{list(self.requests.values())}"
         )
 
     # --- Starting operations ---
@@ -262,7 +263,9 @@ class Client:
             return
         idle_ms = self.around.options.config.session_idle_ms
         if idle_ms * MILLISECOND > 2 * self.around.scheduler.now:
-            raise UnexpectedAnswer(f"session {session} cannot have been idle for {idle_ms} ms")
+            raise UnexpectedAnswer(
+                f"session {session} expired, but it cannot have been idle for {idle_ms} ms"
+            )
         self.around.trace.note(f"c{self.endpoint}", f"session {session} expired")
         self._forget_session()
         for request in list(self.requests.values()):
@@ -362,9 +365,9 @@ class Client:
 
     def receive(self, source: int, frame: ClientBytes) -> None:
         """Handle a ``ServerFrame``, dropping responses to requests that are not pending."""
-        assert isinstance(frame, bytes), "this client has no streams"
+        assert isinstance(frame, bytes), "this client must not receive stream frames"
         for replies in kv_pb2.ServerFrame.FromString(frame).replies:
-            assert replies.group == KEY_GROUP, f"an answer of group {replies.group}"
+            assert replies.group == KEY_GROUP, f"unexpected response from group {replies.group}"
             for number, result in zip(replies.ids, replies.results, strict=True):
                 request = self.requests.get(number)
                 if request is not None:
@@ -384,7 +387,7 @@ class Client:
         del self.requests[request.number]
         if request is self.opening:
             if result.WhichOneof("result") != "session_open":
-                raise UnexpectedAnswer(f"a session was asked for, the answer was {result}")
+                raise UnexpectedAnswer(f"unexpected response to opening a session: {result}")
             self.opening = None
             self.session = result.session_open.session
             self.next_sequence = 1
@@ -404,13 +407,15 @@ class Client:
                     self._retry_later(request)
             case command_pb2.SESSION_EXPIRED:
                 if submission is None:
-                    raise UnexpectedAnswer(f"{request} was answered {error}")
+                    raise UnexpectedAnswer(f"unexpected error for {request}: {error}")
                 if submission.session:
                     self._session_expired(submission.session)
                 else:
                     del self.requests[request.number]
             case command_pb2.STALE_SEQUENCE | command_pb2.WINDOW_EXCEEDED:
-                raise UnexpectedAnswer(f"{request} kept to the rules and was answered {error}")
+                raise UnexpectedAnswer(
+                    f"{request} followed the session rules but was rejected with {error}"
+                )
             case _ if request.operation is None:
                 self._retry_later(request)
             case command_pb2.LIMIT_EXCEEDED | command_pb2.REQUEST_IDS_FULL:

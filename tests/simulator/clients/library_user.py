@@ -152,7 +152,7 @@ class LibraryUser:
 
         keys = [item.key async for item in _scan.items(read_page, (KEY_GROUP,), query, 0)]
         if keys != sorted(set(keys), reverse=query.range.reverse):
-            raise UnexpectedAnswer(f"{scan} was answered {keys}")
+            raise UnexpectedAnswer(f"unexpected keys in the response to {scan}: {keys}")
 
     # --- Calls ---
 

@@ -63,7 +63,7 @@ class ProcessStream:
     def _deliver(self, data: bytes) -> None:
         if self._process.nodes[self._address] != self._node:
             self._stream.close()
-            self._break("gave its address away meanwhile")
+            self._break("the address was reassigned during the connection attempt")
             return
         self._arrived.append(data)
         self._changed.set()
@@ -157,7 +157,7 @@ class Process:
         self._last_stream = 0
         self._main: asyncio.Task[None] | None = None
         self.acts = 0
-        """The number of acts in progress."""
+        """The number of workload steps in progress."""
         self._knows_at = 0
 
     @property
@@ -248,7 +248,7 @@ class Process:
     # --- Acts ---
 
     async def goes_on(self) -> bool:
-        """Wait until another act may start. Return False if the run is over."""
+        """Wait until another workload step may start. Return False if the run is over."""
         while not self.over:
             pause = self.generator.expovariate(1 / self._think_mean) / SECOND
             await asyncio.sleep(min(pause, 0.05) if self.patient else pause)
@@ -259,7 +259,10 @@ class Process:
 
     @contextlib.contextmanager
     def acting(self) -> Iterator[None]:
-        """Count one act. A library error or timeout fails it; the quiet phase retries it."""
+        """Count one workload step, which fails on a library error or timeout.
+
+        After the faults have stopped, a failed step is retried.
+        """
         self.acts += 1
         try:
             yield
@@ -271,7 +274,7 @@ class Process:
             self.acts -= 1
 
     def begin(self, act: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a concurrent act, which is counted immediately."""
+        """Start a concurrent workload step, which is counted immediately."""
         self.acts += 1
         task = self.loop.create_task(self._finish(act))
         task.add_done_callback(self._ended)
@@ -289,12 +292,15 @@ class Process:
 
     @property
     def idle(self) -> bool:
-        """Whether no act is in progress or left to start."""
+        """Whether no workload step is in progress or left to start."""
         return not self.alive or (self.budget == 0 and not self.acts)
 
     def describe(self) -> str:
-        """Describe the pending acts and tasks."""
-        return f"{self.budget} to start, {self.acts} under way, {self.loop.pending_tasks()}"
+        """Describe the pending workload steps and tasks."""
+        return (
+            f"{self.budget} steps to start, {self.acts} in progress, tasks: "
+            f"{self.loop.pending_tasks()}"
+        )
 
     @property
     def has_ended(self) -> bool:
@@ -305,9 +311,11 @@ class Process:
         """Raise Violation if the finished program left tasks or unretrieved exceptions."""
         if self.alive:
             pending = self.loop.pending_tasks()
-            require(not pending, f"{self.name} has ended, and these tasks go on: {pending}")
+            require(
+                not pending, f"{self.name} has exited but these tasks are still running: {pending}"
+            )
             lost = self.loop.lost_errors()
-            require(not lost, f"{self.name} has not looked at {lost}")
+            require(not lost, f"{self.name} has exceptions that were never retrieved: {lost}")
 
     # --- Streams ---
 
@@ -369,7 +377,7 @@ class Process:
 
     def receive(self, source: int, frame: ClientBytes) -> None:
         """Handle a stream frame, and reject it if the stream is unknown."""
-        assert isinstance(frame, StreamFrame), "processes open streams"
+        assert isinstance(frame, StreamFrame), "a client process must receive only stream frames"
         if self.suspended:
             return
         stream = self._streams.get(frame.stream)

@@ -62,7 +62,7 @@ class Diary:
         """Record a new event, or verify a redelivered one."""
         if self.to_skip:
             known = self.events[len(self.events) - self.to_skip]
-            require(event == known, f"{self.wanted} was told {known} and now {event}")
+            require(event == known, f"{self.wanted}: the event {known} was redelivered as {event}")
             self.to_skip -= 1
             return
         revision = event.item.mod_revision
@@ -80,7 +80,10 @@ class Diary:
 
     def miss(self, oldest_revision: int) -> None:
         """Record that the events before `oldest_revision` were compacted."""
-        require(oldest_revision > self.since, f"{self.wanted}: nothing is missing at {self.since}")
+        require(
+            oldest_revision > self.since,
+            f"{self.wanted}: compaction was reported, but revision {self.since} is still available",
+        )
         self.gaps.append((len(self.events), oldest_revision))
         self.since, self.seen = oldest_revision, 0
 
@@ -125,7 +128,7 @@ class Watcher:
 
     def receive(self, source: int, frame: ClientBytes) -> None:
         """Handle a stream frame, and reject it if the stream is unknown."""
-        assert isinstance(frame, StreamFrame), "this client opens streams"
+        assert isinstance(frame, StreamFrame), "a watcher must receive only stream frames"
         if self._stream is not None and self._stream.number == frame.stream:
             self._stream.receive(frame)
         else:

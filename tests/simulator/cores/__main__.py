@@ -22,10 +22,14 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator.cores", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
-    parser.add_argument("--seeds", type=int, default=500, help="how many seeds to run (500)")
-    parser.add_argument("--first", type=int, default=1, help="the first of them (1)")
-    parser.add_argument("--seed", type=int, help="run this one only, and print what happens")
-    parser.add_argument("--protocol", choices=PROTOCOLS, help="instead of both")
+    parser.add_argument(
+        "--seeds", type=int, default=500, help="number of seeds to run (default: 500)"
+    )
+    parser.add_argument("--first", type=int, default=1, help="first seed (default: 1)")
+    parser.add_argument("--seed", type=int, help="run only this seed and print its trace")
+    parser.add_argument(
+        "--protocol", choices=PROTOCOLS, help="run only this protocol (default: both)"
+    )
     mutants = {each.name: each for each in MUTANTS}
     parser.add_argument(
         "--mutant", choices=mutants, metavar="NAME", help=f"one of {', '.join(mutants)}"

@@ -109,7 +109,7 @@ class Group:
     # --- Core output ---
 
     def drain(self, machine: Machine) -> None:
-        """Drain a core: send the messages that may be sent and queue the writes."""
+        """Take a core's output: send the messages that may be sent and queue the writes."""
         core = machine.core
         if core is not None:
             self._check_commit(core)  # no Ready reports it until it is durable on the leader
@@ -131,7 +131,10 @@ class Group:
                 floor = self._floors.pop(read.token)
                 if read.index is not None:
                     self.reads_served += 1
-                    assert read.index >= floor, f"a read at {read.index}, {floor} was applied"
+                    assert read.index >= floor, (
+                        f"stale read: it was served at index {read.index}, but {floor} was "
+                        "already applied"
+                    )
             for target in ready.snapshot_targets:
                 self.begin_snapshot(machine, target)
             while machine.writes and machine.writes[0].is_empty:
@@ -161,12 +164,14 @@ class Group:
 
     def _apply(self, machine: Machine, core: ConsensusCore, entries: Sequence[Entry]) -> None:
         for entry in entries:
-            assert entry.index == machine.applied + 1, "entries are delivered once and in order"
+            assert entry.index == machine.applied + 1, "entries must be delivered once and in order"
             if entry.index > len(self.committed):
                 self.committed.append(entry)
                 self._known_by.append(core.term)
             known = self.committed[entry.index - 1]
-            assert known == entry, f"two entries are committed at {entry.index}: {known}, {entry}"
+            assert known == entry, (
+                f"two different entries are committed at index {entry.index}: {known}, {entry}"
+            )
             machine.applied = entry.index
             if entry.kind is EntryKind.CONFIGURATION:
                 before = machine.applied_configuration
@@ -177,7 +182,7 @@ class Group:
 
     def _check_leader(self, machine: Machine, core: ConsensusCore, term: int) -> None:
         other = self.leaders.setdefault(term, machine.identity)
-        assert other == machine.identity, f"n{other} and {machine} lead in term {term}"
+        assert other == machine.identity, f"n{other} and {machine} are both leader in term {term}"
         log = core.log
         for entry, known_by in zip(self.committed, self._known_by, strict=True):
             if entry.index > log.start_index and known_by < term:
@@ -209,7 +214,7 @@ class Group:
             if machine.disk is not None and machine.disk.holds(entry)
         }
         is_kept = has_quorum(core.configuration, holders)
-        assert is_kept, f"entry {index} is committed and durable on {holders} only"
+        assert is_kept, f"entry {index} is committed but is durable only on {holders}"
 
     # --- The network ---
 
@@ -274,7 +279,7 @@ class Group:
 
     def end(self, machine: Machine) -> None:
         """Retire a replica that is no longer a member."""
-        self.tell(f"{machine} ends r{machine.replica}")
+        self.tell(f"{machine} retires r{machine.replica}")
         machine.retire()
 
     def _dismiss(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
@@ -323,7 +328,7 @@ class Group:
                 self.changes += 1
                 new = step.configuration
                 members = f"{new.voters}/{new.outgoing}/{new.learners}"
-                self.tell(f"{machine}@{core.term} wants members {members} at {entry.index}")
+                self.tell(f"{machine}@{core.term} proposes members {members} at {entry.index}")
 
     def _is_gone(self, machine: Machine, core: ConsensusCore) -> bool:
         """Return whether the replica was removed, by the same rules as ``Membership``."""
@@ -404,7 +409,7 @@ class Group:
         keeps_log = core.rebuilding and core.rebuild(meta)
         if not keeps_log and not core.install(meta):
             return
-        self.tell(f"{machine} has the state of {meta.index}")
+        self.tell(f"{machine} installed the snapshot at {meta.index}")
         write = machine.next_write
         write.installed = None if keeps_log else meta
         write.state_lost, write.applied_before = False, machine.applied

@@ -64,13 +64,15 @@ class Disk:
             self.state_lost = write.state_lost
         old, new = self.hard_state, write.ready.hard_state
         if new is not None:
-            assert (new.term, new.commit) >= (old.term, 0), "a term went back on disk"
-            assert new.commit >= old.commit, "a commit index went back on disk"
+            assert (new.term, new.commit) >= (old.term, 0), "the durable term decreased"
+            assert new.commit >= old.commit, "the durable commit index decreased"
             assert new.term > old.term or old.vote in (0, new.vote), "a second vote in one term"
             self.hard_state = new
         if write.ready.entries:
             place = write.ready.entries[0].index - self.start.index - 1
-            assert 0 <= place <= len(self.entries), "a gap on disk, or what was cut is back"
+            assert 0 <= place <= len(self.entries), (
+                "the write leaves a gap in the log or restores compacted entries"
+            )
             self.entries[place:] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
@@ -125,7 +127,7 @@ class Machine:
 
     def hold(self, replica: ReplicaId, configuration: Configuration) -> None:
         """Create an empty replica with the initial `configuration`."""
-        assert self.disk is None, "one replica of a group on each machine"
+        assert self.disk is None, "a machine may hold only one replica of the group"
         self.disk = Disk(replica, SnapshotMeta(0, 0, 0, configuration))
         self.applied = 0
 

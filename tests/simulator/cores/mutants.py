@@ -28,7 +28,7 @@ class CoreMutant(Planted):
     protocol: str = "raft"
     profile: Profile = as_drawn
     hint: int = 1
-    """The seed that last detected the mutant. It only determines which seed is tried first."""
+    """The seed that last detected the mutant, which is tried first."""
 
     def seeds(self) -> Iterator[int]:
         """Return the seeds 1 to SEEDS_MAX, starting with the hint."""

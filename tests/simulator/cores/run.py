@@ -357,7 +357,7 @@ class Run:
         )
 
     def live_with_a_core(self) -> None:
-        """Check that a minimal set of machines elects a leader and commits."""
+        """Check that a minimal quorum of machines elects a leader and commits."""
         self.group.blocked = set()
         for machine in self.group.machines.values():
             if not machine.is_up:
@@ -370,14 +370,16 @@ class Run:
         for machine in self.group.running():
             if machine not in core and self.dice.random() < 0.5:
                 machine.crash(len(machine.writes))
-        self.group.tell(f"the core is {core}")
+        self.group.tell(f"the minimal quorum is {core}")
         missing = "nothing happened"
         for _ in range(TIMEOUTS_MAX * self.options.config.election_ticks_max):
             self._round(core)
             missing = self._missing_commit()
             if not missing:
                 return
-        raise AssertionError(f"no commit with the core {core}: {missing}\n{self.describe()}")
+        raise AssertionError(
+            f"the minimal quorum {core} committed nothing: {missing}\n{self.describe()}"
+        )
 
     def _missing_commit(self) -> str:
         for machine in self.group.leading():
@@ -387,7 +389,7 @@ class Run:
                 if machine.applied >= entry.index:
                     return ""
                 return f"{machine} did not commit {entry.index}"
-        return "nobody leads"
+        return "no leader was elected"
 
     def live_together(self) -> None:
         """Start all machines and check that they converge on the requested membership."""
@@ -406,21 +408,23 @@ class Run:
                 missing = self._missing_member()
                 if not missing and not self._missing_commit():
                     return
-        raise AssertionError(f"no calm after the storm: {missing}\n{self.describe()}")
+        raise AssertionError(
+            f"the group did not converge after the faults stopped: {missing}\n{self.describe()}"
+        )
 
     def _missing_member(self) -> str:
         leading = self.group.leading()
         if len(leading) != 1:
-            return f"{leading} lead"
+            return f"expected one leader, found {leading}"
         core = leading[0].core
         assert core is not None
         wanted = {seat.identity for seat in self.placements[-1].seats}
         members = {member.identity: member.replica for member in core.configuration.members}
         if members.keys() != wanted or core.configuration.is_joint:
-            return f"members are {sorted(members)}, wanted are {sorted(wanted)}"
+            return f"the members are {sorted(members)}, expected {sorted(wanted)}"
         for machine in self.group.machines.values():
             if machine.identity not in wanted and machine.replica:
-                return f"r{machine.replica} is left over on {machine}"
+                return f"the removed replica r{machine.replica} still exists on {machine}"
             if machine.identity in wanted:
                 if machine.replica != members[machine.identity]:
                     return f"r{members[machine.identity]} is not served by {machine}"
@@ -469,7 +473,7 @@ class Run:
             packet = self.group.network.pop(0)
             self.group.deliver(packet)
             self._write_all(self.group.machines[packet.target_machine])
-        raise AssertionError(f"messages go round for ever: {self.group.network[:4]}")
+        raise AssertionError(f"the network never becomes idle: {self.group.network[:4]}")
 
     def _write_all(self, machine: Machine) -> None:
         while machine.writes:
@@ -486,7 +490,9 @@ class Run:
             for entry in machine.entries():
                 if before is not None:
                     known = held.setdefault((entry.index, entry.term), before)
-                    assert known == before, f"logs agree at {entry.index} and not before it"
+                    assert known == before, (
+                        f"log matching: the logs agree at index {entry.index} but differ before it"
+                    )
                 before = entry
 
     def describe(self) -> str:

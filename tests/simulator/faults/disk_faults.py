@@ -26,7 +26,7 @@ from tests.simulator.world.node import Node
 from tests.simulator.world.world import Ambush
 
 STEPS_MAX = 30
-"""The maximum number of machine steps before an ambush triggers."""
+"""The maximum number of disk operations or sends before a scheduled disk error occurs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class DiskFaults:
 
     def _free(self, nodes: Sequence[Node]) -> None:
         for node in nodes:
-            self._cluster.trace.note(node.name, "disk space again")
+            self._cluster.trace.note(node.name, "disk space freed")
             node.free_disk()
 
     def _fail(self) -> None:
@@ -127,14 +127,14 @@ class DiskFaults:
             node = self._victim(candidates)
             where = flip_log(node.disk, self._generator)
             if where:
-                self._note(node, "bit of the log flipped", f"bit flipped in {where}")
+                self._note(node, "bit flip in the log", f"bit flipped in {where}")
 
     def _rot(self) -> None:
         candidates = self._damageable()
         if candidates:
             node = self._victim(candidates)
             node.engine.rot(self._generator.randrange(1, 10))
-            self._note(node, "rows of the state rotten")
+            self._note(node, "corrupt state rows")
 
     def _lose_state(self) -> None:
         """Crash a machine and delete its engine files or replace them with older ones."""
@@ -142,7 +142,7 @@ class DiskFaults:
         if not candidates:
             return
         node = self._victim(candidates)
-        self._note(node, "files of the state lost")
+        self._note(node, "state files lost")
         node.crash(power_loss=self._rhythm.chance(0.5))
         node.state_is_lost = True
         node.engine.lose()
@@ -198,7 +198,7 @@ class DiskFaults:
         else:
             self._note(node, "old disk in place of the present one")
             node.crash(power_loss=True)
-            node.lost = "its disk was exchanged for an old one"
+            node.lost = "its disk was replaced by an old copy"
         copy = self._cluster.add_node(node.name, node.identity, is_copy=True)
         copy.disk, copy.engine = backup.disk, backup.engine
         copy.start()
@@ -209,7 +209,7 @@ class DiskFaults:
             # All members rejected the copy, but it still waits for former members. Stop it, because
             # a restarted peer could not detect it, and no guarantee covers that case.
             copy.crash(power_loss=False)
-            copy.lost = "sent away by every member"
+            copy.lost = "rejected by every member"
 
     def _is_known_better(self, node: Node) -> bool:
         """Return whether all peers know a newer state of `node` than its backup has."""

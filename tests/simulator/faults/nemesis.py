@@ -47,7 +47,7 @@ class Nemesis:
         self._repairing = False
         self._core: list[Node] = []
         self._answering: list[Node] = []
-        """Nodes outside the core that can still redirect a client to it."""
+        """Nodes outside the repaired quorum that can still redirect a client to it."""
         cluster.on_end = self._ended
         cluster.on_members = self._members_changed
 
@@ -93,7 +93,7 @@ class Nemesis:
         core = self._core = self._choose_core()
         numbers = sorted(node.number for node in core)
         inside = [*numbers, *(client.endpoint for client in cluster.clients)]
-        cluster.trace.note("nemesis", f"repair the core {numbers}")
+        cluster.trace.note("nemesis", f"repair the quorum {numbers}")
         cluster.network.be_good()
         cluster.network.mend_among(inside)
         for node in core:
@@ -119,16 +119,16 @@ class Nemesis:
         return core
 
     def _leave_out(self, node: Node, inside: Sequence[int]) -> str:
-        """Apply a lasting fault to a node outside the core, and return the fault's name.
+        """Apply a lasting fault to a node outside the repaired quorum, and return the fault's name.
 
-        In each direction, the node is connected to all of the core or to none of it. Raft
+        In each direction, the node is connected to all of the quorum or to none of it. Raft
         guarantees no progress otherwise: a leader that reaches a quorum stays leader even if other
-        core nodes cannot reach it.
+        nodes cannot reach it.
         """
         network = self._cluster.network
         fate = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
-        self._cluster.count(f"outside of the core: {fate}")
-        self._cluster.trace.note(node.name, f"outside of the core: {fate}")
+        self._cluster.count(f"outside the quorum: {fate}")
+        self._cluster.trace.note(node.name, f"outside the quorum: {fate}")
         network.mend_among([node.number, *inside])
         match fate:
             case "dead" if node.alive:
@@ -150,7 +150,7 @@ class Nemesis:
         return fate
 
     def _knows_the_core(self, node: Node) -> bool:
-        """Return whether `node` can redirect a client to the core.
+        """Return whether `node` can redirect a client to the repaired quorum.
 
         A paused node cannot, nor can one that has not joined yet, for example due to a stuck disk.
         """
@@ -158,7 +158,7 @@ class Nemesis:
         return any(one.identity in known for one in self._core)
 
     def _members_changed(self) -> None:
-        """Update the addresses, because membership also changes in the quiet phases."""
+        """Update the addresses, because membership also changes after the faults have stopped."""
         if self._rhythm.over:
             self._point_addresses()
 
@@ -301,7 +301,7 @@ class Nemesis:
 
     def _change_rights(self) -> None:
         is_wanted = self._rhythm.chance(0.6)
-        self._cluster.count("rights count" if is_wanted else "rights cease to count")
+        self._cluster.count("auth enabled" if is_wanted else "auth disabled")
         self.operator.tell(let_rights_count(is_wanted))
 
     def _transfer(self) -> None:

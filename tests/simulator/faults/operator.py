@@ -3,7 +3,8 @@
 The operator adds machines, promotes learners, removes members (often a leader) and, with several
 partitions, drains members. It also replaces members under a new name, and replaces a machine that
 lost its disk under the same name. Each change is a *task*: a catalog command and a completion
-condition on the roster. Commands are idempotent and responses may be lost, so the operator retries
+condition on the member
+list. Commands are idempotent and responses may be lost, so the operator retries
 at the catalog leader until the task is done. It eventually abandons tasks that the cluster keeps
 rejecting.
 
@@ -87,10 +88,12 @@ class Operator:
         if not self._cluster.options.change_every:
             return ""
         if self._tasks:
-            return f"the operator waits for {[task.name for task in self._tasks]}"
+            return f"unfinished membership changes: {[task.name for task in self._tasks]}"
         roster = self._cluster.roster()
         lost = [] if roster is None else self._lost(roster)
-        return f"lost and not replaced: {[info.name for info in lost]}" if lost else ""
+        return (
+            f"lost members that were not replaced: {[info.name for info in lost]}" if lost else ""
+        )
 
     # --- Roster queries ---
 

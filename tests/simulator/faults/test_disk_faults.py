@@ -55,7 +55,9 @@ def test_failed_sync_discards_unsynced_data() -> None:
         seen = file.read(0, 3)
         disk.crash()
         found.add((seen, disk.open("a").read(0, 3)))
-    assert found == {(b"old", b"old"), (b"new", b"old")}, "the next sync has written nothing"
+    assert found == {(b"old", b"old"), (b"new", b"old")}, (
+        "the sync after a failed one must not write the dropped pages"
+    )
 
 
 @pytest.mark.parametrize("operation", ["create", "rename", "remove", "sync directory", "read"])
@@ -93,7 +95,7 @@ def test_disk_is_corrupt_until_flipped_file_is_removed() -> None:
 
 def test_bits_of_a_log_flip_below_its_claim_only() -> None:
     disk = SimulatedDisk(Random(1))
-    assert flip_log(disk, Random(1)) == "", "nothing was claimed"
+    assert flip_log(disk, Random(1)) == "", "an empty log has no bytes that are known to be durable"
     log = log_of_one_group(disk)
     log.claim()
     log.sync()

@@ -198,7 +198,9 @@ def install_what_a_follower_has_received(patch: pytest.MonkeyPatch) -> None:
     original = ConsensusCore.install
 
     def install(self: ConsensusCore, meta: SnapshotMeta) -> bool:
-        assert meta.index <= self.commit or self.leader != self.replica, "a leader lacks nothing"
+        assert meta.index <= self.commit or self.leader != self.replica, (
+            "a leader must not need a snapshot"
+        )
         return original(self, meta)
 
     patch.setattr(ConsensusCore, "install", install)

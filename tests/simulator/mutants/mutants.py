@@ -41,7 +41,7 @@ class Mutant(Planted):
 
     profile: Profile
     hint: int = 1
-    """The seed that last detected the mutant. It only determines which seed is tried first."""
+    """The seed that last detected the mutant, which is tried first."""
     scenario: str = ""
     """The scenario that exposes a client library bug, or empty for the default workload."""
 
@@ -371,7 +371,7 @@ MUTANTS = (
         scenario="readers under load",
     ),
 )
-"""Other systems are named as in their issue trackers."""
+"""All cluster mutants. References such as ``etcd#741`` are issues of other systems."""
 
 
 def mutant(name: str) -> Mutant:

@@ -9,7 +9,7 @@ from kvorum_server.replica.requests import Requests
 
 
 def share_one_upkeep_slot(patch):
-    """A leader proposes upkeep only while no settle or other own command is in flight."""
+    """A leader proposes maintenance only while no other internal command is in flight."""
     original = Requests.submit_own
 
     def submit_own(self, submission):

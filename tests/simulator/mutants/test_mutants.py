@@ -76,7 +76,7 @@ def test_profile_without_mutant_passes(
 def test_mutant_is_detected(broken: Mutant, hunts: dict[str, Future[Hunt]]) -> None:
     found = hunts[broken.name].result()
     assert found.seed is not None, (
-        f"{broken.name} went unnoticed through {SEEDS_MAX} seeds of {broken.profile.__name__}"
+        f"{broken.name} was not detected in {SEEDS_MAX} seeds of {broken.profile.__name__}"
     )
     print(f"{broken.name}: seed {found.seed}, {found.seconds:.1f} s: {found.failure}")
 

@@ -13,7 +13,7 @@ from kvorum_server.types import GroupId
 
 
 def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
-    """A watch that is catching up misses the events of the turn in which it becomes current."""
+    """A watch misses the events of the batch during which it catches up."""
     original = Changes.since
 
     def since(self: Changes, position: Position) -> Iterator[Change]:
@@ -26,7 +26,7 @@ def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
 
 
 def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
-    """A watch that caught up in a turn receives the events of that turn again in the next one."""
+    """A watch receives the events of the batch during which it caught up a second time."""
     original = GroupWatches._run
 
     def run(

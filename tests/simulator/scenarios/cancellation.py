@@ -23,7 +23,7 @@ class Moment(enum.Enum):
     """The point during an await at which the task is cancelled."""
 
     WAITING = "as soon as it waits"
-    ANSWERED = "when what it waits for is there, and it has not seen it yet"
+    ANSWERED = "after the awaited result is ready but before the task resumes"
     TWICE = "as soon as it waits, and again while it cleans up"
 
 
@@ -70,7 +70,7 @@ def interrupted(coroutine: Coroutine[Any, Any, Any], cut: Cut) -> Generator[Any,
         cut.meet(awaited)
         try:
             yield awaited
-        except BaseException as error:  # noqa: BLE001 - the coroutine's business
+        except BaseException as error:  # noqa: BLE001 - forwarded to the coroutine
             go_on = partial(coroutine.throw, error)
         else:
             go_on = partial(coroutine.send, None)

@@ -42,17 +42,17 @@ class Counters:
         added = self._added["optimistic"].certain
         item = await kv.update("optimistic", lambda old: None)
         seen = 0 if item is None else int(item.value)
-        require(seen >= added, f"{added} had been added, and an update sees {seen}")
+        require(seen >= added, f"stale read: an update sees {seen} after {added} had been added")
 
     async def _claim(self, kv: AsyncClient, process: Process) -> None:
         key = f"claim/{self._generator.randrange(CLAIMS)}"
         name = f"{process.name} {self._generator.random()}".encode()
         item = await kv.update(key, lambda old: name if old is None else None)
-        assert item is not None, "somebody has claimed it now"
+        assert item is not None, "the key must exist after a claim"
         owner = self._claimed.setdefault(key, item.value)
-        require(item.value == owner, f"{key} belongs to {owner!r} and to {item.value!r}")
+        require(item.value == owner, f"{key} was claimed by both {owner!r} and {item.value!r}")
 
     async def judge(self, kv: AsyncClient) -> None:
-        """Check each counter against its tally."""
+        """Check each counter against the number of acknowledged and unknown additions."""
         for mode, tally in self._added.items():
             tally.check(await kv.counter(mode, mode=mode).get(), f"the {mode} counter")

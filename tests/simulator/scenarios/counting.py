@@ -67,8 +67,11 @@ class Counting:
             item = await kv.get(key)
             tally.check(0 if item is None else int(item.value), key)
         accounts = [int(item.value) async for item in kv.scan(prefix=ACCOUNTS)]
-        require(sum(accounts) == 0, f"money was made or lost: {accounts}")
+        require(sum(accounts) == 0, f"the sum of the accounts changed: {accounts}")
         for key, writer in self._written.items():
             item = await kv.get(key)
             there = item is not None and item.value == writer.encode()
-            require(there or not writer, f"{key} was written by {writer} and is {item}")
+            require(
+                there or not writer,
+                f"{key} was written by {writer} but has the unexpected value {item}",
+            )

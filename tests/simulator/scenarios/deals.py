@@ -107,7 +107,11 @@ class Deals:
                 is_there = await kv.get(deal.receipt) is not None
                 found: Outcome = "committed" if is_there else "aborted"
                 told = deal.outcome
-                require(told in (found, "unknown"), f"{deal.process} was told {told}, not {found}")
+                require(
+                    told in (found, "unknown"),
+                    f"{deal.process} received the outcome {told}, but the actual outcome is "
+                    f"{found}",
+                )
                 deal.outcome = found
             if deal.outcome != "unknown":
                 continue
@@ -118,5 +122,7 @@ class Deals:
                 continue
             while (outcome := await kv.transaction_outcome(name)) == "pending":
                 await asyncio.sleep(ASK_AGAIN_SECONDS)
-            require(outcome != "unknown", f"the cluster has forgotten transaction {name}")
+            require(
+                outcome != "unknown", f"the cluster no longer has the outcome of transaction {name}"
+            )
             deal.outcome = outcome

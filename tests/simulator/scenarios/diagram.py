@@ -193,7 +193,7 @@ def a_put(protocol: str) -> list[str]:
     story.run_until(lambda: recorder.count("accepted") >= 10, "a few commands")
     # A response for the previous entry may still be in flight.
     while not (recorder.has_seen_a_put and recorder.has_seen_one_entry()):
-        story.run_until(lambda: recorder.has_caught_up(story.leader), "nothing under way")
+        story.run_until(lambda: recorder.has_caught_up(story.leader), "idle network")
         recorder.arrows.clear()
         story.run_until(lambda: recorder.count("accepted") >= 2, "second acknowledgement")
     traffic = f"{len(recorder.arrows)} messages, {sum(each.size for each in recorder.arrows)} bytes"
@@ -210,7 +210,7 @@ def a_dead_leader(protocol: str) -> list[str]:
         drawn = {each: _dead_leader(each, behind_ms) for each in PROTOCOLS}
         if "<-no" in drawn["raft"][2] and any("--what follows" in line for line in drawn["paxos"]):
             return drawn[protocol]
-    raise AssertionError("who is behind never notices first")
+    raise AssertionError("no lag lets the lagging follower start the election")
 
 
 def _dead_leader(protocol: str, behind_ms: int) -> list[str]:

@@ -37,14 +37,15 @@ class Electing:
             token = leadership.token
             with self._throne.hold(process, token, leadership.lost.is_set):
                 for number in range(self._generator.randrange(3)):
-                    value = f"{process.name} says {number}"
+                    value = f"{process.name} value {number}"
                     await leadership.proclaim(value)
                     leader = await election.leader()
                     process.require(
                         leader is None
                         or leader.token > token
                         or (leader.token, leader.value) == (token, value.encode()),
-                        f"{process.name} with token {token} has proclaimed, and {leader} leads",
+                        f"{process.name} proclaimed a value with token {token}, but the leader is "
+                        f"{leader}",
                     )
                     await asyncio.sleep(self._generator.expovariate(1 / 0.05))
 
@@ -58,11 +59,12 @@ class Electing:
                         if leader is not None:
                             process.require(
                                 leader.token >= newest,
-                                f"{leader} was seen after a leader with {newest}",
+                                f"{leader} was observed after a leader with the newer token "
+                                f"{newest}",
                             )
                             newest = leader.token
 
     async def judge(self, kv: AsyncClient) -> None:
         """Check that no leader remains."""
         leader = await kv.election(NAME).leader()
-        require(leader is None, f"everybody has left, and {leader} leads")
+        require(leader is None, f"all candidates have resigned, but {leader} is still leader")

@@ -24,10 +24,15 @@ class Gathering:
         async with party.join(process.name) as presence:
             token = presence.token
             tokens = [member.token for member in await party.members()]
-            process.require(tokens == sorted(set(tokens)), f"members came in the order {tokens}")
+            process.require(
+                tokens == sorted(set(tokens)), f"the members are not sorted by token: {tokens}"
+            )
             place = presence._contender
             is_here = place is not None and place.is_held and place.token == token
-            process.require(token in tokens or not is_here, f"{token} is not among {tokens}")
+            process.require(
+                token in tokens or not is_here,
+                f"the member with token {token} is missing from {tokens}",
+            )
             async with aclosing(party.observe()) as states:
                 async for _ in states:
                     break
@@ -36,4 +41,4 @@ class Gathering:
     async def judge(self, kv: AsyncClient) -> None:
         """Check that no member remains."""
         members = await kv.party(NAME).members()
-        require(members == (), f"everybody has left, and {members} are here")
+        require(members == (), f"all members have left, but the party still lists {members}")

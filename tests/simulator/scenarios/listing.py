@@ -28,7 +28,7 @@ KEYS = tuple(f"{PREFIX}{letter}" for letter in "abcdef")
 LENT = "lent/"
 LENT_SECONDS = (0.1, 0.5)
 LENT_AT_ONCE = 3
-"""The number of recent lent lists that are used. Older ones have expired."""
+"""The number of recent lists with a TTL that are used. Older ones have expired."""
 
 THINKS_SECONDS = 0.03
 """The mean delay between the read and the write of a lone append, which invites conflicts."""
@@ -48,7 +48,7 @@ class Listing:
         self._numbers = itertools.count(1)
         self._leases = run.setup.simulation.options.leases
         self._lent: list[str] = []
-        """The lent lists that are known to have existed."""
+        """The lists with a TTL that are known to have existed."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Run a random read, scan, append or transaction."""
@@ -185,7 +185,7 @@ class Listing:
 
 
 def found(key: str, item: Item | None) -> Values:
-    """Return the values of a list, treating an absent lent list as expired.
+    """Return the values of a list, treating an absent list with a TTL as expired.
 
     >>> found("list/a", None), found("lent/7", None)
     ((), (7, -7))

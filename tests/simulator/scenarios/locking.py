@@ -43,6 +43,6 @@ class Locking:
     async def judge(self, kv: AsyncClient) -> None:
         """Check that the lock is free and issues the newest token."""
         lock = kv.lock(NAME, ttl=TTL)
-        require(await lock.try_acquire(), "nobody is left, and the lock is not free")
-        require(await self._resource.write(lock.token), "the last token is not the newest")
+        require(await lock.try_acquire(), "all processes have exited, but the lock is still held")
+        require(await self._resource.write(lock.token), "the final token is not the highest")
         await lock.release()

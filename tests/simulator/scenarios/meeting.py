@@ -41,16 +41,18 @@ class Meeting:
             visitor = Visitor(process, "meet", len(self._rounds), barrier.lost.is_set)
             together = self._rounds[number]
             together.append(visitor)
-            process.require(len(together) <= PARTIES, f"round {number!r} is too large")
+            process.require(len(together) <= PARTIES, f"round {number!r} has too many parties")
             self._inside.add(visitor)
             try:
                 await asyncio.sleep(self._generator.expovariate(1 / 0.1))
             finally:
                 self._inside.remove(visitor)
         late = [str(one) for one in together if one in self._inside and one.counts]
-        process.require(not late or not self._clocks_agree, f"{visitor} has left before {late}")
+        process.require(
+            not late or not self._clocks_agree, f"{visitor} left the barrier before {late} finished"
+        )
 
     async def judge(self, kv: AsyncClient) -> None:
         """Check that the barrier is still usable and starts a new round."""
         async with kv.double_barrier(NAME, parties=1, ttl=TTL) as barrier:
-            require(barrier._round not in self._rounds, "a round has come back")
+            require(barrier._round not in self._rounds, "a round number was reused")

@@ -84,7 +84,7 @@ class ProcessCluster:
         """Advance time until `missing` returns an empty string, within the liveness bound."""
         deadline = self.scheduler.now + self.simulation.options.liveness
         while missing():
-            require(self.scheduler.now < deadline, f"still there: {missing()}")
+            require(self.scheduler.now < deadline, f"not cleaned up in time: {missing()}")
             self.scheduler.run(until=self.scheduler.now + LIVENESS_STEP)
 
     def say_goodbye(self) -> None:

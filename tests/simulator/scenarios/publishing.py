@@ -65,4 +65,4 @@ class Publishing:
         await self._deals.settle(kv)
         check_visibility(self._seen)
         values = {item and item.value for item in [await kv.get(kiosk) for kiosk in KIOSKS]}
-        require(len(values) == 1, f"the last edition is {values}")
+        require(len(values) == 1, f"the keys have different final values: {values}")

@@ -48,7 +48,10 @@ class Repeating:
         route = caller.route(await caller.table("increment", None), key)
         answer = await caller.finish(caller.start_idempotent(route, batch, ANSWER, None))
         known = self._answers[number]
-        require(known in (None, answer), f"request {number} was answered {known}, then {answer}")
+        require(
+            known in (None, answer),
+            f"request {number} got different responses: first {known}, then {answer}",
+        )
         self._answers[number] = answer
 
     async def judge(self, kv: AsyncClient) -> None:
@@ -58,6 +61,8 @@ class Repeating:
                 await self._ask(kv, number)
         for key in range(min(KEYS, len(self._answers))):
             item = await kv.get(f"count/{key}")
-            assert item is not None, "a request of the key was answered"
+            assert item is not None, "the key must exist after a request succeeded"
             count = len(self._answers[key::KEYS])
-            require(int(item.value) == count, f"{count} requests made {item}")
+            require(
+                int(item.value) == count, f"{count} requests were sent, but the counter is {item}"
+            )

@@ -53,13 +53,14 @@ class Resource:
     def hold(self, process: Process, token: int, is_lost: Callable[[], bool]) -> Iterator[None]:
         """Register `process` as a holder for the duration of the block."""
         enters = f"{process.name} enters {self.name} with token {token}"
-        process.require(not is_lost(), f"{enters}, which is lost")
-        process.require(token > self._entered, f"{enters} after {self._entered}")
+        process.require(not is_lost(), f"{enters}, but its lock is already lost")
+        process.require(token > self._entered, f"{enters} after the newer token {self._entered}")
         for other in self._inside if self._clocks_agree else ():
             knows = other.is_lost() or not other.process.is_awake
             process.require(
                 knows,
-                f"{enters}, and {other.process.name} has not heard that it lost {other.token}",
+                f"{enters}, but {other.process.name} was not notified that it lost token "
+                f"{other.token}",
             )
         process.note(f"enters {self.name} with token {token}")
         self._entered = token

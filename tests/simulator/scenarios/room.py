@@ -1,6 +1,6 @@
 """An external resource that several holders may share according to a rule.
 
-A process that a recipe admits *visits* the room, which raises Violation if its visitors break the
+A process that a recipe admits *visits* the resource, which raises Violation if its visitors break the
 rule. As in ``resource.py``, a visitor does not count if it is paused or knows that it lost its
 lock. If clocks drift, the rule is not checked.
 """
@@ -14,7 +14,7 @@ from tests.simulator.clients.process import Process
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """A process in the room. `is_lost` returns whether its lock is known to be lost."""
+    """A process that uses the resource. `is_lost` returns whether it knows it lost its lock."""
 
     process: Process
     purpose: str
@@ -47,12 +47,15 @@ class Room:
     ) -> Iterator[None]:
         """Register `process` as a visitor for the duration of the block."""
         visitor = Visitor(process, purpose, token, is_lost)
-        process.require(not is_lost(), f"{visitor} enters {self._name} and has lost its right")
+        process.require(
+            not is_lost(), f"{visitor} enters {self._name}, but its lock is already lost"
+        )
         self._inside.append(visitor)
         together = [one for one in self._inside if one.counts or one is visitor]
         if self._clocks_agree:
             process.require(
-                self._allows(together), f"in {self._name} are {', '.join(map(str, together))}"
+                self._allows(together),
+                f"conflicting holders of {self._name}: {', '.join(map(str, together))}",
             )
         process.note(f"enters {self._name} to {purpose} with token {token}")
         try:

@@ -53,7 +53,7 @@ class Scenario(Protocol):
     """The interface of a scenario. Each run creates a new instance."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Run one act. A library error ends the act but does not fail the run."""
+        """Run one workload step. A library error ends the step but does not fail the run."""
         ...
 
     async def judge(self, kv: AsyncClient) -> None:
@@ -69,11 +69,11 @@ class Load:
     tasks: int
     """The number of tasks per process, which share one client."""
     acts: int
-    """The total number of acts in the safety phase."""
+    """The total number of workload steps while faults are injected."""
     timeout: float
     """The timeout of each library call, in seconds."""
     wait_timeout: float
-    """Seconds after which an act is cancelled."""
+    """Seconds after which a workload step is cancelled."""
     pause_every: int
     pause_mean: int
     kill_every: int
@@ -177,7 +177,7 @@ class ScenarioRun:
         self._play()
         for process in self.setup.processes:
             process.over = True
-        self.setup.trace.note("setup", "the last act is over")
+        self.setup.trace.note("setup", "all workload steps have finished")
         self.setup.say_goodbye()
         self._judge()
 
@@ -296,7 +296,7 @@ class ScenarioRun:
         cluster.network.split([process.endpoint], nodes)
 
         def mend() -> None:
-            process.note("is cut off no more")
+            process.note("is reconnected")
             for node in nodes:
                 cluster.network.mend(process.endpoint, node)
                 cluster.network.mend(node, process.endpoint)

@@ -48,11 +48,15 @@ class Sharing:
     async def judge(self, kv: AsyncClient) -> None:
         """Check that the write lock and all permits are free."""
         writer = kv.read_write_lock("books", ttl=TTL).write()
-        require(await writer.try_acquire(), "nobody is left, and the writer has to wait")
+        require(
+            await writer.try_acquire(), "all processes have exited, but the write lock is not free"
+        )
         await writer.release()
         tools = kv.semaphore("tools", permits=PERMITS, ttl=TTL)
         permits = [tools.permit() for _ in range(PERMITS)]
         for permit in permits:
-            require(await permit.try_acquire(), "nobody is left, and a permit is missing")
+            require(
+                await permit.try_acquire(), "all processes have exited, but a permit is still held"
+            )
         for permit in permits:
             await permit.release()

@@ -71,7 +71,7 @@ class Story:
             if is_so():
                 return passed
             self.run(1)
-        raise AssertionError(f"no {what} within {milliseconds_max} ms")
+        raise AssertionError(f"timed out after {milliseconds_max} ms waiting for: {what}")
 
     def end(self) -> None:
         """Repair everything, and check that clients progress and replicas converge."""

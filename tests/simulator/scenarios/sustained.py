@@ -23,8 +23,11 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND
 DELAY_MS_MIN, DELAY_MS_MAX = 20, 150
 CHECK_INTERVAL = 100 * MILLISECOND
 UPKEEP_ROUNDS = 6
-"""A key may expire only after the transactions that have locked it: two rounds to commit, and two
-to finish. Its deletion takes up to two more if another expiry is in flight."""
+"""The number of command round trips by which maintenance may be late.
+
+A key may expire only after the transactions that have locked it: two rounds to commit, and two to
+finish. Its deletion takes up to two more if another expiry is in flight.
+"""
 
 CONFIG = Config(
     history_revisions_max=50,
@@ -34,11 +37,11 @@ CONFIG = Config(
     segment_bytes=256 * 1024,
     disk_reserve_bytes=0,
 )
-"""Default timing, with upkeep that is due within seconds."""
+"""Default timing options, with maintenance that is due within seconds."""
 
 
 class SustainedLoad:
-    """What a workload works with: a client, keys by partition, and bounds."""
+    """The client, keys and time bounds of a sustained workload."""
 
     def __init__(self, process, kv, keys, round_seconds):
         self.process = process
@@ -49,7 +52,7 @@ class SustainedLoad:
         self._is_over = False
 
     def seconds(self, rounds):
-        """Return the time of `rounds` rounds plus one second, the longest pause between retries."""
+        """Return the time of `rounds` commands plus the longest retry delay, one second."""
         return 1.0 + rounds * self.round_seconds
 
     async def within(self, rounds, what, call):

@@ -11,7 +11,7 @@ CONTENDERS = 16
 
 
 async def upkeep(load):
-    """Settles and expiries are due at every tick, beside all other kinds of upkeep."""
+    """Finish transactions and expire leases at every tick, while all other maintenance is due."""
     kv, (first, second) = load.kv, load.keys
     timeout = load.seconds(3)
 
@@ -109,11 +109,11 @@ async def contention(load):
         while commits < 3 * CONTENDERS:
             await asyncio.sleep(load.round_seconds)
     value = int((await kv.get(key)).value)
-    load.process.require(value == commits, f"{commits} commits have counted to {value}")
+    load.process.require(value == commits, f"the counter is {value} after {commits} commits")
 
 
 async def readers(load):
-    """A scan, a read-only transaction and a backup get through beside writing transactions."""
+    """Complete a scan, a read-only transaction and a backup while transactions keep writing."""
     kv, (first, second) = load.kv, load.keys
     protocols = ("2pc", "3pc")
 

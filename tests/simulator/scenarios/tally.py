@@ -43,5 +43,5 @@ class Tally:
         """Raise Violation if `count` is outside the possible range."""
         most = self.certain + self.perhaps
         require(
-            self.certain <= count <= most, f"{what} is {count}, not within {self.certain}..{most}"
+            self.certain <= count <= most, f"{what} is {count}, expected {self.certain} to {most}"
         )

@@ -84,7 +84,7 @@ def test_cancelled_transaction_releases_its_reservation():
 @pytest.mark.parametrize("level", [4, 5])
 @pytest.mark.parametrize("method", ["run_transaction", "update"])
 def test_retry_near_deadline_fails_with_a_definite_error(level, method):
-    """Whatever the timeout, the last commit is not cut off by it, which would be UnknownOutcome."""
+    """The deadline must never interrupt the last commit, which would raise UnknownOutcome."""
 
     async def program(process):
         async with process.client() as kv:

@@ -48,7 +48,9 @@ def test_read_only_transaction_under_constant_writes_commits() -> None:
             before = process.loop.time()
             over.set()
             await asyncio.gather(*writers)
-            assert process.loop.time() - before < 0.1, "nobody waits for locks that nobody needs"
+            assert process.loop.time() - before < 0.1, (
+                "the writers were blocked by unnecessary locks"
+            )
 
     run_processes(look, nodes=3, partitions=3, replicas=3)
     assert LATE_READS_MAX < attempts <= LATE_READS_MAX + 3

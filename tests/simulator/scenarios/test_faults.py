@@ -127,7 +127,7 @@ def test_a_clogged_link_delivers_nothing_and_then_everything() -> None:
     story.run(100)
     before = story.applied(follower)
     story.run(1500)
-    assert story.applied(follower) == before, "nothing has come through"
+    assert story.applied(follower) == before, "a frame passed the clogged link"
     assert network.on_the_way(leader.number, follower.number) > 5
     network.unclog(leader.number, follower.number)
     story.run(50)
@@ -350,12 +350,12 @@ def test_member_with_outdated_disk_is_rejected(has_restarted: bool) -> None:
         story.restart(victim)
         story.run(100)
     story.crash(victim, power_loss=True)
-    victim.lost = "its disk was exchanged for an old one"
+    victim.lost = "its disk was replaced by an old copy"
     copy = story.cluster.add_node(victim.name, victim.identity, is_copy=True)
     copy.disk, copy.engine = disk, engine
     story.restart(copy)
     story.run(1000)
-    assert story.cluster.faults["hellos refused"] >= 1
+    assert story.cluster.faults["hellos rejected"] >= 1
     assert story.told("old copy" if not has_restarted else "another process runs with the identity")
     story.end()
 
@@ -392,7 +392,7 @@ def test_operator_replaces_lost_node() -> None:
     story.run(1000)
     victim = story.leader
     story.crash(victim, power_loss=True)
-    victim.lost = "its machine has burnt"
+    victim.lost = "its machine was destroyed"
     story.end()
     names = {node.name for node in story.cluster.holders(KEYS)}
     assert names == {"n1", "n2", "n3"}

@@ -50,7 +50,7 @@ def test_global_read_lock_held_too_long_aborts() -> None:
 
             async def look_at_everything() -> None:
                 async with global_read_lock(kv._caller, groups, 5.0):
-                    await kv.put("key", "nobody waits for ever")
+                    await kv.put("key", "written after the lock expired")
 
             with pytest.raises(TransactionAborted):
                 await look_at_everything()

@@ -58,7 +58,7 @@ async def join(kv: AsyncClient) -> None:
     """Join and leave a party."""
     party = kv.party("setup", ttl=TTL)
     async with party.join("me"):
-        assert len(await party.members()) <= 2, "nobody stays for longer than a ttl"
+        assert len(await party.members()) <= 2, "a cancelled member must be removed within its TTL"
 
 
 @pytest.mark.parametrize("use", [lead, write, take_both_permits, meet, join])

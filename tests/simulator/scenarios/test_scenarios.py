@@ -65,5 +65,5 @@ def test_keys_are_spread_over_the_partitions_of_a_cluster() -> None:
 def test_the_command_line_runs_a_scenario(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--scenario", "counting", "--seed", "2", "--trace"]) == 0
     timeline = capsys.readouterr().out
-    assert "the last act is over" in timeline
+    assert "all workload steps have finished" in timeline
     assert "role=leader" in timeline

@@ -39,7 +39,7 @@ async def read(kv: AsyncClient, keys: Sequence[str] = KEYS) -> int:
     """Return the newest number, and assert that it appears on all keys atomically."""
     items = [await kv.get(key, timeout=30.0) for key in (*keys, *keys)]
     numbers = [0 if item is None else int(item.value) for item in items]
-    assert numbers == sorted(numbers), f"half a transaction: {numbers}"
+    assert numbers == sorted(numbers), f"partially visible transaction: {numbers}"
     return numbers[-1]
 
 
@@ -86,8 +86,8 @@ def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> N
             setup.enter(look).start()
             setup.say_goodbye()
     assert seen == sorted(seen)
-    assert seen.count(0) > 5, "most die too early"
-    assert len({*seen}) > 2, "some were committed and never heard of it"
+    assert seen.count(0) > 5, "most coordinators should crash before the commit"
+    assert len({*seen}) > 2, "some coordinators should crash after the commit, before its response"
 
 
 @pytest.mark.parametrize(("protocol", "is_frozen"), [("2pc", True), ("3pc", False)])
@@ -134,7 +134,7 @@ def test_coordinator_suspended_past_retention_gets_no_false_abort(
                 break
     for count_after, possible in zip(counts[1:], told, strict=True):
         assert count_after in possible, (counts, told)
-    assert any(len(possible) > 1 for possible in told), "nobody was in doubt"
+    assert any(len(possible) > 1 for possible in told), "no coordinator had an unknown outcome"
 
 
 def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
@@ -168,7 +168,9 @@ def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
             victim.kill()
             setup.enter(wait).start()
             setup.say_goodbye()
-    assert 0.5 < max(waits) < 2, "some had to ask; nobody waits as long as it wanted"
+    assert 0.5 < max(waits) < 2, (
+        "some readers should query the status, and none should wait for the timeout"
+    )
 
 
 def test_transaction_reading_compacted_revision_is_retried() -> None:

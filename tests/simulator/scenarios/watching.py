@@ -137,7 +137,9 @@ class Watching:
             await view.wait_for()
             places = view._watch.places
             place = places[table.group_of(key)]
-            require(place > written.revision, f"{view} is at {place}, and has not {written}")
+            require(
+                place > written.revision, f"{view} is at {place} but does not contain {written}"
+            )
             for group, place in places.items():
                 items = {key: item for key, item in view.items() if table.group_of(key) == group}
                 self._shown.append(Shown(group, place - 1, items))
@@ -166,7 +168,8 @@ def check_shown(shown: Shown, happened: Sequence[WatchEvent]) -> None:
         else:
             del present[event.item.key]
     require(
-        shown.items == present, f"at no moment since {shown.revision} the keys were {shown.items}"
+        shown.items == present,
+        f"the view shows {shown.items}, which matches no state since revision {shown.revision}",
     )
 
 

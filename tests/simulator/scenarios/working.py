@@ -53,11 +53,23 @@ class Working:
         visitor = Visitor(process, f"do job {job.id}", job.token, job.lost.is_set)
         inside = self._inside[job.id]
         others = [str(one) for one in inside if one.counts]
-        process.require(not others or not self._clocks_agree, f"{visitor}, and so does {others}")
-        process.require(job.value in self._perhaps, f"{job.value!r} was never put")
-        process.require(job.value not in self._done, f"{job.value!r} comes again after its end")
-        process.require(job.deliveries > self._deliveries[job.id], f"{visitor}: a delivery is lost")
-        process.require(job.token > self._tokens[job.id], f"{visitor} is older than who had it")
+        process.require(
+            not others or not self._clocks_agree, f"{visitor} concurrently with {others}"
+        )
+        process.require(
+            job.value in self._perhaps, f"the job {job.value!r} was never added to the queue"
+        )
+        process.require(
+            job.value not in self._done,
+            f"the job {job.value!r} was delivered again after its acknowledgement",
+        )
+        process.require(
+            job.deliveries > self._deliveries[job.id], f"{visitor}: a delivery was not counted"
+        )
+        process.require(
+            job.token > self._tokens[job.id],
+            f"{visitor} has an older token than the previous holder",
+        )
         self._deliveries[job.id], self._tokens[job.id] = job.deliveries, job.token
         inside.append(visitor)
         try:
@@ -76,8 +88,8 @@ class Working:
         while await queue.size():
             async with queue.take(timeout=10.0) as job:
                 left[job.id] = job.value
-        require(list(left) == sorted(left), f"jobs came in the order {list(left)}")
+        require(list(left) == sorted(left), f"the remaining jobs are out of order: {list(left)}")
         again = self._done & set(left.values())
-        require(not again, f"{again} were done and are still there")
+        require(not again, f"the acknowledged jobs {again} are still queued")
         forgotten = self._put - self._worked_on - set(left.values())
-        require(not forgotten, f"{forgotten} were put, and nobody has done them")
+        require(not forgotten, f"the jobs {forgotten} were added but never completed")

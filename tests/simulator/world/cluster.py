@@ -289,7 +289,7 @@ class Cluster:
             yield voters - self.leaving
 
     def roster(self) -> Roster | None:
-        """Return the roster of the most up-to-date catalog replica."""
+        """Return the member list of the most up-to-date catalog replica."""
         catalogs = [
             node.manager.directory.catalog
             for node in self.members
@@ -450,7 +450,7 @@ class Cluster:
     def rot(self, node: Node, group: GroupId) -> None:
         """Corrupt a replica by inserting a row that no client wrote."""
         assert node.manager is not None
-        self.trace.note(node.name, f"group {group}: a row has changed by itself")
+        self.trace.note(node.name, f"group {group}: a row was corrupted")
         start = table_prefix(node.manager.replicas[group].space, Table.CURRENT)
         node.engine.write({start + escape(GHOST): b"rot"})
         self.rotten.add((node.number, group))
@@ -467,7 +467,7 @@ class Cluster:
 
     def removed(self, node: Node) -> None:
         """Stop a removed node, which may be restarted once. See ``Observer``."""
-        self.count("removed node ends")
+        self.count("removed node exits")
         node.crash(power_loss=False)
         self.links_changed()
         if node.was_removed:
@@ -480,8 +480,10 @@ class Cluster:
     def ended(self, node: Node, error: StorageError | None) -> None:
         """Handle a process exit. Only a corrupt log loses the node. See ``Observer``."""
         if error is not None and not isinstance(error, DiskFailure | NoRoom | EngineDamage):
-            require(node.is_spoiled, f"{node.name} finds damage that nobody has done: {error}")
-            self.count(f"{type(error).__name__} ends a node")
+            require(
+                node.is_spoiled, f"{node.name} reported corruption that was not injected: {error}"
+            )
+            self.count(f"node exit on {type(error).__name__}")
             node.lost = str(error)
         self.links_changed()
         if not node.lost:
@@ -514,22 +516,25 @@ class Cluster:
         for group in self.groups:
             configuration = self.newest_configuration(group, nodes)
             if configuration is None:
-                return f"nobody has a replica of group {group}"
+                return f"no node has a replica of group {group}"
             if configuration.is_joint:
-                return f"group {group} is on its way from one configuration to another"
+                return f"group {group} is still changing its configuration"
             applied = set()
             for node in nodes:
                 if not configuration.replica_of(node.identity):
                     continue
                 replica = None if node.manager is None else node.manager.replicas.get(group)
                 if replica is None or replica.consensus.rebuilding:
-                    return f"{node.name} has no whole replica of group {group}"
+                    return f"{node.name} has no replica of group {group} or is rebuilding it"
                 status = replica.machine.status()
                 if status.leases:
                     return f"{node.name} still has {status.leases} leases in group {group}"
                 applied.add(status.applied_index)
             if len(applied) > 1:
-                return f"group {group} is applied up to {sorted(applied)}"
+                return (
+                    f"the replicas of group {group} have different applied indexes: "
+                    f"{sorted(applied)}"
+                )
         return ""
 
     def newest_configuration(self, group: GroupId, nodes: Iterable[Node]) -> Configuration | None:
@@ -555,7 +560,10 @@ def _check_handover(node: Node, effects: Effects) -> None:
     for reply in effects.replies:
         for result in reply.results:
             error = Result.FromString(result).error
-            require(error.code != UNCERTAIN, f"{node.name} stops and leaves a client in doubt")
+            require(
+                error.code != UNCERTAIN,
+                f"{node.name} stopped gracefully but left the outcome of a request unknown",
+            )
 
 
 def _bootstrap(identities: list[int], options: Options) -> peer_pb2.Bootstrap:

@@ -16,7 +16,7 @@ from tests.simulator.world.disk import SimulatedDisk
 
 
 def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
-    """Return the name of each segment with claimed bytes and the length of its claimed prefix."""
+    """Return each segment's name and the length of the prefix that the log records as durable."""
     segments = {
         number: (name, data)
         for name, data in disk.durable().items()
@@ -35,7 +35,7 @@ def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
 
 
 def flip_log(disk: SimulatedDisk, generator: random.Random) -> str:
-    """Flip one claimed bit and return its location, or an empty string if none is claimed."""
+    """Flip one bit that is recorded as durable, and return its location or an empty string."""
     places = places_below_claim(disk)
     if not places:
         return ""

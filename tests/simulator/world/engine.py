@@ -107,7 +107,9 @@ class SimulatedEngine(MemoryEngine):
 
     def finish_flush(self, reach: int) -> None:
         """Finish the flush that returned `reach`. Do not call this after a crash."""
-        assert reach <= self._flushed + len(self._batches), "a flush reaches what was written"
+        assert reach <= self._flushed + len(self._batches), (
+            "a flush cannot cover writes that have not happened"
+        )
         done = max(0, reach - self._flushed)
         for batch in self._batches[:done]:
             _apply(self._durable, batch)

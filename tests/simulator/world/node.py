@@ -136,7 +136,7 @@ class Node:
             )
         except NoSpaceLeft:
             raise NoRoom(self.name, self.disk.free_bytes()) from None
-        require(not is_damaged, f"{self.name} has started with a damaged log and did not notice")
+        require(not is_damaged, f"{self.name} started with a corrupt log and did not detect it")
         self.manager = self._make_host(recovered)
         config = replace(
             self.config,
@@ -212,8 +212,8 @@ class Node:
                 return manager
             except StorageError as damage:
                 self._condemn(damage)
-        self.world.count("states set aside and rebuilt")
-        self.world.trace.note(self.name, "the state is set aside")
+        self.world.count("states discarded and rebuilt")
+        self.world.trace.note(self.name, "the state is discarded")
         self._condemned = False
         self.state_is_lost = self._rebuilds = True
         self.engine = SimulatedEngine(random.Random(f"{self.world.seed} {self.name} {self.life}"))
@@ -228,7 +228,7 @@ class Node:
         if not is_state_damage(damage):
             raise damage
         known = self.is_spoiled or self.engine.was_rotten
-        require(known, f"{self.name} finds damage that nobody has done: {damage}")
+        require(known, f"{self.name} reported corruption that was not injected: {damage}")
         self.world.trace.note(self.name, str(damage))
         self.world.count(f"{type(damage).__name__} found")
         self._condemned = True
@@ -296,13 +296,13 @@ class Node:
             self.world.observer.ended(self, error)
 
     def step(self, operation: str) -> None:
-        """Mark a point at which an ambush may crash the process."""
+        """Mark a point at which a scheduled fault may crash the process."""
         ambush = self.ambush
         if ambush is not None and isinstance(ambush.outcome, Killed):
             self._advance(ambush, operation)
 
     def _disk_step(self, operation: str) -> None:
-        """Mark a disk operation, at which an ambush may crash the process or raise an error."""
+        """Mark a disk operation, at which a scheduled fault may crash the process or fail it."""
         if self.ambush is not None:
             self._advance(self.ambush, operation)
 
@@ -398,7 +398,7 @@ class Node:
         """Perform a turn's effects: all frames at one instant, and each other effect at its own."""
         for step in steps:
             self.step(step)
-            if step != "a frame leaves":
+            if step != "send a frame":
                 self.later(1, lambda: self._carry_out(steps))
                 return
 
@@ -431,7 +431,7 @@ class Node:
 
     def fill_disk(self, room: int) -> None:
         """Limit the free disk space to `room` bytes."""
-        self.world.trace.note(self.name, f"disk full but for {room} bytes")
+        self.world.trace.note(self.name, f"disk full except for {room} bytes")
         used = self.disk.capacity_bytes - self.disk.free_bytes()
         self.disk.capacity_bytes = used + room
 

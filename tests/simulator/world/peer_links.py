@@ -108,7 +108,7 @@ class PeerLinks:
         number = self.addresses.get(contact.address)
         peer = None if number is None else self.nodes[number - 1]
         if peer is None or not peer.alive or peer.paused or not self._connected(node, peer):
-            self._fail(node, dialling, contact, "", "nobody answers")
+            self._fail(node, dialling, contact, "", "no node listens at the address")
         else:
             self.meet(node, peer, contact, dialling)
 
@@ -169,19 +169,19 @@ class PeerLinks:
         """Check a node's decision about a peer's hello."""
         if verdict.status != REFUSED and not verdict.last_frame:
             return
-        self.count("hellos refused")
-        self.trace.note(peer.name, f"refused by {node.name}: {verdict.reason}")
+        self.count("hellos rejected")
+        self.trace.note(peer.name, f"rejected by {node.name}: {verdict.reason}")
         own = node.core.member.introduction()
         knows = any(contact.identity == peer.identity for contact in own.members)
         removed = peer.core.member.introduction().removed
         wrong = knows and not peer.is_copy and node.identity not in removed
-        require(not wrong, f"{node.name} refuses the member {peer.name}: {verdict}")
+        require(not wrong, f"{node.name} rejected the member {peer.name}: {verdict}")
 
     # --- Established links ---
 
     def _begin(self, link: Link, end: End, verdict: StreamDecision) -> None:
         other = link.other(end).node
-        require(not other.is_copy, f"{end.node.name} lets an old copy of {other.name} in")
+        require(not other.is_copy, f"{end.node.name} accepted an old copy of {other.name}")
         stream = end.stream = end.node.core.peers.begin(verdict.peer)
         stream.wake = lambda: self._write(link, end)
         self._write(link, end)
@@ -283,7 +283,7 @@ class PeerLinks:
         if other.stream is None or other.is_over or not other.is_there:
             self._links.pop(link.number, None)
         elif self._is_whole(link):
-            error = StreamBroken(reason or "it has ended the stream")
+            error = StreamBroken(reason or "the peer closed the stream")
             self.scheduler.after(self._delay(), lambda: self._lose(link, other, error))
         else:
             self._notice_later(link, other)

@@ -37,7 +37,7 @@ class Scheduler:
 
     def after(self, delay: int, action: Action) -> None:
         """Run `action` after `delay` microseconds. With 0, it follows the actions due now."""
-        assert delay >= 0, f"time does not run backwards: {delay}"
+        assert delay >= 0, f"the delay must not be negative: {delay}"
         self._asked += 1
         heapq.heappush(self._heap, (self.now + delay, self._asked, action))
 

@@ -68,7 +68,7 @@ class Stream:
 
     def send(self, data: bytes) -> None:
         """Send a frame. An empty frame is a keepalive."""
-        assert self.stands, "a broken stream carries nothing"
+        assert self.stands, "cannot send on a broken stream"
         self._sent += 1
         self._unconfirmed[self._sent] = (self.scheduler.now, data)
         self._transmit(self._sent, data)
@@ -131,7 +131,7 @@ class Stream:
             return
         began, _ = next(iter(self._unconfirmed.values()))
         if self.scheduler.now - began > PATIENCE:
-            self._break("nothing is confirmed any more")
+            self._break("timed out waiting for an acknowledgement")
             return
         for number, (_, data) in self._unconfirmed.items():
             self._transmit(number, data)

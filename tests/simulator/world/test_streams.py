@@ -68,7 +68,9 @@ def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
         pair.run(SECOND)
         assert pair.ends[LEFT].stands is stands
         assert pair.got[RIGHT] == ([b"x"] if stands else [])
-        assert pair.reasons[LEFT] == ([] if stands else ["nothing is confirmed any more"])
+        assert pair.reasons[LEFT] == (
+            [] if stands else ["timed out waiting for an acknowledgement"]
+        )
 
 
 def test_closing_one_end_notifies_the_other() -> None:
@@ -93,12 +95,12 @@ def test_opener_stays_bound_to_first_responding_end() -> None:
     pair.ends[RIGHT] = old
     pair.ends[LEFT].send(b"x")
     pair.run(SECOND)
-    old.send(b"told by the old one")
+    old.send(b"from the old process")
     pair.run(SECOND)
     pair.ends[RIGHT] = new
-    new.send(b"told by the new one")
+    new.send(b"from the new process")
     pair.run(SECOND)
-    assert pair.got[LEFT] == [b"told by the old one"]
+    assert pair.got[LEFT] == [b"from the old process"]
     assert pair.reasons[RIGHT] == ["the other side does not know the stream"]
     pair.ends[LEFT].send(b"to the old one")
     pair.run(SECOND)

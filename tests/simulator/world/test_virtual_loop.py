@@ -109,7 +109,7 @@ def test_callback_exception_is_raised_not_logged() -> None:
 
 def test_unretrieved_exception_is_reported() -> None:
     async def fail() -> None:
-        raise ValueError("nobody cares")
+        raise ValueError("never retrieved")
 
     async def program() -> None:
         task = asyncio.create_task(fail())
@@ -118,7 +118,7 @@ def test_unretrieved_exception_is_reported() -> None:
         asyncio.get_running_loop().create_future().set_exception(KeyError("either"))
 
     loop = run(program)
-    assert [str(error) for error in loop.lost_errors()] == ["nobody cares", "'either'"]
+    assert [str(error) for error in loop.lost_errors()] == ["never retrieved", "'either'"]
     assert loop.lost_errors() == []
 
 

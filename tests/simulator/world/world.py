@@ -50,7 +50,7 @@ class Observer(Protocol):
         ...
 
     def ended(self, node: "Node", error: StorageError | None) -> None:
-        """Called when the process exits because of an ambush or `error`."""
+        """Called when the process exits because of an injected crash or `error`."""
         ...
 
 
