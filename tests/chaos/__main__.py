@@ -24,7 +24,7 @@ from statistics import median
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, PROTOCOLS
 from tests.chaos import report
-from tests.chaos.campaign import Run, conduct
+from tests.chaos.campaign import Run, run_campaign
 from tests.chaos.cluster import Settings, node_names
 from tests.chaos.failover import KINDS, outages_of
 from tests.chaos.nemesis import plan
@@ -33,7 +33,7 @@ from tests.chaos.network import Network, enter, missing, network
 CLIENT_HOSTS = ("c1", "c2")
 CONTROL_HOST = "control"
 """The host of this process, which no fault affects."""
-TELL_SECONDS = 10.0
+PROGRESS_SECONDS = 10.0
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -89,7 +89,7 @@ def campaign(options: argparse.Namespace, made: Network) -> int:
     schedule = plan(options.seed, seconds)
     print(f"seed {options.seed}: {len(schedule)} faults in {seconds:g} s", flush=True)
     run = Run(seed=options.seed, seconds=seconds, settings=settings, schedule=schedule)
-    evidence = asyncio.run(conduct(made, CLIENT_HOSTS, directory, run, progress()))
+    evidence = asyncio.run(run_campaign(made, CLIENT_HOSTS, directory, run, progress()))
     remove_mount_points(directory, node_names(options.nodes + 1))
     path = report.write(evidence, directory)
     print(f"\n{report.verdict(evidence)}\nreport: {path.resolve()}", flush=True)
@@ -100,15 +100,15 @@ def progress() -> Callable[[str], None]:
     """Return a progress printer that updates one terminal line, or else prints periodically."""
     shown_at = 0.0
 
-    def tell(line: str) -> None:
+    def report_progress(line: str) -> None:
         nonlocal shown_at
         if sys.stdout.isatty():
             print(f"\r{line:100}", end="", flush=True)
-        elif time.monotonic() - shown_at >= TELL_SECONDS:
+        elif time.monotonic() - shown_at >= PROGRESS_SECONDS:
             shown_at = time.monotonic()
             print(line, flush=True)
 
-    return tell
+    return report_progress
 
 
 def cleared(directory: Path) -> bool:

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum import KvorumError
-from tests.chaos.checks import Judgement, judge
+from tests.chaos.checks import CheckResult, check_histories
 from tests.chaos.clients import Progress, attempt
 from tests.chaos.cluster import ClientProcess, Nodes, Settings, running_nodes, start_clients
-from tests.chaos.conductor import Blow, Conductor
-from tests.chaos.faults import Strike
+from tests.chaos.faults import ScheduledFault
+from tests.chaos.injector import FaultInjector, InjectedFault
 from tests.chaos.network import Network
-from tests.chaos.node_logs import Reign
+from tests.chaos.node_logs import Leadership
 from tests.chaos.records import Record, read
 from tests.chaos.workload import LEDGER, generation_of, scan_of
 
@@ -39,7 +39,7 @@ class Run:
     seed: int
     seconds: float
     settings: Settings
-    schedule: tuple[Strike, ...]
+    schedule: tuple[ScheduledFault, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,10 +52,10 @@ class Evidence:
     recovered_ns: int
     end_ns: int
     records: tuple[Record, ...]
-    blows: tuple[Blow, ...]
-    reigns: tuple[Reign, ...]
+    injected: tuple[InjectedFault, ...]
+    leaderships: tuple[Leadership, ...]
     resident_bytes_max: dict[str, int]
-    judgement: Judgement
+    result: CheckResult
     violations: tuple[str, ...]
 
     @property
@@ -69,46 +69,48 @@ class Evidence:
         return not self.violations
 
 
-class Unwell(Exception):
+class RunAborted(Exception):
     """The run cannot continue. The message gives the reason."""
 
 
-async def conduct(
+async def run_campaign(
     network: Network,
     client_hosts: Sequence[str],
     directory: Path,
     run: Run,
-    tell: Callable[[str], None],
+    report_progress: Callable[[str], None],
 ) -> Evidence:
     """Perform a run. Node misbehavior is reported in the evidence, not raised."""
     async with running_nodes(network, directory, run.settings) as nodes:
-        conductor = Conductor(network, nodes, client_hosts)
+        injector = FaultInjector(network, nodes, client_hosts)
         violations: list[str] = []
         begin_ns = time.monotonic_ns()
         healed_ns = recovered_ns = begin_ns
         async with working_clients(network, client_hosts, nodes, directory, run.seed) as clients:
             try:
-                await _watched(nodes, clients, conductor.carry_out(run.schedule), tell)
+                await _watched(nodes, clients, injector.carry_out(run.schedule), report_progress)
                 healed_ns = time.monotonic_ns()
-                await _watched(nodes, clients, _recover(clients, healed_ns), tell)
-            except Unwell as unwell:
-                violations.append(str(unwell))
+                await _watched(nodes, clients, _recover(clients, healed_ns), report_progress)
+            except RunAborted as aborted:
+                violations.append(str(aborted))
             recovered_ns = time.monotonic_ns()
             await asyncio.gather(*(client.end() for client in clients))
         records = read(client.history for client in clients)
-        tell(f"{len(records)} operations; reading the final state and checking the histories")
+        report_progress(
+            f"{len(records)} operations; reading the final state and checking the histories"
+        )
         final: list[Record] = []
         ledger: dict[bytes, bytes] | None = None
         try:
             final, ledger = await _final_reads(nodes, records)
-        except Unwell as unwell:
-            violations.append(str(unwell))
+        except RunAborted as aborted:
+            violations.append(str(aborted))
         (directory / "final.jsonl").write_text("".join(record.line() for record in final))
         nodes.inspect()
         for name in nodes.names:
             await nodes.terminate(name)
-        judgement = judge(records, final, ledger)
-        violations += [*judgement.violations, *nodes.violations, *nodes.complaints()]
+        result = check_histories(records, final, ledger)
+        violations += [*result.violations, *nodes.violations, *nodes.errors()]
         violations += _memory(nodes)
         return Evidence(
             run=run,
@@ -117,10 +119,14 @@ async def conduct(
             recovered_ns=recovered_ns,
             end_ns=time.monotonic_ns(),
             records=tuple(records),
-            blows=tuple(sorted(conductor.blows, key=lambda blow: blow.begin_ns)),
-            reigns=tuple(reign for log in nodes.logs.values() for reign in log.reigns),
+            injected=tuple(
+                sorted(injector.injected, key=lambda injected_fault: injected_fault.begin_ns)
+            ),
+            leaderships=tuple(
+                leadership for log in nodes.logs.values() for leadership in log.leaderships
+            ),
             resident_bytes_max=nodes.resident_bytes_max,
-            judgement=judgement,
+            result=result,
             violations=tuple(violations),
         )
 
@@ -148,18 +154,18 @@ async def _watched(
     nodes: Nodes,
     clients: Sequence[ClientProcess],
     work: Coroutine[None, None, None],
-    tell: Callable[[str], None],
+    report_progress: Callable[[str], None],
 ) -> None:
-    """Run `work` while monitoring all processes. Raise Unwell if a node or client exits."""
+    """Run `work` while monitoring all processes. Raise RunAborted if a node or client exits."""
     task = asyncio.create_task(work)
     began = time.monotonic()
     try:
         while not task.done():
             await asyncio.wait({task}, timeout=INSPECTION_SECONDS)
             nodes.inspect()
-            tell(progress_line(time.monotonic() - began, nodes.leader(), clients))
+            report_progress(progress_line(time.monotonic() - began, nodes.leader(), clients))
             if nodes.violations or not all(client.running for client in clients):
-                raise Unwell("the run was aborted because a node or client process failed")
+                raise RunAborted("the run was aborted because a node or client process failed")
         await task
     finally:
         task.cancel()
@@ -180,7 +186,7 @@ def progress_line(seconds: float, leader: str | None, clients: Sequence[ClientPr
 async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
     """Wait until every client process completes a write and a read begun after `healed_ns`.
 
-    Raise Unwell on timeout.
+    Raise RunAborted on timeout.
     """
 
     def is_back(progress: Progress) -> bool:
@@ -188,15 +194,15 @@ async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
 
     async def comes_back(client: ClientProcess) -> None:
         while not is_back(client.progress):
-            client.heard.clear()
-            await client.heard.wait()
+            client.progress_received.clear()
+            await client.progress_received.wait()
 
     try:
         async with asyncio.timeout(RECOVERY_SECONDS_MAX):
             await asyncio.gather(*map(comes_back, clients))
     except TimeoutError:
         late = [client.host for client in clients if not is_back(client.progress)]
-        raise Unwell(
+        raise RunAborted(
             f"{' and '.join(late)} still could not read and write {RECOVERY_SECONDS_MAX:g} s "
             "after the last fault ended"
         ) from None
@@ -207,7 +213,7 @@ async def _final_reads(
 ) -> tuple[list[Record], dict[bytes, bytes]]:
     """Read all keys with linearizable reads at the end of the run.
 
-    Raise Unwell if a read fails.
+    Raise RunAborted if a read fails.
     """
     generations = {generation_of(record.operation) for record in records} - {None}
     final: list[Record] = []
@@ -217,9 +223,9 @@ async def _final_reads(
             for generation in sorted(filter(None, generations)):
                 final.append(await attempt(kv, FINAL_CLIENT, scan_of(generation)))
                 if final[-1].error:
-                    raise Unwell(f"reading the final state failed: {final[-1].error}")
+                    raise RunAborted(f"reading the final state failed: {final[-1].error}")
     except KvorumError as error:
-        raise Unwell(f"reading the final state failed: {error}") from None
+        raise RunAborted(f"reading the final state failed: {error}") from None
     return final, ledger
 
 

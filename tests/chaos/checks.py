@@ -24,11 +24,11 @@ from tests.simulator.checks.operations import Decided, Found, Get, Item, Put, Sc
 from tests.simulator.checks.traits import without_revisions
 
 STEPS_MAX = 400_000
-REVISION_MISTAKES_MAX = 5
+REVISION_VIOLATIONS_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class CheckResult:
     """The result of the checks. ``undecided`` counts the searches that hit their step limit."""
 
     operations: int
@@ -40,9 +40,9 @@ class Judgement:
     ledger_writes: int
 
 
-def judge(
+def check_histories(
     records: Sequence[Record], final: Sequence[Record], ledger: Mapping[bytes, bytes] | None
-) -> Judgement:
+) -> CheckResult:
     """Check all `records` of a run, with the `final` reads and the final `ledger` contents.
 
     If `ledger` is None because it could not be read, the ledger check is skipped.
@@ -53,15 +53,19 @@ def judge(
     }
     lost = [] if ledger is None else list(lost_writes(records, ledger))
     stale = list(stale_reads([*records, *final]))
-    return Judgement(
+    return CheckResult(
         operations=len(records),
         generations=len(verdicts),
         undecided=sum(verdict.linearizable is None for verdict in verdicts.values()),
         violations=(
-            *(complaint(number, v) for number, v in verdicts.items() if v.linearizable is False),
-            *list(revision_mistakes(records))[:REVISION_MISTAKES_MAX],
-            *stale[:REVISION_MISTAKES_MAX],
-            *lost[:REVISION_MISTAKES_MAX],
+            *(
+                describe_violation(number, v)
+                for number, v in verdicts.items()
+                if v.linearizable is False
+            ),
+            *list(revision_violations(records))[:REVISION_VIOLATIONS_MAX],
+            *stale[:REVISION_VIOLATIONS_MAX],
+            *lost[:REVISION_VIOLATIONS_MAX],
         ),
         stale_reads=len(stale),
         lost_writes=len(lost),
@@ -69,7 +73,7 @@ def judge(
     )
 
 
-def complaint(generation: int, verdict: Verdict) -> str:
+def describe_violation(generation: int, verdict: Verdict) -> str:
     """Return a message that explains why `generation` is not linearizable."""
     return f"generation {generation} is not linearizable: {verdict.explanation}"
 
@@ -119,7 +123,7 @@ def revision_of(record: Record) -> int:
     return 0
 
 
-def revision_mistakes(records: Iterable[Record]) -> Iterator[str]:
+def revision_violations(records: Iterable[Record]) -> Iterator[str]:
     """Yield a message for each revision that is duplicated or out of real-time order."""
     writes = [(revision_of(record), record) for record in records if revision_of(record)]
     by_revision = sorted(writes, key=lambda pair: pair[0])

@@ -217,11 +217,11 @@ class Nodes:
             resident = resident_bytes(node)
             self.resident_bytes_max[name] = max(resident, self.resident_bytes_max.get(name, 0))
 
-    def complaints(self) -> list[str]:
+    def errors(self) -> list[str]:
         """Return the errors and unexpected output in the nodes' logs."""
         for log in self.logs.values():
             log.read()
-        return [f"{log.node}: {line}" for log in self.logs.values() for line in log.complaints]
+        return [f"{log.node}: {line}" for log in self.logs.values() for line in log.errors]
 
 
 def resident_bytes(node: NodeProcess) -> int:
@@ -239,7 +239,7 @@ class ClientProcess:
         self.host = host
         self.history = history
         self.progress = Progress()
-        self.heard = asyncio.Event()
+        self.progress_received = asyncio.Event()
         self._process = process
         self._listener = asyncio.create_task(self._listen())
 
@@ -247,7 +247,7 @@ class ClientProcess:
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
             self.progress = Progress(**json.loads(line))
-            self.heard.set()
+            self.progress_received.set()
 
     @property
     def running(self) -> bool:

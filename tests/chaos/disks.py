@@ -42,9 +42,9 @@ class Disk:
     def fill(self, leave_bytes: int) -> None:
         """Fill the disk until only `leave_bytes` are free."""
         with (self.directory / BALLAST).open("ab", buffering=0) as file:
-            while (room := self.free_bytes - leave_bytes) > 0:
+            while (remaining := self.free_bytes - leave_bytes) > 0:
                 with contextlib.suppress(OSError):
-                    file.write(bytes(min(room, BLOCK_BYTES)))
+                    file.write(bytes(min(remaining, BLOCK_BYTES)))
                     continue
                 return
 

@@ -15,7 +15,7 @@ from bench.failover import Blow, Kill, Outage, Victim, measure
 from bench.systems import KvorumSystem
 from tests.chaos.cluster import Settings, node_names
 from tests.chaos.network import Network
-from tests.chaos.topology import Weather, apart
+from tests.chaos.topology import NetworkFaults, apart
 from tests.kit.cluster import Cluster
 
 KINDS = ("kill", "stop", "partition")
@@ -39,14 +39,14 @@ class CutOff:
 
     def strike(self, victim: Victim) -> None:
         others = set(self._network.topology.hosts) - {victim.name}
-        self._network.set(Weather(cuts=apart([victim.name], others)))
+        self._network.set(NetworkFaults(cuts=apart([victim.name], others)))
 
     def undo(self, victim: Victim) -> None:
         assert victim.running, f"{victim.name} exited during a network partition"
-        self._network.set(Weather())
+        self._network.set(NetworkFaults())
 
 
-def blow_of(kind: str, network: Network) -> Blow:
+def failure_of(kind: str, network: Network) -> Blow:
     """Return the fault for a ``--kind`` value."""
     match kind:
         case "kill":
@@ -63,11 +63,11 @@ async def outages_of(
     network: Network,
     settings: Settings,
     times: int,
-    tell: Callable[[str], None],
+    report_progress: Callable[[str], None],
     to: Path,
 ) -> list[Outage]:
     """Inject the fault `kind` into a new cluster `times` times, and return the outages."""
     places = [network.place(name) for name in node_names(settings.nodes)]
     options = ["--replicas", str(settings.nodes), *settings.agreement()]
     cluster = Cluster(to, settings.nodes, options=options, places=places)
-    return await measure(KvorumSystem(cluster), times, tell, blow_of(kind, network))
+    return await measure(KvorumSystem(cluster), times, report_progress, failure_of(kind, network))

@@ -1,10 +1,10 @@
 """Faults as plain values, and their effect on the network. This module does no I/O.
 
-A fault names its target by role, because the leader is not known in advance; the conductor chooses
+A fault names its target by role, because the leader is not known in advance; the injector chooses
 the node at injection time. Each fault is undone after its duration.
 
 * Partition: drops traffic between hosts, in one of several shapes.
-* BadLines: adds delay, jitter, loss or duplicates, or limits the rate.
+* DegradedLinks: adds delay, jitter, loss or duplicates, or limits the rate.
 * Kill: sends SIGKILL to one or all nodes, which are restarted at the end.
 * Pause: sends SIGSTOP, and SIGCONT at the end.
 * Restart: sends SIGTERM and restarts the node after it has exited.
@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from tests.chaos.quality import Quality
-from tests.chaos.topology import Direction, Weather, apart, between, everywhere
+from tests.chaos.topology import Direction, NetworkFaults, apart, between, everywhere
 
 
 class Victim(enum.Enum):
@@ -35,8 +35,8 @@ class Shape(enum.Enum):
 
     ISOLATED = "isolated from its peers"
     MINORITY = "in a minority partition"
-    DEAF = "cannot receive from its peers"
-    MUTE = "cannot send to its peers"
+    NO_INBOUND = "cannot receive from its peers"
+    NO_OUTBOUND = "cannot send to its peers"
     ONE_WAY = "cannot send to one peer"
     BRIDGE = "bridges a partition"
     CLIENTS = "isolated from clients"
@@ -53,7 +53,7 @@ class Partition:
 
 
 @dataclass(frozen=True, slots=True)
-class BadLines:
+class DegradedLinks:
     """Degraded links to and from the target, or between all nodes with ``Victim.ALL``."""
 
     quality: Quality
@@ -88,12 +88,12 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class FullDisk:
-    """A full disk: completely if ``brim``, otherwise with less than the node's reserve free."""
+    """A full disk. Unless ``completely`` is set, some space below the node's reserve is free."""
 
-    brim: bool
+    completely: bool
 
     def __str__(self) -> str:
-        return "disk completely full" if self.brim else "disk nearly full"
+        return "disk completely full" if self.completely else "disk nearly full"
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,11 +112,11 @@ class Swap:
         return "replaced by the spare host"
 
 
-Fault = Partition | BadLines | Kill | Pause | Restart | FullDisk | Replace | Swap
+Fault = Partition | DegradedLinks | Kill | Pause | Restart | FullDisk | Replace | Swap
 
 
 @dataclass(frozen=True, slots=True)
-class Strike:
+class ScheduledFault:
     """A scheduled fault, with its start (in seconds since the load began) and duration.
 
     ``choice`` selects among equivalent targets and partition sides.
@@ -137,7 +137,7 @@ def family_of(fault: Fault) -> str:
     match fault:
         case Partition():
             return "partition"
-        case BadLines():
+        case DegradedLinks():
             return "degraded links"
         case Kill() | Restart():
             return "killed"
@@ -149,19 +149,19 @@ def family_of(fault: Fault) -> str:
             return "members"
 
 
-def weather_of(
+def network_faults_of(
     fault: Fault, victims: Sequence[str], nodes: Sequence[str], clients: Sequence[str], choice: int
-) -> Weather:
+) -> NetworkFaults:
     """Return the network conditions that `fault` causes."""
     match fault:
         case Partition(shape):
-            return Weather(cuts=cuts_of(shape, victims[0], nodes, clients, choice))
-        case BadLines(quality):
+            return NetworkFaults(cuts=cuts_of(shape, victims[0], nodes, clients, choice))
+        case DegradedLinks(quality):
             others = set(nodes) if len(victims) > 1 else {*nodes, *clients}
             bad = everywhere(nodes) if len(victims) > 1 else apart(victims, others - set(victims))
-            return Weather(bad=dict.fromkeys(sorted(bad), quality))
+            return NetworkFaults(bad=dict.fromkeys(sorted(bad), quality))
         case Kill() | Pause() | Restart() | FullDisk() | Replace() | Swap():
-            return Weather()
+            return NetworkFaults()
         case _:
             assert_never(fault)
 
@@ -172,7 +172,7 @@ def cuts_of(
     """Return the directions that a partition cuts.
 
     >>> nodes = ["n1", "n2", "n3"]
-    >>> sorted(cuts_of(Shape.DEAF, "n1", nodes, [], 0))
+    >>> sorted(cuts_of(Shape.NO_INBOUND, "n1", nodes, [], 0))
     [('n2', 'n1'), ('n3', 'n1')]
     >>> len(cuts_of(Shape.BRIDGE, "n1", nodes, [], 0))
     2
@@ -188,9 +188,9 @@ def cuts_of(
             far_clients = clients[: choice % (len(clients) + 1)]
             rest = [node for node in nodes if node not in small]
             return apart(small, [*rest, *far_clients])
-        case Shape.DEAF:
+        case Shape.NO_INBOUND:
             return between(others, [victim])
-        case Shape.MUTE:
+        case Shape.NO_OUTBOUND:
             return between([victim], others)
         case Shape.ONE_WAY:
             return between([victim], others[:1])

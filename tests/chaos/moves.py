@@ -51,8 +51,8 @@ async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
                 try:
                     await kv.replace_member(name, new_name=new_name, address=address)
                     break
-                except InvalidRequest as refusal:
-                    nodes.violations.append(f"the replacement of {name} was rejected: {refusal}")
+                except InvalidRequest as rejection:
+                    nodes.violations.append(f"the replacement of {name} was rejected: {rejection}")
                     return False
                 except KvorumError:
                     await asyncio.sleep(POLL_SECONDS)

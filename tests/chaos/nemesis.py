@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.chaos.faults import (
-    BadLines,
+    DegradedLinks,
     Fault,
     FullDisk,
     Kill,
@@ -18,15 +18,15 @@ from tests.chaos.faults import (
     Pause,
     Replace,
     Restart,
+    ScheduledFault,
     Shape,
-    Strike,
     Swap,
     Victim,
 )
 from tests.chaos.quality import Quality
 
 FIRST_STRIKE_SECONDS = 2.0
-PEACE_SECONDS = (1.5, 3.5)
+RECOVERY_SECONDS = (1.5, 3.5)
 OVERLAP_CHANCE = 0.25
 
 
@@ -47,16 +47,16 @@ def _partition(*shapes: Shape) -> Callable[[random.Random], Fault]:
 def _delay(generator: random.Random) -> Fault:
     delay_ms = generator.choice((5, 20, 60, 150))
     loss = generator.choice((0.0, 0.0, 0.02))
-    return BadLines(Quality(delay_ms=delay_ms, jitter_ms=delay_ms / 4, loss=loss))
+    return DegradedLinks(Quality(delay_ms=delay_ms, jitter_ms=delay_ms / 4, loss=loss))
 
 
 def _loss(generator: random.Random) -> Fault:
     loss = generator.choice((0.02, 0.1, 0.3))
-    return BadLines(Quality(delay_ms=1, loss=loss, duplicates=generator.choice((0.0, 0.05))))
+    return DegradedLinks(Quality(delay_ms=1, loss=loss, duplicates=generator.choice((0.0, 0.05))))
 
 
 def _rate(generator: random.Random) -> Fault:
-    return BadLines(Quality(kilobits_per_second=generator.choice((256, 1000, 4000))))
+    return DegradedLinks(Quality(kilobits_per_second=generator.choice((256, 1000, 4000))))
 
 
 def _always(fault: Fault) -> Callable[[random.Random], Fault]:
@@ -73,7 +73,9 @@ DECK = (
     Card("restart", _always(Restart()), ONE, (0.1, 1.0)),
     Card("isolate", _partition(Shape.ISOLATED), (Victim.LEADER,), (1.0, 6.0)),
     Card("halves", _partition(Shape.MINORITY), ONE, (1.0, 8.0)),
-    Card("one way", _partition(Shape.DEAF, Shape.MUTE, Shape.ONE_WAY), ONE, (1.0, 6.0)),
+    Card(
+        "one way", _partition(Shape.NO_INBOUND, Shape.NO_OUTBOUND, Shape.ONE_WAY), ONE, (1.0, 6.0)
+    ),
     Card("bridge", _partition(Shape.BRIDGE), ONE, (1.0, 6.0)),
     Card("clients", _partition(Shape.CLIENTS), (Victim.LEADER,), (1.0, 5.0)),
     Card("delay", _delay, ONE_OR_ALL, (1.0, 6.0)),
@@ -85,17 +87,17 @@ DECK = (
 )
 
 
-def plan(seed: int, seconds: float, deck: Sequence[Card] = DECK) -> tuple[Strike, ...]:
+def plan(seed: int, seconds: float, deck: Sequence[Card] = DECK) -> tuple[ScheduledFault, ...]:
     """Return the fault schedule of a run. All faults end within `seconds`.
 
     >>> plan(7, 60) == plan(7, 60)
     True
     """
     generator = random.Random(f"nemesis {seed}")
-    strikes: list[Strike] = []
+    strikes: list[ScheduledFault] = []
     at = FIRST_STRIKE_SECONDS
     for card in _cards(generator, deck):
-        strike = Strike(
+        strike = ScheduledFault(
             at,
             generator.uniform(*card.lasts_seconds),
             card.draw(generator),
@@ -114,13 +116,13 @@ def _cards(generator: random.Random, deck: Sequence[Card]) -> Iterator[Card]:
         yield from generator.sample(deck, len(deck))
 
 
-def _after(strike: Strike, at: float, generator: random.Random) -> float:
+def _after(strike: ScheduledFault, at: float, generator: random.Random) -> float:
     """Return the start time of the fault that follows `strike`."""
-    if is_weather(strike.fault) and generator.random() < OVERLAP_CHANCE:
+    if is_network_fault(strike.fault) and generator.random() < OVERLAP_CHANCE:
         return at + strike.lasts_seconds * generator.uniform(0.3, 0.9)
-    return at + strike.lasts_seconds + generator.uniform(*PEACE_SECONDS)
+    return at + strike.lasts_seconds + generator.uniform(*RECOVERY_SECONDS)
 
 
-def is_weather(fault: Fault) -> bool:
+def is_network_fault(fault: Fault) -> bool:
     """Return whether `fault` affects only the network, and so may overlap with others."""
-    return isinstance(fault, Partition | BadLines)
+    return isinstance(fault, Partition | DegradedLinks)

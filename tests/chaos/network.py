@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.chaos.topology import NAME_PREFIX, Topology, Weather
+from tests.chaos.topology import NAME_PREFIX, NetworkFaults, Topology
 from tests.kit.cluster import Place
 
 NAMESPACES = Path("/run/netns")
@@ -73,7 +73,7 @@ class Network:
 
     def __init__(self, topology: Topology, seed: int) -> None:
         self.topology = topology
-        self.weather = Weather()
+        self.faults = NetworkFaults()
         self._seed = seed
         self._slow_path: subprocess.Popen[str] | None = None
 
@@ -109,20 +109,20 @@ class Network:
         if line != word:
             raise NetworkError(f"the slow_path process printed {line!r}, expected {word!r}")
 
-    def set(self, weather: Weather) -> None:
-        """Apply the network conditions `weather`."""
+    def set(self, faults: NetworkFaults) -> None:
+        """Apply the network conditions `faults`."""
         assert self._slow_path is not None
         assert self._slow_path.stdin is not None
         address = self.topology.address
         table = {
             f"{address(source)} {address(target)}": quality.as_json()
-            for (source, target), quality in weather.bad.items()
+            for (source, target), quality in faults.bad.items()
         }
         self._slow_path.stdin.write(json.dumps(table) + "\n")
         self._slow_path.stdin.flush()
         self._await_slow_path("done")
-        batch(self.topology.changes(self.weather, weather), self.topology.hub)
-        self.weather = weather
+        batch(self.topology.changes(self.faults, faults), self.topology.hub)
+        self.faults = faults
 
     def place(self, host: str) -> Place:
         """Return the address and launcher for a node on `host`."""

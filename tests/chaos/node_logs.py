@@ -16,7 +16,7 @@ from pathlib import Path
 
 
 @dataclass(slots=True)
-class Reign:
+class Leadership:
     """A leadership period in monotonic nanoseconds. ``end_ns`` is None while it lasts."""
 
     node: str
@@ -36,8 +36,8 @@ class NodeLog:
     path: Path
     wall_offset_ns: int
     group: int = 1
-    reigns: list[Reign] = field(default_factory=list)
-    complaints: list[str] = field(default_factory=list)
+    leaderships: list[Leadership] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
     serving: bool = False
     """Whether the process is serving. Before that, SIGTERM may kill it without a clean exit."""
     _stopped: bool = False
@@ -63,10 +63,10 @@ class NodeLog:
             event = None
         if not isinstance(event, dict):
             if line.strip() and not self._stopped:
-                self.complaints.append(line)
+                self.errors.append(line)
             return
         if event.get("level") in ("error", "critical"):
-            self.complaints.append(line)
+            self.errors.append(line)
         at_ns = _nanoseconds(str(event["timestamp"])) + self.wall_offset_ns
         if event["event"] == "stopped":
             self._stopped = True
@@ -79,7 +79,7 @@ class NodeLog:
     def _role(self, role: str, term: int, at_ns: int) -> None:
         self.deposed(at_ns)
         if role == "leader":
-            self.reigns.append(Reign(self.node, term, at_ns))
+            self.leaderships.append(Leadership(self.node, term, at_ns))
 
     def ended(self, at_ns: int) -> None:
         """Record that the process has exited."""
@@ -89,8 +89,8 @@ class NodeLog:
 
     def deposed(self, at_ns: int) -> None:
         """End the node's current leadership period, if any."""
-        if self.reigns and self.reigns[-1].end_ns is None:
-            self.reigns[-1].end_ns = max(at_ns, self.reigns[-1].begin_ns)
+        if self.leaderships and self.leaderships[-1].end_ns is None:
+            self.leaderships[-1].end_ns = max(at_ns, self.leaderships[-1].begin_ns)
 
 
 def _nanoseconds(timestamp: str) -> int:
@@ -104,5 +104,9 @@ def _nanoseconds(timestamp: str) -> int:
 
 def leader_of(logs: Sequence[NodeLog]) -> str | None:
     """Return the node with the highest term among those that still consider themselves leader."""
-    reigning = [log.reigns[-1] for log in logs if log.reigns and log.reigns[-1].end_ns is None]
-    return max(reigning, key=lambda reign: reign.term).node if reigning else None
+    current = [
+        log.leaderships[-1]
+        for log in logs
+        if log.leaderships and log.leaderships[-1].end_ns is None
+    ]
+    return max(current, key=lambda leadership: leadership.term).node if current else None

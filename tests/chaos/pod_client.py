@@ -9,7 +9,7 @@ import sys
 
 from kvorum import AsyncClient, KvorumError, NodeStatus
 
-ANSWER_SECONDS = 1.0
+RESPONSE_SECONDS = 1.0
 POLL_SECONDS = 0.05
 
 
@@ -19,7 +19,7 @@ async def connected(kv: AsyncClient, address: str) -> str:
     Return "-" if there are none, as before bootstrap, and "?" if the node does not respond.
     """
     try:
-        status = await kv.status(address, timeout=ANSWER_SECONDS)
+        status = await kv.status(address, timeout=RESPONSE_SECONDS)
     except KvorumError:
         return "?"
     return "+".join(sorted(one.name for one in status.members if one.connected)) or "-"

@@ -1,9 +1,9 @@
 """Simulated StatefulSet pods with stable names, changing addresses and a DNS server.
 
 A pod is a network namespace linked to a bridge in a shared namespace, which also runs the DNS
-server. A pod dies silently, because its link goes down before its processes are killed. The *grave*
-namespace takes over the addresses of dead pods and drops their packets; an unassigned address would
-be reported as unreachable instead.
+server. A pod dies silently, because its link goes down before its processes are killed. The
+*sinkhole* namespace takes over the addresses of dead pods and drops their packets; an unassigned
+address would be reported as unreachable instead.
 
 All names start with the prefix from ``topology``, so that ``network.sweep`` finds leftovers.
 """
@@ -37,7 +37,7 @@ class Pods:
         self.addresses: dict[str, str] = {}
         self._resolver = directory / "resolv.conf"
         self._bridge = f"{self._prefix}-bridge"
-        self._grave = f"{self._prefix}-grave"
+        self._sinkhole = f"{self._prefix}-sinkhole"
         self.names = DnsServer(DNS_ADDRESS, 53)
 
     def make(self) -> None:
@@ -48,8 +48,8 @@ class Pods:
         # Without a fixed MAC address, a bridge changes it as links are added and removed.
         lines = ("link set lo up", f"link add br0 address {MAC} type bridge", "link set br0 up")
         batch([*lines, f"address add {DNS_ADDRESS}/16 dev br0"], self._bridge)
-        self._plug_in(self._grave, 0)
-        batch(["link set eth0 up", "route add blackhole default"], self._grave)
+        self._plug_in(self._sinkhole, 0)
+        batch(["link set eth0 up", "route add blackhole default"], self._sinkhole)
 
         def begin() -> None:
             enter(self._bridge)
@@ -65,8 +65,8 @@ class Pods:
         batch([f"link add pod{number} netns {self._bridge} {cable}"])
         batch([f"link set pod{number} master br0 up"], self._bridge)
         # Announce new addresses by ARP, because peers may have cached the previous owner.
-        tell = "echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify"
-        command([*launcher(namespace), "sh", "-c", tell])
+        enable_arp_notify = "echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify"
+        command([*launcher(namespace), "sh", "-c", enable_arp_notify])
         batch(["link set lo up"], namespace)
 
     def start(self, pod: str, address: str = "") -> None:
@@ -74,7 +74,7 @@ class Pods:
         number = next(self._numbers)
         namespace = f"{self._prefix}-{pod}-{number}"
         if address:
-            batch([f"address del {address}/32 dev eth0"], self._grave)
+            batch([f"address del {address}/32 dev eth0"], self._sinkhole)
         address = address or f"10.82.1.{number}"
         self._plug_in(namespace, number)
         batch([f"address add {address}/16 dev eth0", "link set eth0 up"], namespace)
@@ -85,7 +85,7 @@ class Pods:
         namespace, address = self._namespaces.pop(pod), self.addresses.pop(pod)
         batch(["link set eth0 down"], namespace)
         remove_namespace(namespace)
-        batch([f"address add {address}/32 dev eth0"], self._grave)
+        batch([f"address add {address}/32 dev eth0"], self._sinkhole)
 
     def publish(self, pod: str) -> None:
         """Publish the current address of `pod` in DNS."""
@@ -98,7 +98,7 @@ class Pods:
 
     def remove(self) -> None:
         """Remove whatever has been created."""
-        for namespace in (*self._namespaces.values(), self._grave, self._bridge):
+        for namespace in (*self._namespaces.values(), self._sinkhole, self._bridge):
             if (NAMESPACES / namespace).exists():
                 remove_namespace(namespace)
 

@@ -34,7 +34,7 @@ TYPES: dict[str, Callable[..., object]] = {
         operations.Incremented,
         operations.Found,
         operations.Decided,
-        operations.Refused,
+        operations.Rejected,
     )
 }
 TUPLE = "tuple"

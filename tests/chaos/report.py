@@ -12,13 +12,13 @@ from pathlib import Path
 from statistics import median
 
 from tests.chaos.campaign import Evidence
-from tests.chaos.conductor import Blow
 from tests.chaos.faults import family_of
+from tests.chaos.injector import InjectedFault
 from tests.chaos.records import Record
 
 REPORT = "report.md"
 EXPLANATION_LINES_MAX = 40
-AFTERMATH_NS = 2_000_000_000
+ATTRIBUTION_NS = 2_000_000_000
 """An outage that begins within this time after a fault is attributed to the fault."""
 
 
@@ -31,12 +31,12 @@ def write(evidence: Evidence, directory: Path) -> Path:
 
 def verdict(evidence: Evidence) -> str:
     """Return a one-sentence summary of the result."""
-    judgement = evidence.judgement
+    result = evidence.result
     if not evidence.passed:
         return f"{len(evidence.violations)} violations; the first: {evidence.violations[0][:150]}"
     return (
-        f"{judgement.generations - judgement.undecided} key sets linearizable, "
-        f"{judgement.undecided} undecided; 0 of {judgement.ledger_writes:,} acknowledged writes "
+        f"{result.generations - result.undecided} key sets linearizable, "
+        f"{result.undecided} undecided; 0 of {result.ledger_writes:,} acknowledged writes "
         f"lost; 0 stale reads; recovered {evidence.recovery_seconds:.1f} s after the last fault"
     )
 
@@ -70,7 +70,7 @@ def text(evidence: Evidence) -> Iterator[str]:
             yield f"* {lines[0]}"
             yield from (f"      {line}" for line in lines[1:EXPLANATION_LINES_MAX])
         yield ""
-    yield from _figures(evidence)
+    yield from _metrics(evidence)
     yield from _faults(evidence)
     yield from _errors(evidence.records)
     yield f"Nodes ran with `{' '.join(run.settings.arguments())}`."
@@ -83,8 +83,8 @@ def command_line(evidence: Evidence) -> str:
     return f"--seed {run.seed} --seconds {run.seconds:g} --nodes {run.settings.nodes} {agreement}"
 
 
-def _figures(evidence: Evidence) -> Iterator[str]:
-    judgement = evidence.judgement
+def _metrics(evidence: Evidence) -> Iterator[str]:
+    result = evidence.result
     total = Counter(map(ending_of, evidence.records))
     memory = max(evidence.resident_bytes_max.values(), default=0)
     yield "## Metrics"
@@ -96,12 +96,12 @@ def _figures(evidence: Evidence) -> Iterator[str]:
         ("operations acknowledged", f"{total['acknowledged']:,}"),
         ("operations failed, without effect", f"{total['failed']:,}"),
         ("operations with unknown outcome", f"{total['unknown']:,}"),
-        ("key sets checked for linearizability", f"{judgement.generations}"),
-        ("key sets undecided at the step limit", f"{judgement.undecided}"),
-        ("acknowledged writes to write-once keys", f"{judgement.ledger_writes:,}"),
-        ("lost writes", f"{judgement.lost_writes}"),
-        ("stale reads", f"{judgement.stale_reads}"),
-        ("leaders elected", f"{len(evidence.reigns)}"),
+        ("key sets checked for linearizability", f"{result.generations}"),
+        ("key sets undecided at the step limit", f"{result.undecided}"),
+        ("acknowledged writes to write-once keys", f"{result.ledger_writes:,}"),
+        ("lost writes", f"{result.lost_writes}"),
+        ("stale reads", f"{result.stale_reads}"),
+        ("leaders elected", f"{len(evidence.leaderships)}"),
         ("recovery after the last fault", f"{evidence.recovery_seconds:.2f} s"),
         ("peak memory of a node", f"{memory >> 20} MiB"),
     ):
@@ -112,7 +112,7 @@ def _figures(evidence: Evidence) -> Iterator[str]:
 def _faults(evidence: Evidence) -> Iterator[str]:
     """Yield one table with a row per fault family and one with a row per fault."""
     ends = sorted(record.end_ns for record in evidence.records if not record.error)
-    silences = {blow: longest_silence_ms(ends, blow) for blow in evidence.blows}
+    outages = {fault: longest_outage_ms(ends, fault) for fault in evidence.injected}
     yield "## Faults"
     yield ""
     yield "An outage is the longest interval in which no client had an operation acknowledged."
@@ -120,30 +120,30 @@ def _faults(evidence: Evidence) -> Iterator[str]:
     yield ""
     yield "| kind | faults | median outage | longest outage |"
     yield "|---|---|---|---|"
-    families = Counter(family_of(blow.strike.fault) for blow in evidence.blows)
+    families = Counter(family_of(fault.strike.fault) for fault in evidence.injected)
     for family, count in sorted(families.items()):
-        of_family = [ms for b, ms in silences.items() if family_of(b.strike.fault) == family]
+        of_family = [ms for b, ms in outages.items() if family_of(b.strike.fault) == family]
         yield f"| {family} | {count} | {median(of_family):,.0f} ms | {max(of_family):,.0f} ms |"
     yield ""
     yield "| start | duration | fault | outage |"
     yield "|---|---|---|---|"
-    for blow in evidence.blows:
-        at = (blow.begin_ns - evidence.begin_ns) / 1e9
-        lasted = (blow.end_ns - blow.begin_ns) / 1e9
-        yield f"| {at:.1f} s | {lasted:.1f} s | {blow} | {silences[blow]:,.0f} ms |"
+    for fault in evidence.injected:
+        at = (fault.begin_ns - evidence.begin_ns) / 1e9
+        lasted = (fault.end_ns - fault.begin_ns) / 1e9
+        yield f"| {at:.1f} s | {lasted:.1f} s | {fault} | {outages[fault]:,.0f} ms |"
     yield ""
 
 
-def longest_silence_ms(ends: Sequence[int], blow: Blow) -> float:
-    """Return the longest gap between acknowledgements that began during or soon after `blow`.
+def longest_outage_ms(ends: Sequence[int], fault: InjectedFault) -> float:
+    """Return the longest gap between acknowledgements that began during or soon after `fault`.
 
     `ends` must be sorted. A gap that outlasts the fault is counted to its end.
     """
-    until = blow.end_ns + AFTERMATH_NS
+    until = fault.end_ns + ATTRIBUTION_NS
     gaps = (
-        later - max(earlier, blow.begin_ns)
+        later - max(earlier, fault.begin_ns)
         for earlier, later in pairwise(ends)
-        if later > blow.begin_ns and earlier < until
+        if later > fault.begin_ns and earlier < until
     )
     return max(gaps, default=0) / 1e6
 

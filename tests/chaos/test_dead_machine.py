@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.chaos.network import Network, environment, launcher, network
 from tests.chaos.permission import need_namespaces
-from tests.chaos.topology import Weather, apart
+from tests.chaos.topology import NetworkFaults, apart
 from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
 from tests.kit.shell import KVORUM
 
@@ -50,10 +50,10 @@ async def test_silent_machine_failure_is_detected_by_all_peers(tmp_path: Path) -
         try:
             cluster.start()
             assert run(net, *KVORUM, *endpoints, "put", "k", "v").returncode == 0
-            net.set(Weather(cuts=apart(["n3"], ["n1", "n2", "client"])))
+            net.set(NetworkFaults(cuts=apart(["n3"], ["n1", "n2", "client"])))
             await eventually(is_out_of_the_cluster, "the other nodes report n3 as disconnected")
-            refused = run(net, *KVORUM, *endpoints, "member", "remove", "n2", "--no-wait")
-            assert refused.returncode == 5, refused
-            assert "n3 not connected" in refused.stderr
+            rejected = run(net, *KVORUM, *endpoints, "member", "remove", "n2", "--no-wait")
+            assert rejected.returncode == 5, rejected
+            assert "n3 not connected" in rejected.stderr
         finally:
             cluster.end()

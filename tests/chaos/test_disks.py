@@ -48,7 +48,7 @@ async def alarm_of(cluster: Cluster, node: NodeProcess) -> bool:
     return status is not None and any("disk full" in alarm for alarm in status.alarms)
 
 
-async def refused(kv: AsyncClient) -> bool:
+async def write_is_rejected(kv: AsyncClient) -> bool:
     """Return whether a write is rejected because the disk is full."""
     try:
         await kv.put("key", "new", timeout=1.0)
@@ -65,7 +65,7 @@ async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
         await kv.put("kept", "before")
         for disk in disks.values():
             disk.fill(NEARLY_BYTES)
-        await eventually(lambda: refused(kv), "writes are rejected")
+        await eventually(lambda: write_is_rejected(kv), "writes are rejected")
         item = await kv.get("kept")
         assert item is not None
         assert item.value == b"before"
@@ -82,10 +82,10 @@ async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
         assert item is not None
         assert item.value == b"after"
 
-        async def calm() -> bool:
+        async def has_no_alarms() -> bool:
             return not any([await alarm_of(cluster, node) for node in cluster.nodes])
 
-        await eventually(calm, "the alarms are cleared")
+        await eventually(has_no_alarms, "the alarms are cleared")
 
 
 async def test_completely_full_disks_cause_no_data_loss_or_crash(tmp_path: Path) -> None:

@@ -7,12 +7,18 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.__main__ import cleared
-from tests.chaos.checks import Judgement, judge, lost_writes, revision_mistakes, stale_reads
-from tests.chaos.conductor import Blow
-from tests.chaos.faults import Kill, Strike, Victim
-from tests.chaos.node_logs import NodeLog, Reign, leader_of
+from tests.chaos.checks import (
+    CheckResult,
+    check_histories,
+    lost_writes,
+    revision_violations,
+    stale_reads,
+)
+from tests.chaos.faults import Kill, ScheduledFault, Victim
+from tests.chaos.injector import InjectedFault
+from tests.chaos.node_logs import Leadership, NodeLog, leader_of
 from tests.chaos.records import Record, read
-from tests.chaos.report import REPORT, longest_silence_ms
+from tests.chaos.report import REPORT, longest_outage_ms
 from tests.chaos.workload import LEDGER, compare_and_set, prefix_of, scan_of
 from tests.simulator.checks.operations import Decided, Found, Get, Item, Put, Written
 
@@ -31,8 +37,8 @@ def got(begin: int, end: int, value: bytes, revision: int, version: int = 1) -> 
     return Record(2, begin, end, Get(KEY), Found(0, (item,)))
 
 
-def verdict(*records: Record) -> Judgement:
-    return judge(records, [], {})
+def verdict(*records: Record) -> CheckResult:
+    return check_histories(records, [], {})
 
 
 # --- Checks ---
@@ -40,16 +46,16 @@ def verdict(*records: Record) -> Judgement:
 
 def test_linearizable_history_passes() -> None:
     conflict = Decided(0, False, (Found(0, (Item(KEY, b"1", 2, 2, 1),)),))
-    refused = Record(1, 50, 60, compare_and_set(KEY, None, b"3"), conflict)
+    rejected = Record(1, 50, 60, compare_and_set(KEY, None, b"3"), conflict)
     last = Record(9, 90, 95, scan_of(1), Found(0, (Item(KEY, b"1", 2, 2, 1),)))
-    judgement = verdict(put(1, 10, b"1", 2), got(5, 20, b"1", 2), refused, last)
-    assert judgement.violations == ()
-    assert (judgement.generations, judgement.undecided) == (1, 0)
+    result = verdict(put(1, 10, b"1", 2), got(5, 20, b"1", 2), rejected, last)
+    assert result.violations == ()
+    assert (result.generations, result.undecided) == (1, 0)
 
 
 def test_a_lost_write_is_found_in_the_last_read() -> None:
     last = Record(9, 90, 95, scan_of(1), Found(0, ()))
-    (violation,) = judge([put(1, 10, b"1", 2)], [last], {}).violations
+    (violation,) = check_histories([put(1, 10, b"1", 2)], [last], {}).violations
     assert "generation 1 is not linearizable" in violation
 
 
@@ -77,10 +83,10 @@ def test_stale_read_is_reported_as_stale() -> None:
 
 def test_duplicate_or_decreasing_revisions_are_detected() -> None:
     one, other = put(1, 10, b"1", 2), put(20, 30, b"2", 3)
-    assert list(revision_mistakes([one, other])) == []
-    (twice,) = revision_mistakes([one, replace(other, outcome=Written(2))])
+    assert list(revision_violations([one, other])) == []
+    (twice,) = revision_violations([one, replace(other, outcome=Written(2))])
     assert "revision 2 was assigned to both" in twice
-    (backwards,) = revision_mistakes([replace(one, outcome=Written(4)), other])
+    (backwards,) = revision_violations([replace(one, outcome=Written(4)), other])
     assert "got revision 3 after revision 4" in backwards
 
 
@@ -116,11 +122,11 @@ def test_leadership_is_tracked_as_the_log_grows(tmp_path: Path) -> None:
     text = line(1, "serving") + line(2, "role", group=1, role="leader", term=3)
     log.path.write_text(text[:-10])
     log.read()
-    assert log.reigns == [], "an incomplete line is ignored"
+    assert log.leaderships == [], "an incomplete line is ignored"
     log.path.write_text(text + line(4, "role", group=0, role="follower", term=9))
     log.read()
-    assert log.reigns == [Reign("n1", 3, 2 * SECOND + 100)]
-    newer = NodeLog("n2", tmp_path / "n2.log", 0, reigns=[Reign("n2", 4, 3 * SECOND)])
+    assert log.leaderships == [Leadership("n1", 3, 2 * SECOND + 100)]
+    newer = NodeLog("n2", tmp_path / "n2.log", 0, leaderships=[Leadership("n2", 4, 3 * SECOND)])
     assert leader_of([log, newer]) == "n2", "the higher term takes precedence"
     newer.deposed(5 * SECOND)
     assert leader_of([log, newer]) == "n1"
@@ -134,30 +140,32 @@ def test_errors_and_non_json_lines_are_reported(tmp_path: Path) -> None:
     error = line(1, "bug").replace("info", "error")
     log.path.write_text("Traceback (most recent call last):\n\n" + error + line(2, "serving"))
     log.read()
-    assert log.complaints == ["Traceback (most recent call last):", error.strip()]
+    assert log.errors == ["Traceback (most recent call last):", error.strip()]
     with log.path.open("a") as file:
         file.write(line(3, "stopped") + "CancelledError\n" + line(4, "serving") + "bad news\n")
     log.read()
-    assert log.complaints[2:] == ["bad news"], "gRPC output after shutdown is ignored"
+    assert log.errors[2:] == ["bad news"], "gRPC output after shutdown is ignored"
     assert log.serving
 
 
 # --- Report ---
 
 
-def test_longest_silence_counts_only_gaps_caused_by_the_fault() -> None:
-    kill = Blow(Strike(2, 2, Kill(), Victim.LEADER, 0), ("n1",), 2 * SECOND, 4 * SECOND)
+def test_longest_outage_counts_only_gaps_caused_by_the_fault() -> None:
+    kill = InjectedFault(
+        ScheduledFault(2, 2, Kill(), Victim.LEADER, 0), ("n1",), 2 * SECOND, 4 * SECOND
+    )
     ends = [second * SECOND for second in (0, 3, 5, 6, 16, 30)]
-    assert longest_silence_ms(ends[:4], kill) == pytest.approx(2000), "the gap from 3 s to 5 s"
-    assert longest_silence_ms(ends[:2], kill) == pytest.approx(1000), (
+    assert longest_outage_ms(ends[:4], kill) == pytest.approx(2000), "the gap from 3 s to 5 s"
+    assert longest_outage_ms(ends[:2], kill) == pytest.approx(1000), (
         "time before the fault is excluded"
     )
-    assert longest_silence_ms(ends, kill) == pytest.approx(2000), (
+    assert longest_outage_ms(ends, kill) == pytest.approx(2000), (
         "a gap that begins at 6 s is too late"
     )
     ends.remove(6 * SECOND)
-    assert longest_silence_ms(ends, kill) == pytest.approx(11_000), "a gap is counted to its end"
-    assert longest_silence_ms([], kill) == 0
+    assert longest_outage_ms(ends, kill) == pytest.approx(11_000), "a gap is counted to its end"
+    assert longest_outage_ms([], kill) == 0
 
 
 def test_report_directory_is_cleared_only_if_it_holds_a_report(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ async def test_system_resolver_returns_only_live_nodes(tmp_path: Path) -> None:
         servers = [f"nameserver {address}\n" for address in addresses]
         resolver.write_text("".join(servers) + "options timeout:1\n")
 
-        async def only_these_are_named(expected: list[str]) -> bool:
+        async def resolves_to(expected: list[str]) -> bool:
             """Return whether the C library's resolver finds exactly the `expected` addresses."""
             command = ("getent", "ahostsv4", "nodes.kvorum.internal")
             found = await asyncio.to_thread(run_on_client, net, resolver, *command)
@@ -53,11 +53,11 @@ async def test_system_resolver_returns_only_live_nodes(tmp_path: Path) -> None:
             for node, address in zip(cluster.nodes, addresses, strict=True):
                 node.start("--dns-listen", f"{address}:53")
             run_on_client(net, resolver, *BY_NAME, "put", "greeting", "hello")
-            await eventually(lambda: only_these_are_named(addresses), "DNS lists all nodes")
+            await eventually(lambda: resolves_to(addresses), "DNS lists all nodes")
             cluster.nodes[0].kill()
             assert run_on_client(net, resolver, *BY_NAME, "get", "greeting") == "hello\n"
             await eventually(
-                lambda: only_these_are_named(addresses[1:]), "DNS lists the two remaining nodes"
+                lambda: resolves_to(addresses[1:]), "DNS lists the two remaining nodes"
             )
         finally:
             cluster.end()

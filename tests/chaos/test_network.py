@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.chaos.faults import BadLines, Kill, Partition, Shape, cuts_of, weather_of
+from tests.chaos.faults import DegradedLinks, Kill, Partition, Shape, cuts_of, network_faults_of
 from tests.chaos.network import (
     NAMESPACES,
     Network,
@@ -20,7 +20,7 @@ from tests.chaos.network import (
 from tests.chaos.permission import need_namespaces
 from tests.chaos.quality import QUEUE_SECONDS_MAX, Line, Quality
 from tests.chaos.slow_path import direction_of
-from tests.chaos.topology import NAME_PREFIX, Topology, Weather, apart, between, everywhere
+from tests.chaos.topology import NAME_PREFIX, NetworkFaults, Topology, apart, between, everywhere
 
 HOSTS = ("n1", "n2", "n3")
 NODES = ["n1", "n2", "n3", "n4", "n5"]
@@ -46,8 +46,8 @@ print(time.monotonic() - began)
 
 def test_network_changes_emit_only_the_differing_rules() -> None:
     topology = Topology(4711, HOSTS)
-    cut = Weather(cuts=between(["n1"], ["n2", "n3"]))
-    less = Weather(cuts=between(["n1"], ["n2"]), bad={("n2", "n3"): Quality(delay_ms=5)})
+    cut = NetworkFaults(cuts=between(["n1"], ["n2", "n3"]))
+    less = NetworkFaults(cuts=between(["n1"], ["n2"]), bad={("n2", "n3"): Quality(delay_ms=5)})
     first, second, third = (topology.address(host) for host in HOSTS)
     assert topology.changes(cut, less) == [
         f"rule del pref 10 from {first} to {third} blackhole",
@@ -70,8 +70,8 @@ def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
 
     others = [node for node in NODES if node != "n2"]
     assert cuts(Shape.ISOLATED) == apart(["n2"], others)
-    assert cuts(Shape.DEAF) | cuts(Shape.MUTE) == cuts(Shape.ISOLATED)
-    assert not cuts(Shape.DEAF) & cuts(Shape.MUTE)
+    assert cuts(Shape.NO_INBOUND) | cuts(Shape.NO_OUTBOUND) == cuts(Shape.ISOLATED)
+    assert not cuts(Shape.NO_INBOUND) & cuts(Shape.NO_OUTBOUND)
     assert cuts(Shape.CLIENTS) == apart(["n2"], CLIENTS)
     ((source, target),) = cuts(Shape.ONE_WAY)
     assert source == "n2"
@@ -85,11 +85,13 @@ def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
 
 def test_degraded_links_include_clients_only_for_a_single_target() -> None:
     quality = Quality(delay_ms=5)
-    one = weather_of(BadLines(quality), ["n1"], NODES, CLIENTS, 0)
+    one = network_faults_of(DegradedLinks(quality), ["n1"], NODES, CLIENTS, 0)
     assert set(one.bad) == apart(["n1"], {*NODES, *CLIENTS} - {"n1"})
-    assert set(weather_of(BadLines(quality), NODES, NODES, CLIENTS, 0).bad) == everywhere(NODES)
-    assert weather_of(Kill(), ["n1"], NODES, CLIENTS, 0) == Weather()
-    both = one | weather_of(Partition(Shape.CLIENTS), ["n1"], NODES, CLIENTS, 0)
+    assert set(
+        network_faults_of(DegradedLinks(quality), NODES, NODES, CLIENTS, 0).bad
+    ) == everywhere(NODES)
+    assert network_faults_of(Kill(), ["n1"], NODES, CLIENTS, 0) == NetworkFaults()
+    both = one | network_faults_of(Partition(Shape.CLIENTS), ["n1"], NODES, CLIENTS, 0)
     assert both.cuts
     assert both.bad == one.bad
 
@@ -125,7 +127,7 @@ def test_slow_path_parses_ipv4_addresses() -> None:
     assert direction_of(bytes(packet)) == "10.64.0.1 10.64.0.2"
 
 
-def test_only_names_of_ended_runs_are_abandoned() -> None:
+def test_only_names_of_exited_runs_count_as_abandoned() -> None:
     ended = subprocess.Popen([sys.executable, "-c", ""])
     alive = is_abandoned(f"{NAME_PREFIX}-{ended.pid}-n1")
     ended.wait()
@@ -169,21 +171,21 @@ def reach(made: Network, source: str, target: str) -> float | None:
 
 def test_cuts_and_delays_affect_packets_until_removed(hosts: Network) -> None:
     assert reach(hosts, "n1", "n2") is not None
-    hosts.set(Weather(cuts=between(["n1"], ["n2"])))
+    hosts.set(NetworkFaults(cuts=between(["n1"], ["n2"])))
     assert reach(hosts, "n1", "n2") is None
     assert reach(hosts, "n2", "n1") is None, "a handshake needs both directions"
     assert reach(hosts, "n1", "n3") is not None
     delayed = Quality(delay_ms=50)
-    hosts.set(Weather(bad=dict.fromkeys(apart(["n1"], ["n2"]), delayed)))
+    hosts.set(NetworkFaults(bad=dict.fromkeys(apart(["n1"], ["n2"]), delayed)))
     seconds = reach(hosts, "n1", "n2")
     assert seconds is not None
     assert seconds >= 0.1, "the delay applies in both directions"
     quick = reach(hosts, "n1", "n3")
     assert quick is not None
     assert quick < seconds
-    hosts.set(Weather(bad={("n2", "n1"): Quality(loss=1.0)}))
+    hosts.set(NetworkFaults(bad={("n2", "n1"): Quality(loss=1.0)}))
     assert reach(hosts, "n1", "n2") is None
-    hosts.set(Weather())
+    hosts.set(NetworkFaults())
     assert reach(hosts, "n1", "n2") is not None
 
 

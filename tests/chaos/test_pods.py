@@ -21,7 +21,7 @@ from tests.kit.cluster import NodeProcess, Place, eventually
 NODES = ("kvorum-0", "kvorum-1", "kvorum-2")
 ADDRESSES = [f"{name}.kvorum:7400" for name in NODES]
 INITIAL = ",".join(f"{name}={address}" for name, address in zip(NODES, ADDRESSES, strict=True))
-QUESTIONS = 6
+QUERIES = 6
 """The number of failed lookups of a new node before DNS publishes it."""
 
 pytestmark = pytest.mark.timeout(240)
@@ -61,7 +61,7 @@ class StatefulSet:
             env=environment(),
         )
 
-    async def ask(self, request: str) -> str:
+    async def request(self, request: str) -> str:
         """Send `request` to the client and return its response."""
         assert self._client is not None
         to_client, from_client = self._client.stdin, self._client.stdout
@@ -77,13 +77,13 @@ class StatefulSet:
         assert answer, f"the client failed on the request {request!r}"
         return answer
 
-    async def looked_for(self, name: str) -> None:
-        """Wait until DNS has received QUESTIONS more queries for `name`."""
-        question = f"{name}.{SERVICE}", "A"
-        before = self.pods.names.asked[question]
+    async def await_queries(self, name: str) -> None:
+        """Wait until DNS has received QUERIES more queries for `name`."""
+        query = f"{name}.{SERVICE}", "A"
+        before = self.pods.names.asked[query]
 
         async def often() -> bool:
-            return self.pods.names.asked[question] >= before + QUESTIONS
+            return self.pods.names.asked[query] >= before + QUERIES
 
         await eventually(often, f"DNS receives queries for {name}")
 
@@ -92,16 +92,16 @@ class StatefulSet:
 
         async def are_connected() -> bool:
             assert all(node.running for node in self._nodes.values()), "no node has stopped"
-            said = dict(zip(NODES, (await self.ask("nodes")).split(), strict=True))
-            return all(said[name] == "+".join(NODES) for name in names)
+            reported = dict(zip(NODES, (await self.request("nodes")).split(), strict=True))
+            return all(reported[name] == "+".join(NODES) for name in names)
 
         await eventually(are_connected, f"{', '.join(names)} are connected to all other nodes")
 
-    async def is_whole(self) -> None:
+    async def await_recovery(self) -> None:
         """Wait until all nodes are connected and the client has reached each one as leader."""
         await self.connected(*NODES)
         for name in NODES:
-            await self.ask(f"lead {name}")
+            await self.request(f"lead {name}")
 
     def end(self) -> None:
         """Kill all nodes and the client."""
@@ -128,11 +128,11 @@ def stateful_set(tmp_path: Path) -> Iterator[StatefulSet]:
 
 async def begin(stateful_set: StatefulSet) -> None:
     """Publish the nodes after their first lookups have failed, and connect a client."""
-    await stateful_set.looked_for(NODES[0])
+    await stateful_set.await_queries(NODES[0])
     for name in NODES:
         stateful_set.pods.publish(name)
     stateful_set.connect()
-    await stateful_set.is_whole()
+    await stateful_set.await_recovery()
 
 
 async def test_cluster_stays_connected_as_each_node_changes_address(
@@ -148,25 +148,25 @@ async def test_cluster_stays_connected_as_each_node_changes_address(
     began_at = dict(pods.addresses)
 
     stateful_set.kill(first)
-    await stateful_set.ask("put")
+    await stateful_set.request("put")
     stateful_set.start(first)
     await stateful_set.connected(second, third)
     pods.publish(first)
-    await stateful_set.is_whole()
+    await stateful_set.await_recovery()
 
     stateful_set.kill(second)
     pods.start("another", began_at[second])
     stateful_set.start(second, began_at[first])
     await stateful_set.connected(first, third)
     pods.publish(second)
-    await stateful_set.is_whole()
+    await stateful_set.await_recovery()
 
     stateful_set.kill(third)
     del pods.names.rows[f"{third}.{SERVICE}", "A"]
     stateful_set.start(third)
     await stateful_set.connected(first, second)
     pods.publish(third)
-    await stateful_set.is_whole()
+    await stateful_set.await_recovery()
     assert all(pods.addresses[name] != began_at[name] for name in NODES)
 
 
@@ -185,4 +185,4 @@ async def test_nodes_recover_while_dns_points_to_the_wrong_nodes(
     await stateful_set.connected(third)
     for name in (first, second):
         pods.publish(name)
-    await stateful_set.is_whole()
+    await stateful_set.await_recovery()

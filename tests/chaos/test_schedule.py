@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from tests.chaos.faults import Shape, Victim, family_of
-from tests.chaos.nemesis import DECK, FIRST_STRIKE_SECONDS, is_weather, plan
+from tests.chaos.nemesis import DECK, FIRST_STRIKE_SECONDS, is_network_fault, plan
 from tests.chaos.test_chaos import SECONDS, SEED
 from tests.chaos.workload import (
     LEDGER,
@@ -39,7 +39,7 @@ def test_schedule_fits_its_duration_and_process_faults_do_not_overlap(seed: int)
     assert strikes[0].at_seconds >= FIRST_STRIKE_SECONDS
     assert all(strike.at_seconds + strike.lasts_seconds <= seconds for strike in strikes)
     assert [s.at_seconds for s in strikes] == sorted(s.at_seconds for s in strikes)
-    hands = [strike for strike in strikes if not is_weather(strike.fault)]
+    hands = [strike for strike in strikes if not is_network_fault(strike.fault)]
     for one, other in pairwise(hands):
         assert one.at_seconds + one.lasts_seconds < other.at_seconds, (
             "process or disk faults overlap"

@@ -31,15 +31,15 @@ Direction = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class NetworkFaults:
     """All network faults that are active at one time. The default has none."""
 
     cuts: frozenset[Direction] = frozenset()
     bad: Mapping[Direction, Quality] = field(default_factory=dict)
 
-    def __or__(self, other: "Weather") -> "Weather":
+    def __or__(self, other: "NetworkFaults") -> "NetworkFaults":
         """Combine two sets of faults. If both degrade a link, `other` takes precedence."""
-        return Weather(self.cuts | other.cuts, {**self.bad, **other.bad})
+        return NetworkFaults(self.cuts | other.cuts, {**self.bad, **other.bad})
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,14 +122,14 @@ class Topology:
             f"route add default dev {SLOW_DEVICE} table {SLOW_TABLE}",
         ]
 
-    def changes(self, before: Weather, after: Weather) -> list[str]:
+    def changes(self, before: NetworkFaults, after: NetworkFaults) -> list[str]:
         """Return ``ip`` batch lines that change the hub's rules from `before` to `after`."""
         lines = []
-        for verb, cuts in (("del", before.cuts - after.cuts), ("add", after.cuts - before.cuts)):
-            lines += [f"rule {verb} {self._cut(direction)}" for direction in sorted(cuts)]
+        for action, cuts in (("del", before.cuts - after.cuts), ("add", after.cuts - before.cuts)):
+            lines += [f"rule {action} {self._cut(direction)}" for direction in sorted(cuts)]
         was, becomes = set(before.bad), set(after.bad)
-        for verb, bad in (("del", was - becomes), ("add", becomes - was)):
-            lines += [f"rule {verb} {self._detour(direction)}" for direction in sorted(bad)]
+        for action, bad in (("del", was - becomes), ("add", becomes - was)):
+            lines += [f"rule {action} {self._detour(direction)}" for direction in sorted(bad)]
         return lines
 
     def _cut(self, direction: Direction) -> str:

@@ -71,16 +71,16 @@ def _known(name: str) -> str:
 def runner(options: argparse.Namespace) -> Callable[[int], Report]:
     """Return the function that runs one seed."""
     if options.mutant is None:
-        weather = profile(options.profile or "general_swarm")
+        chosen = profile(options.profile or "general_swarm")
         if options.scenario:
             return lambda seed: run_scenario(
-                options.scenario, seed, profile=weather, print_lines=options.trace
+                options.scenario, seed, profile=chosen, print_lines=options.trace
             )
-        return lambda seed: run_seed(seed, profile=weather, print_lines=options.trace)
+        return lambda seed: run_seed(seed, profile=chosen, print_lines=options.trace)
     broken = mutant(options.mutant)
-    weather = profile(options.profile) if options.profile else broken.profile
-    print(f"{broken.name} ({weather.__name__}): {broken.mistake} Seen in: {broken.seen_in}.")
-    return lambda seed: broken.run(seed, weather, print_lines=options.trace)
+    chosen = profile(options.profile) if options.profile else broken.profile
+    print(f"{broken.name} ({chosen.__name__}): {broken.description} Seen in: {broken.seen_in}.")
+    return lambda seed: broken.run(seed, chosen, print_lines=options.trace)
 
 
 def print_report(report: Report, replay: str, *, verbose: bool) -> None:

@@ -35,13 +35,20 @@ from tests.simulator.campaign_report import (
     Totals,
     as_json,
     as_markdown,
+    profile_name_of,
     scenario_of,
-    weather_of,
 )
 from tests.simulator.cores.run import failures
 from tests.simulator.mutants.mutants import MUTANTS, Mutant
 from tests.simulator.simulation import replay_command
-from tests.simulator.workers import Hunt, Outcome, hunt, run_one, usable_cores, workers
+from tests.simulator.workers import (
+    MutantSearch,
+    Outcome,
+    run_one,
+    search_mutant,
+    usable_cores,
+    workers,
+)
 
 Task = TypeVar("Task")
 Result = TypeVar("Result")
@@ -107,7 +114,7 @@ class Campaign:
     jobs: int
     progress: Progress
     totals: Totals = field(default_factory=Totals)
-    hunts: list[Hunt] = field(default_factory=list)
+    searches: list[MutantSearch] = field(default_factory=list)
 
     def run_histories(self, first: int, count: int) -> None:
         """Run core histories, batched because each one is short."""
@@ -142,12 +149,14 @@ class Campaign:
         def take(outcome: Outcome) -> bool:
             self.totals.add(outcome)
             if outcome.failure:
-                self._tell(outcome)
+                self._print_failure(outcome)
             self.progress.update(task, advance=1, note=self.totals.summary())
             return stop and bool(outcome.failure)
 
         def run(seed: int) -> Future[Outcome]:
-            return self.pool.submit(run_one, seed, weather_of(seed), scenario=scenario_of(seed))
+            return self.pool.submit(
+                run_one, seed, profile_name_of(seed), scenario=scenario_of(seed)
+            )
 
         self._spread(run, seeds, take)
 
@@ -156,16 +165,16 @@ class Campaign:
         task = self.progress.add_task("mutants", total=len(MUTANTS), note="")
         seeds = range(1, seeds_max + 1)
 
-        def take(result: Hunt) -> bool:
-            self.hunts.append(result)
+        def take(result: MutantSearch) -> bool:
+            self.searches.append(result)
             self.progress.update(task, advance=1, note=f"{result.name}: {result.seed}")
             return False
 
-        def begin(mutant: Mutant) -> Future[Hunt]:
-            return self.pool.submit(hunt, mutant.name, seeds, mutant.swarm)
+        def begin(mutant: Mutant) -> Future[MutantSearch]:
+            return self.pool.submit(search_mutant, mutant.name, seeds, mutant.swarm)
 
         self._spread(begin, iter(MUTANTS), take)
-        self.hunts.sort(key=lambda each: [mutant.name for mutant in MUTANTS].index(each.name))
+        self.searches.sort(key=lambda each: [mutant.name for mutant in MUTANTS].index(each.name))
 
     def _spread(
         self,
@@ -174,21 +183,21 @@ class Campaign:
         take: Callable[[Result], bool],
     ) -> None:
         """Keep the workers busy with a short queue, until `take` returns True."""
-        under_way = {submit(task) for task in itertools.islice(tasks, 2 * self.jobs)}
-        while under_way:
-            done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
+        in_flight = {submit(task) for task in itertools.islice(tasks, 2 * self.jobs)}
+        while in_flight:
+            done, in_flight = wait(in_flight, return_when=FIRST_COMPLETED)
             over = [take(future.result()) for future in done]
             if any(over):
-                for future in under_way:
+                for future in in_flight:
                     future.cancel()
                 return
-            under_way |= {submit(task) for task in itertools.islice(tasks, len(done))}
+            in_flight |= {submit(task) for task in itertools.islice(tasks, len(done))}
 
-    def _tell(self, outcome: Outcome) -> None:
+    def _print_failure(self, outcome: Outcome) -> None:
         console = self.progress.console
         console.print(f"seed {outcome.seed} FAILED: {outcome.failure}", markup=False)
         seed = outcome.seed
-        replay = replay_command(seed, scenario=scenario_of(seed), profile=weather_of(seed))
+        replay = replay_command(seed, scenario=scenario_of(seed), profile=profile_name_of(seed))
         console.print(f"  {replay}", markup=False)
 
 
@@ -201,9 +210,9 @@ def seeds_of(options: argparse.Namespace) -> tuple[Iterator[int], int | None]:
     return itertools.takewhile(lambda _: time.monotonic() < end, endless), None
 
 
-def print_hunts(console: Console, hunts: Sequence[Hunt]) -> None:
+def print_searches(console: Console, searches: Sequence[MutantSearch]) -> None:
     """Print the number of seeds needed to detect each mutant."""
-    for each in hunts:
+    for each in searches:
         seeds = f"not detected in {each.tried}" if each.seed is None else str(each.seed)
         console.print(f"{each.name:<45} {seeds:>15} {each.seconds:>7.1f} s", highlight=False)
 
@@ -221,12 +230,12 @@ def main(arguments: list[str]) -> int:
         TextColumn("{task.fields[note]}"),
     )
     totals = Totals()
-    hunts: list[Hunt] = []
+    searches: list[MutantSearch] = []
     ended = ""
     with Progress(*columns, console=console) as progress:
         try:
             with workers(options.jobs) as pool:
-                campaign = Campaign(pool, options.jobs, progress, totals, hunts)
+                campaign = Campaign(pool, options.jobs, progress, totals, searches)
                 campaign.run_histories(options.first, options.histories)
                 campaign.run_seeds(*seeds_of(options), stop=options.stop)
                 if options.mutants and not (options.stop and totals.failures):
@@ -235,13 +244,13 @@ def main(arguments: list[str]) -> int:
             ended = "interrupted"
     seconds = time.monotonic() - began
     console.print(f"{totals.summary()} in {seconds:.0f} s {ended}", highlight=False)
-    print_hunts(console, hunts)
+    print_searches(console, searches)
     if options.report is not None:
         command = " ".join(("python -m tests.simulator.campaign", *arguments))
         facts = Facts(command, options.jobs, seconds)
-        options.report.with_suffix(".json").write_text(as_json(facts, totals, hunts))
-        options.report.with_suffix(".md").write_text(as_markdown(facts, totals, hunts))
-    unnoticed = [each.name for each in hunts if each.seed is None]
+        options.report.with_suffix(".json").write_text(as_json(facts, totals, searches))
+        options.report.with_suffix(".md").write_text(as_markdown(facts, totals, searches))
+    unnoticed = [each.name for each in searches if each.seed is None]
     has_failed = totals.failures or totals.failed_histories
     return 1 if has_failed or unnoticed or ended else 0
 

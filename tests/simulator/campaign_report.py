@@ -14,14 +14,14 @@ from tests.simulator.mutants.mutants import mutant
 from tests.simulator.profiles import PROFILES, general_swarm, paxos
 from tests.simulator.scenarios.registry import SCENARIOS
 from tests.simulator.simulation import replay_command
-from tests.simulator.workers import Hunt, Outcome
+from tests.simulator.workers import MutantSearch, Outcome
 
 HOUR_MS = 3_600_000
-PLAY_EVERY = 5
+SCENARIO_EVERY = 5
 """Every Nth seed runs a scenario."""
-ORDERED_WEATHER_AT = 3
+NAMED_PROFILE_AT = 3
 """Seeds with this remainder rotate through the named profiles, which are rare by chance."""
-ORDERED_WEATHER = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
+NAMED_PROFILES = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
 
 
 def scenario_of(seed: int) -> str:
@@ -30,20 +30,20 @@ def scenario_of(seed: int) -> str:
     >>> [scenario_of(seed) for seed in (1, 5, 10)]
     ['', 'counters', 'counting']
     """
-    turn, rest = divmod(seed, PLAY_EVERY)
+    turn, rest = divmod(seed, SCENARIO_EVERY)
     return "" if rest else list(SCENARIOS)[turn % len(SCENARIOS)]
 
 
-def weather_of(seed: int) -> str:
+def profile_name_of(seed: int) -> str:
     """Return the profile for a campaign seed. Every second cluster uses Multi-Paxos.
 
-    >>> [weather_of(seed) for seed in (1, 2, 3, 8)]
-    ['general_swarm', 'paxos', 'calm', 'short_elections+paxos']
+    >>> [profile_name_of(seed) for seed in (1, 2, 3, 8)]
+    ['general_swarm', 'paxos', 'no_faults', 'short_elections+paxos']
     """
-    turn, rest = divmod(seed, PLAY_EVERY)
-    if rest != ORDERED_WEATHER_AT:
+    turn, rest = divmod(seed, SCENARIO_EVERY)
+    if rest != NAMED_PROFILE_AT:
         return "general_swarm" if seed % 2 else "paxos"
-    name = ORDERED_WEATHER[turn % len(ORDERED_WEATHER)]
+    name = NAMED_PROFILES[turn % len(NAMED_PROFILES)]
     return name if seed % 2 else f"{name}+paxos"
 
 
@@ -107,17 +107,17 @@ class Totals:
         )
 
 
-def as_json(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
+def as_json(facts: Facts, totals: Totals, searches: Sequence[MutantSearch]) -> str:
     """Return the report as JSON."""
     content = {
         "run": asdict(facts),
         "totals": asdict(totals),
-        "mutants": [asdict(hunt) for hunt in hunts],
+        "mutants": [asdict(search) for search in searches],
     }
     return json.dumps(content, indent=2) + "\n"
 
 
-def as_markdown(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
+def as_markdown(facts: Facts, totals: Totals, searches: Sequence[MutantSearch]) -> str:
     """Return the report as Markdown."""
     lines = [
         "# Simulator campaign",
@@ -145,16 +145,16 @@ def as_markdown(facts: Facts, totals: Totals, hunts: Sequence[Hunt]) -> str:
         lines += [
             "",
             f"Seed {seed}: {failure}",
-            f"`{replay_command(seed, scenario=scenario_of(seed), profile=weather_of(seed))}`",
+            f"`{replay_command(seed, scenario=scenario_of(seed), profile=profile_name_of(seed))}`",
         ]
-    if hunts:
+    if searches:
         lines += ["", "## Mutant detection with the default profile", ""]
         lines += ["| mutant | bug | origin | seeds needed |", "|---|---|---|---:|"]
-        lines += [_row(hunt) for hunt in hunts]
+        lines += [_row(search) for search in searches]
     return "\n".join(lines) + "\n"
 
 
-def _row(hunt: Hunt) -> str:
-    broken = mutant(hunt.name)
-    needed = f"not detected in {hunt.tried}" if hunt.seed is None else str(hunt.seed)
-    return f"| {hunt.name} | {broken.mistake} | {broken.seen_in} | {needed} |"
+def _row(search: MutantSearch) -> str:
+    broken = mutant(search.name)
+    needed = f"not detected in {search.tried}" if search.seed is None else str(search.seed)
+    return f"| {search.name} | {broken.description} | {broken.seen_in} | {needed} |"

@@ -103,7 +103,7 @@ class Options:
     stick_every: int
     stick_mean: int
     flip_every: int
-    rot_every: int
+    corrupt_rows_every: int
     lose_state_every: int
     wipe_every: int
     restore_every: int
@@ -115,7 +115,7 @@ class Options:
     It applies to runs with several partitions, which must then end balanced.
     """
     transfer_every: int
-    rights_every: int
+    auth_toggle_every: int
     """The mean interval between enabling and disabling auth, or 0 to leave it disabled."""
     silence: float
     """The fraction of broken connections that are detected late."""
@@ -216,10 +216,10 @@ class Draw:
 
 def without_faults(options: Options) -> Options:
     """Return `options` with all random faults disabled."""
-    rhythms = {one.name: 0 for one in fields(options) if one.name.endswith("_every")}
+    intervals = {one.name: 0 for one in fields(options) if one.name.endswith("_every")}
     rates = dict.fromkeys(("loss", "duplication", "reordering", "corruption", "overthrow"), 0.0)
-    calm = {"silence": 0.0, "clock_drift": 0.0, "core_first": False, "outbox_frames_max": 1000}
-    changes: dict[str, Any] = {**rhythms, **rates, **calm}
+    steady = {"silence": 0.0, "clock_drift": 0.0, "core_first": False, "outbox_frames_max": 1000}
+    changes: dict[str, Any] = {**intervals, **rates, **steady}
     return replace(options, **changes)
 
 
@@ -227,7 +227,8 @@ def draw_options(seed: int) -> Options:
     """Return the options for `seed`."""
     options = _with_leases(_draw_most(seed), random.Random(f"leases {seed}"))
     options = _with_request_ids(options, Draw(random.Random(f"request ids {seed}")))
-    options = _with_rights(options, Draw(random.Random(f"rights {seed}")))
+    # The label is part of the random seed. Changing it would change every run.
+    options = _with_auth_toggling(options, Draw(random.Random(f"rights {seed}")))
     options = _with_initial_level(options, Draw(random.Random(f"initial level {seed}")))
     return (
         with_large_values(options) if random.Random(f"values {seed}").random() < 0.15 else options
@@ -304,16 +305,16 @@ def _with_request_ids(options: Options, draw: Draw) -> Options:
     return replace(options, config=config, request_ids=request_ids)
 
 
-def _with_rights(options: Options, draw: Draw) -> Options:
+def _with_auth_toggling(options: Options, draw: Draw) -> Options:
     """Toggle auth in some runs."""
     every = draw.sometimes(0.3, draw.span(100, 2000) * MILLISECOND, 0)
-    return let_rights_change(options, every=every) if every else options
+    return toggle_auth(options, every=every) if every else options
 
 
-def let_rights_change(options: Options, *, every: int) -> Options:
+def toggle_auth(options: Options, *, every: int) -> Options:
     """Toggle auth periodically. Auth requires TLS options, which the simulator never uses."""
     config = replace(options.config, tls_certificate="node.pem", tls_key="key", tls_ca="ca")
-    return replace(options, config=config, rights_every=every)
+    return replace(options, config=config, auth_toggle_every=every)
 
 
 def _draw_messages(seed: int) -> LargestMessages:
@@ -353,7 +354,7 @@ def _draw_most(seed: int) -> Options:
         fill_every=sometimes(0.2, span(300, 2000) * MILLISECOND, 0),
         fill_mean=span(50, 1500) * MILLISECOND,
         transfer_every=sometimes(0.3, span(300, 2000) * MILLISECOND, 0),
-        rights_every=0,
+        auth_toggle_every=0,
         silence=generator.choice((0.0, 0.2, 1.0)),
         sync_mean=sometimes(0.2, span(5, 50) * MILLISECOND, span(100, 2000)),
         flush_mean=span(1, 100) * MILLISECOND,
@@ -400,7 +401,7 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
         "stick_every": faults.rare(0.3, 300, 3000),
         "stick_mean": faults.span(100, 3000) * MILLISECOND,
         "flip_every": faults.rare(0.2, 500, 4000),
-        "rot_every": faults.rare(0.15, 500, 4000),
+        "corrupt_rows_every": faults.rare(0.15, 500, 4000),
         "lose_state_every": faults.rare(0.15, 500, 4000),
         "wipe_every": faults.rare(0.15, 500, 4000),
         "restore_every": faults.rare(0.2, 500, 4000),

@@ -15,7 +15,7 @@ from typing import Any
 
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.node.limits import LargestMessages
-from tests.simulator.options import SMALL_MESSAGES, Options, let_rights_change, with_large_values
+from tests.simulator.options import SMALL_MESSAGES, Options, toggle_auth, with_large_values
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 Profile = Callable[[Options], Options]
@@ -26,7 +26,7 @@ def general_swarm(options: Options) -> Options:
     return options
 
 
-def calm(options: Options) -> Options:
+def no_faults(options: Options) -> Options:
     """Disable scheduled faults, watches and leases, but keep the network quality and crash mix."""
     faults = {option.name: 0 for option in fields(options) if option.name.endswith("_every")}
     changes: dict[str, Any] = {**faults, "corruption": 0.0, "overthrow": 0.0, "clock_drift": 0.0}
@@ -48,7 +48,7 @@ def short_elections(options: Options) -> Options:
         election_ticks_max=12,
         pending_commands_max=64,
     )
-    return replace(calm(options), nodes=3, config=config, turn_mean=50)
+    return replace(no_faults(options), nodes=3, config=config, turn_mean=50)
 
 
 def working_cluster(options: Options) -> Options:
@@ -58,7 +58,7 @@ def working_cluster(options: Options) -> Options:
     )
 
 
-def slow_answers(options: Options) -> Options:
+def slow_responses(options: Options) -> Options:
     """Like ``working_cluster``, with a slow network so that client faults hit during commits."""
     return replace(working_cluster(options), delay_mean=10 * MILLISECOND)
 
@@ -112,7 +112,7 @@ def lingering_leaders(options: Options) -> Options:
         silence=0.0,
         isolate_every=300 * MILLISECOND,
         transfer_every=300 * MILLISECOND,
-        rights_every=0,
+        auth_toggle_every=0,
         safety=5 * SECOND,
         timeout=30 * MILLISECOND,
         give_up=0.0,
@@ -225,22 +225,22 @@ def frequent_checkpoints(options: Options) -> Options:
 
 def frequent_snapshots(options: Options) -> Options:
     """Make a briefly absent node need a snapshot of many small chunks."""
-    away = quick_successions(options)
+    base = quick_successions(options)
     config = replace(
-        away.config,
+        base.config,
         checkpoint_entries=3,
         log_tail_entries=0,
         snapshot_chunk_bytes=200,
         snapshot_window=2,
     )
-    return replace(away, config=config, flush_mean=5 * MILLISECOND, reads=0.1)
+    return replace(base, config=config, flush_mean=5 * MILLISECOND, reads=0.1)
 
 
 def long_absences(options: Options) -> Options:
     """Make an absent node miss more than a frame of entries, all still in the others' logs."""
-    away = short_elections(options)
+    base = short_elections(options)
     config = replace(
-        away.config,
+        base.config,
         append_bytes_max=MIB,
         checkpoint_bytes=MIB,
         checkpoint_entries=10_000,
@@ -248,7 +248,7 @@ def long_absences(options: Options) -> Options:
         log_bytes_max=MIB,
     )
     return replace(
-        away,
+        base,
         config=config,
         largest_messages=SMALL_MESSAGES,
         crash_every=900 * MILLISECOND,
@@ -266,7 +266,7 @@ def long_absences(options: Options) -> Options:
     )
 
 
-def slow_beginnings(options: Options) -> Options:
+def slow_first_commits(options: Options) -> Options:
     """Replace leaders often, and make an entry take much longer than a heartbeat."""
     return replace(isolated_leaders(options), sync_mean=15 * MILLISECOND, timeout=200 * MILLISECOND)
 
@@ -289,16 +289,16 @@ def late_votes(options: Options) -> Options:
     return replace(late, nodes=5, config=config, delay_mean=20 * MILLISECOND)
 
 
-def changing_rights(options: Options) -> Options:
+def toggling_auth(options: Options) -> Options:
     """Repeatedly enable and disable auth under load."""
     work = repeated_requests(options)
-    return replace(let_rights_change(work, every=100 * MILLISECOND), request_ids=0.3)
+    return replace(toggle_auth(work, every=100 * MILLISECOND), request_ids=0.3)
 
 
 def repeated_requests(options: Options) -> Options:
     """Duplicate half of the client requests, with the duplicate arriving after the response."""
     return replace(
-        lost_answers(options),
+        lost_responses(options),
         loss=0.0,
         duplication=0.5,
         reordering=1.0,
@@ -428,7 +428,7 @@ def old_disks(options: Options) -> Options:
     )
 
 
-def lost_answers(options: Options) -> Options:
+def lost_responses(options: Options) -> Options:
     """Lose many responses, so that clients retry, and duplicate some requests."""
     return replace(
         short_elections(options),
@@ -444,7 +444,7 @@ def lost_answers(options: Options) -> Options:
     )
 
 
-def two_keep_a_write(options: Options) -> Options:
+def write_quorum_of_two(options: Options) -> Options:
     """Use a write quorum of two of five nodes, with frequent partitions. For Multi-Paxos."""
     return replace(
         quick_successions(options),
@@ -457,12 +457,12 @@ def two_keep_a_write(options: Options) -> Options:
     )
 
 
-def lonely_catalogs(options: Options) -> Options:
+def catalog_without_quorum(options: Options) -> Options:
     """Isolate two of five nodes for long periods. For Multi-Paxos.
 
     The two nodes can still write keys, but their catalog has no quorum.
     """
-    pairs = two_keep_a_write(options)
+    pairs = write_quorum_of_two(options)
     config = replace(
         pairs.config,
         segment_bytes=4 * KIB,
@@ -511,7 +511,7 @@ def _slow_network(options: Options, delay: int) -> Options:
         snapshot_chunk_bytes=default.snapshot_chunk_bytes,
     )
     return replace(
-        calm(options),
+        no_faults(options),
         nodes=3,
         config=config,
         delay_min=delay,
@@ -539,15 +539,15 @@ def paxos(options: Options) -> Options:
 
 PROFILES = (
     general_swarm,
-    calm,
+    no_faults,
     short_elections,
     working_cluster,
-    slow_answers,
+    slow_responses,
     slow_commit_points,
     slow_decisions,
     isolated_leaders,
     lingering_leaders,
-    slow_beginnings,
+    slow_first_commits,
     quick_successions,
     half_replicated_entries,
     power_losses,
@@ -558,19 +558,19 @@ PROFILES = (
     long_absences,
     late_messages,
     late_votes,
-    lost_answers,
+    lost_responses,
     repeated_requests,
-    changing_rights,
+    toggling_auth,
     many_leases,
     quiet_successions,
     changing_members,
     busy_changes,
     moving_partitions,
-    lonely_catalogs,
+    catalog_without_quorum,
     many_watches,
     slow_watchers,
     old_disks,
-    two_keep_a_write,
+    write_quorum_of_two,
     regional_network,
     continental_network,
     global_network,

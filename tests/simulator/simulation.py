@@ -22,12 +22,12 @@ from kvorum_proto.command_pb2 import RaiseLevel, Submission
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.node import limits
+from tests.simulator.checks.balance import check_replicas, describe_imbalance
 from tests.simulator.checks.checkers import Violation, require
-from tests.simulator.checks.judgement import judge_run
-from tests.simulator.checks.quiet_time import check_quiet_time
-from tests.simulator.checks.spreading import check_replicas, missing_to_be_even
+from tests.simulator.checks.final_checks import check_run
+from tests.simulator.checks.idle_log_time import check_idle_log_time
+from tests.simulator.faults.auth import create_user_commands
 from tests.simulator.faults.nemesis import Nemesis
-from tests.simulator.faults.rights import admission_of
 from tests.simulator.options import Options, draw_options
 from tests.simulator.profiles import Profile, general_swarm
 from tests.simulator.world.client_links import USER
@@ -37,7 +37,7 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND, Scheduler
 from tests.simulator.world.trace import Trace
 
 LIVENESS_STEP = 50 * MILLISECOND
-GOODBYE = 2 * SECOND
+EXIT_TIMEOUT = 2 * SECOND
 """The time allowed for processes to exit. A client closes within a second."""
 LAST_OPERATIONS = 5
 """The number of operations that each client must complete after a repair."""
@@ -81,10 +81,10 @@ class Simulation:
     def run(self) -> None:
         """Run both phases and the final checks. Raise an exception on any failure."""
         self.cluster.start()
-        if self.options.rights_every:
+        if self.options.auth_toggle_every:
             self._raise_level(USERS_LEVEL)
-            for command in admission_of(USER.name):
-                self.nemesis.operator.tell(command)
+            for command in create_user_commands(USER.name):
+                self.nemesis.operator.send(command)
         elif self.options.request_ids:
             self._raise_level(REQUEST_IDS_LEVEL)
         self.nemesis.start()
@@ -95,22 +95,22 @@ class Simulation:
         """Raise the feature level on all nodes before any fault is injected."""
         command, scheduler = Submission(raise_level=RaiseLevel(level=level)), self.scheduler
         nodes = self.cluster.members
-        with self.cluster.network.good_for_now():
+        with self.cluster.network.faults_disabled():
             while not all(_has_level(node, level) for node in nodes):
                 require(
                     scheduler.now < self.options.liveness,
                     "the feature level was not raised in time",
                 )
-                self.nemesis.operator.tell(command)
+                self.nemesis.operator.send(command)
                 scheduler.run(until=scheduler.now + LIVENESS_STEP)
 
     def end(self) -> None:
         """Run the liveness phase and the final checks, then let all processes exit."""
         self.settle()
-        judge_run(self.cluster)
+        check_run(self.cluster)
         for process in self.cluster.processes:
             process.over = True
-        self.scheduler.run(until=self.scheduler.now + GOODBYE)
+        self.scheduler.run(until=self.scheduler.now + EXIT_TIMEOUT)
         for process in self.cluster.processes:
             require(process.has_ended, f"{process.name} did not exit: {process.describe()}")
             process.check_end()
@@ -120,7 +120,7 @@ class Simulation:
         if self not in OPEN:
             return
         OPEN.remove(self)
-        stuck = [process.name for process in self.cluster.processes if not process.bury()]
+        stuck = [process.name for process in self.cluster.processes if not process.cancel_tasks()]
         require(not stuck, f"the tasks of {stuck} keep running after repeated cancellation")
 
     def settle(self) -> None:
@@ -131,7 +131,7 @@ class Simulation:
         self.trace.note("nemesis", "repair everything")
         self.nemesis.repair()
         self._live(None)
-        check_quiet_time(self.cluster)
+        check_idle_log_time(self.cluster)
         self._settle_down(None)  # members may have joined in the meantime
         if self.options.drains:
             check_replicas(self.cluster)
@@ -168,7 +168,7 @@ class Simulation:
                 return f"client {client.endpoint} is still waiting: {client.describe()}"
         missing = self.nemesis.operator.missing() if core is None else ""
         if not missing and core is None and self.options.drains:
-            missing = missing_to_be_even(self.cluster)
+            missing = describe_imbalance(self.cluster)
         return missing or self.cluster.converged(core)
 
 

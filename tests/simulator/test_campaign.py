@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulator.campaign import main, parse_arguments, seeds_of
 from tests.simulator.campaign_report import Facts, Totals, as_json, as_markdown
-from tests.simulator.workers import Hunt, Outcome, run_one, workers
+from tests.simulator.workers import MutantSearch, Outcome, run_one, workers
 
 
 def outcome(seed: int, failure: str = "") -> Outcome:
@@ -70,12 +70,12 @@ def test_report_lists_failures_and_undetected_mutants() -> None:
     totals = Totals()
     totals.add(outcome(1))
     totals.add(outcome(5, "Violation: a count is wrong"))
-    hunts = [
-        Hunt("forget_the_vote", 3, 3, "Violation: a second vote", 1.5),
-        Hunt("sync_nothing", None, 500, "", 300.0),
+    searches = [
+        MutantSearch("forget_the_vote", 3, 3, "Violation: a second vote", 1.5),
+        MutantSearch("sync_nothing", None, 500, "", 300.0),
     ]
     facts = Facts("python -m tests.simulator.campaign", 2, 90.0)
-    text = as_markdown(facts, totals, hunts)
+    text = as_markdown(facts, totals, searches)
     assert "| fault: crash | 4 |" in text
     assert "Seed 5: Violation: a count is wrong" in text
     again = (
@@ -84,6 +84,6 @@ def test_report_lists_failures_and_undetected_mutants() -> None:
     assert again in text
     assert "| forget_the_vote | A restarted node does not know" in text
     assert "| not detected in 500 |" in text
-    assert json.loads(as_json(facts, totals, hunts))["totals"]["failures"] == {
+    assert json.loads(as_json(facts, totals, searches))["totals"]["failures"] == {
         "5": "Violation: a count is wrong"
     }

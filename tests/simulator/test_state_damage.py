@@ -40,7 +40,7 @@ def busy(seed: int) -> Options:
         fill_every=0,
         error_every=0,
         flip_every=0,
-        rot_every=0,
+        corrupt_rows_every=0,
         lose_state_every=0,
         wipe_every=0,
         restore_every=0,
@@ -53,7 +53,7 @@ def busy(seed: int) -> Options:
 
 def unfound(cluster: Cluster) -> list[str]:
     """Return the names of the current members that still have the corrupt row."""
-    numbers = {number for number, _ in cluster.rotten}
+    numbers = {number for number, _ in cluster.corrupt}
     return [one.name for one in cluster.nodes if one.number in numbers and not one.was_removed]
 
 
@@ -69,7 +69,7 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
             for node in cluster.nodes
             if node.manager is not None and not node.manager.replicas[GROUP].is_leader
         )
-        cluster.rot(follower, GROUP)
+        cluster.corrupt_rows(follower, GROUP)
 
     simulation.scheduler.after(options.safety // 2, strike)
     simulation.run()

@@ -48,7 +48,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True)
-class Hunt:
+class MutantSearch:
     """The result of a mutant search. `seed` is the first that detected the mutant, or None."""
 
     name: str
@@ -100,37 +100,40 @@ def _give_up(signal_number: int, frame: FrameType | None) -> None:
 
 
 def run_one(
-    seed: int, weather: str = "general_swarm", mistake: str = "", scenario: str = ""
+    seed: int, profile_name: str = "general_swarm", mutant_name: str = "", scenario: str = ""
 ) -> Outcome:
-    """Run one seed in this process with the profile called `weather`.
+    """Run one seed in this process with the profile called `profile_name`.
 
-    If `mistake` names a mutant, that mutant selects the scenario. Otherwise run `scenario`, or the
-    default workload if it is empty.
+    If `mutant_name` names a mutant, that mutant selects the scenario. Otherwise run `scenario`, or
+    the default workload if it is empty.
     """
     began = time.monotonic()
     signal.alarm(RUN_SECONDS_MAX)
     try:
-        if mistake:
-            report = mutant(mistake).run(seed, profile(weather))
+        if mutant_name:
+            report = mutant(mutant_name).run(seed, profile(profile_name))
         elif scenario:
-            report = run_scenario(scenario, seed, profile=profile(weather))
+            report = run_scenario(scenario, seed, profile=profile(profile_name))
         else:
-            report = run_seed(seed, profile=profile(weather))
+            report = run_seed(seed, profile=profile(profile_name))
     finally:
         signal.alarm(0)
     return _outcome(report, time.monotonic() - began)
 
 
-def hunt(mistake: str, seeds: Iterable[int], weather: str) -> Hunt:
+def search_mutant(mutant_name: str, seeds: Iterable[int], profile_name: str) -> MutantSearch:
     """Try `seeds` until one fails with the mutant and passes without it."""
     began = time.monotonic()
     tried = 0
     for seed in seeds:
         tried += 1
-        failure = run_one(seed, weather, mistake).failure
-        if failure and not run_one(seed, weather, scenario=mutant(mistake).scenario).failure:
-            return Hunt(mistake, seed, tried, failure, time.monotonic() - began)
-    return Hunt(mistake, None, tried, "", time.monotonic() - began)
+        failure = run_one(seed, profile_name, mutant_name).failure
+        if (
+            failure
+            and not run_one(seed, profile_name, scenario=mutant(mutant_name).scenario).failure
+        ):
+            return MutantSearch(mutant_name, seed, tried, failure, time.monotonic() - began)
+    return MutantSearch(mutant_name, None, tried, "", time.monotonic() - began)
 
 
 def _outcome(report: Report, seconds: float) -> Outcome:

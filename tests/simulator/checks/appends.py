@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from tests.simulator.checks.checkers import Violation
-from tests.simulator.checks.cycles import Graph, Kind, find_circle, name_of
+from tests.simulator.checks.cycles import Graph, Kind, find_cycle, name_of
 
 Values = tuple[int, ...]
 Outcome = Literal["committed", "aborted", "unknown"]
@@ -64,7 +64,7 @@ class Transaction:
 
 
 @dataclass(slots=True)
-class Deed:
+class Effects:
     """The reads and appends of a transaction that took effect, by list."""
 
     transaction: Transaction
@@ -76,7 +76,7 @@ class Deed:
         return key, self.found[key][-1] if self.found[key] else None
 
 
-Deeds = Mapping[int, Deed]
+EffectsByPosition = Mapping[int, Effects]
 """The effects of each transaction, keyed by its position in the history."""
 
 
@@ -88,27 +88,27 @@ def check_appends(history: Sequence[Transaction]) -> None:
         for step in transaction.steps
         if isinstance(step, Append)
     }
-    deeds = _deeds(history, writers)
-    followers = _followers(deeds)
-    _check_past(deeds, followers)
+    all_effects = _committed_effects(history, writers)
+    followers = _followers(all_effects)
+    _check_past(all_effects, followers)
     graph = Graph(len(history))
-    for number, deed in deeds.items():
-        for key in deed.found:
-            version = deed.version(key)
+    for number, effects in all_effects.items():
+        for key in effects.found:
+            version = effects.version(key)
             if version in writers:
                 graph.add(writers[version], number, Kind.READ, key)
-                if key in deed.appended:
+                if key in effects.appended:
                     graph.add(writers[version], number, Kind.WRITE, key)
             if version in followers:
                 graph.add(number, followers[version], Kind.MISSED, key)
-    _add_time(graph, deeds)
-    circle = find_circle(graph)
-    if circle:
+    _add_time(graph, all_effects)
+    cycle = find_cycle(graph)
+    if cycle:
         reasons = [
-            edge.reason(history[edge.source].name, history[edge.target].name) for edge in circle
+            edge.reason(history[edge.source].name, history[edge.target].name) for edge in cycle
         ]
         raise _violation(
-            f"{name_of(circle)}: {'; '.join(reasons)}", *(history[edge.source] for edge in circle)
+            f"{name_of(cycle)}: {'; '.join(reasons)}", *(history[edge.source] for edge in cycle)
         )
 
 
@@ -116,94 +116,99 @@ def _violation(what: str, *transactions: Transaction) -> Violation:
     return Violation("\n  ".join([what, *map(str, transactions)]))
 
 
-def _deeds(history: Sequence[Transaction], writers: Mapping[Version, int]) -> Deeds:
+def _committed_effects(
+    history: Sequence[Transaction], writers: Mapping[Version, int]
+) -> EffectsByPosition:
     """Return the committed transactions and, transitively, those whose values they read."""
     happened = {number for number, one in enumerate(history) if one.outcome == "committed"}
-    deeds: dict[int, Deed] = {}
+    all_effects: dict[int, Effects] = {}
     waiting = sorted(happened)
     while waiting:
         number = waiting.pop()
-        deed = deeds[number] = _deed(history[number])
-        for key, values in deed.found.items():
+        effects = all_effects[number] = _effects_of(history[number])
+        for key, values in effects.found.items():
             for value in values:
                 writer = writers.get((key, value))
                 if writer is None:
                     raise _violation(
-                        f"read of {value} in {key}, which no transaction appended", deed.transaction
+                        f"read of {value} in {key}, which no transaction appended",
+                        effects.transaction,
                     )
                 if history[writer].outcome == "aborted":
-                    raise _violation("aborted read (G1a)", deed.transaction, history[writer])
+                    raise _violation("aborted read (G1a)", effects.transaction, history[writer])
                 if writer not in happened:
                     happened.add(writer)
                     waiting.append(writer)
-    return deeds
+    return all_effects
 
 
-def _deed(transaction: Transaction) -> Deed:
+def _effects_of(transaction: Transaction) -> Effects:
     """Separate existing values from the transaction's own appends, which it must see."""
-    deed = Deed(transaction)
+    effects = Effects(transaction)
     for step in transaction.steps:
-        own = tuple(deed.appended.get(step.key, ()))
+        own = tuple(effects.appended.get(step.key, ()))
         if isinstance(step, Append):
-            assert step.key in deed.found, (
+            assert step.key in effects.found, (
                 f"{transaction} appends to {step.key} without reading it first"
             )
-            deed.appended.setdefault(step.key, []).append(step.value)
+            effects.appended.setdefault(step.key, []).append(step.value)
             continue
         before = step.values[: len(step.values) - len(own)]
-        if before + own != step.values or deed.found.setdefault(step.key, before) != before:
+        if before + own != step.values or effects.found.setdefault(step.key, before) != before:
             raise _violation(f"non-repeatable read of {step.key}", transaction)
-    return deed
+    return effects
 
 
-def _followers(deeds: Deeds) -> dict[Version, int]:
+def _followers(all_effects: EffectsByPosition) -> dict[Version, int]:
     """Map each list version to the transaction that appended to it."""
     followers: dict[Version, int] = {}
-    for number, deed in sorted(deeds.items()):
-        for key in deed.appended:
-            other = followers.setdefault(deed.version(key), number)
+    for number, effects in sorted(all_effects.items()):
+        for key in effects.appended:
+            other = followers.setdefault(effects.version(key), number)
             if other != number:
                 raise _violation(
                     f"lost update: two transactions append to the same version of {key}",
-                    deeds[other].transaction,
-                    deed.transaction,
+                    all_effects[other].transaction,
+                    effects.transaction,
                 )
     return followers
 
 
-def _check_past(deeds: Deeds, followers: Mapping[Version, int]) -> None:
+def _check_past(all_effects: EffectsByPosition, followers: Mapping[Version, int]) -> None:
     """Check that every list that was read existed at some time."""
     pasts: dict[str, Values] = {}
     whole: set[Version] = set()
-    for key in {key for deed in deeds.values() for key in deed.found}:
+    for key in {key for effects in all_effects.values() for key in effects.found}:
         version: Version = key, None
         past: list[int] = []
         while version in followers:
-            past += deeds[followers[version]].appended[key]
+            past += all_effects[followers[version]].appended[key]
             version = key, past[-1]
             whole.add(version)
         pasts[key] = tuple(past)
-    for deed in deeds.values():
-        for key, values in deed.found.items():
+    for effects in all_effects.values():
+        for key, values in effects.found.items():
             if values != pasts[key][: len(values)]:
-                raise _violation(f"{key} never had the value {list(values)}", deed.transaction)
-            if values and deed.version(key) not in whole:
-                raise _violation(f"intermediate read (G1b) of {key}", deed.transaction)
+                raise _violation(f"{key} never had the value {list(values)}", effects.transaction)
+            if values and effects.version(key) not in whole:
+                raise _violation(f"intermediate read (G1b) of {key}", effects.transaction)
 
 
-def _add_time(graph: Graph, deeds: Deeds) -> None:
+def _add_time(graph: Graph, all_effects: EffectsByPosition) -> None:
     """Add real-time edges from each transaction to all later ones, through auxiliary nodes."""
     ends = deque(
         sorted(
-            (deed.transaction.end, number)
-            for number, deed in deeds.items()
-            if deed.transaction.outcome == "committed"
+            (effects.transaction.end, number)
+            for number, effects in all_effects.items()
+            if effects.transaction.outcome == "committed"
         )
     )
     stop = None
-    for begin, number in sorted((deed.transaction.begin, one) for one, deed in deeds.items()):
+    for begin, number in sorted(
+        (effects.transaction.begin, one) for one, effects in all_effects.items()
+    ):
         while ends and ends[0][0] < begin:
-            last, stop = stop, graph.add_stop()
+            last, stop = stop, graph.add_auxiliary()
             if last is not None:
                 graph.add(last, stop)
             graph.add(ends.popleft()[1], stop, Kind.TIME)

@@ -54,12 +54,12 @@ from kvorum_server.types import (
     VoteRequest,
     VoteResponse,
 )
-from tests.simulator.checks.quorums import is_quorum, quorums_meet
+from tests.simulator.checks.quorums import is_quorum, quorums_intersect
 from tests.simulator.checks.shadow import (
     EMPTY_CHAIN,
     Chain,
     Link,
-    Look,
+    ObservedStatus,
     ShadowLog,
     ShadowNode,
     extend,
@@ -273,15 +273,15 @@ class Checkers:
 
     # --- Status ---
 
-    def looked(
+    def check_status(
         self, node: NodeId, group: GroupId, status: ConsensusStatus, machine: MachineStatus
     ) -> None:
         """Check the status of a replica after a turn."""
         shadow = self.nodes[node]
         before = shadow.seen.get(group)
         if before is None or before.replica != status.replica:
-            before = Look()
-        now = Look(
+            before = ObservedStatus()
+        now = ObservedStatus(
             status.replica,
             status.term,
             status.commit,
@@ -309,7 +309,7 @@ class Checkers:
             if len(changes) == 1 and before.term == status.term:
                 self._check_step(node, group, before.configuration, status.configuration)
         if machine.applied_index > before.applied or not before.applied:
-            self._check_figures(node, group, machine)
+            self._check_counters(node, group, machine)
         shadow.seen[group] = now
 
     def _check_leader(self, node: NodeId, group: GroupId, status: ConsensusStatus) -> None:
@@ -333,7 +333,7 @@ class Checkers:
                 )
 
     def _check_matched(
-        self, node: NodeId, group: GroupId, before: Look, status: ConsensusStatus
+        self, node: NodeId, group: GroupId, before: ObservedStatus, status: ConsensusStatus
     ) -> None:
         """Check that each match index is durable on its replica, or was until the term ended."""
         same_term = before.term == status.term
@@ -358,7 +358,7 @@ class Checkers:
         return next((log for log in logs if log is not None and log.replica == replica), None)
 
     def _check_committed(
-        self, node: NodeId, group: GroupId, before: Look, status: ConsensusStatus
+        self, node: NodeId, group: GroupId, before: ObservedStatus, status: ConsensusStatus
     ) -> None:
         commit = status.commit
         log = self.nodes[node].current[group]
@@ -438,12 +438,12 @@ class Checkers:
         """Check that the quorums of consecutive configurations intersect."""
         if before is not None:
             require(
-                quorums_meet(before, after),
+                quorums_intersect(before, after),
                 f"{self._name(node)} changed the configuration of group {group} from {before} to "
                 f"{after}, whose quorums may not intersect",
             )
 
-    def _check_figures(self, node: NodeId, group: GroupId, machine: MachineStatus) -> None:
+    def _check_counters(self, node: NodeId, group: GroupId, machine: MachineStatus) -> None:
         name = self._name(node)
         states = self.states.setdefault(group, {})
         known, other = states.setdefault(machine.applied_index, (machine, name))

@@ -8,13 +8,13 @@ An edge from A to B means that A precedes B in every order that explains the his
 * TIME: A finished before B started.
 
 The transactions are serializable if the graph has no cycle. Otherwise the edges of the cycle
-identify the anomaly. Like Elle (Kingsbury and Alvaro, 2020), ``find_circle`` searches for the most
+identify the anomaly. Like Elle (Kingsbury and Alvaro, 2020), ``find_cycle`` searches for the most
 severe type first, and it returns the shortest such cycle for readability. Checking an acyclic
 history takes time linear in the number of edges.
 
 *Auxiliary nodes* connect many transactions to many others with one edge per
-transaction instead of one per pair. An edge that leaves such a node has no kind and continues the edge
-that led there.
+transaction instead of one per pair. An edge that leaves such a node has no kind and continues the
+edge that led there.
 """
 
 from collections import deque
@@ -72,7 +72,7 @@ class Graph:
         self.edges: list[list[Edge]] = [[] for _ in range(transactions)]
         """The outgoing edges of each node."""
 
-    def add_stop(self) -> int:
+    def add_auxiliary(self) -> int:
         """Add an auxiliary node and return its number."""
         self.edges.append([])
         return len(self.edges) - 1
@@ -82,7 +82,7 @@ class Graph:
         if source != target:
             self.edges[source].append(Edge(source, target, kind, about))
 
-    def knot(self) -> set[int]:
+    def cyclic_nodes(self) -> set[int]:
         """Return the nodes left after repeatedly removing sources and then sinks.
 
         The result is empty unless the graph has a cycle.
@@ -107,25 +107,25 @@ class Graph:
         return left
 
 
-def find_circle(graph: Graph) -> list[Edge]:
+def find_cycle(graph: Graph) -> list[Edge]:
     """Return the shortest cycle of the most severe type, or an empty list if there is none."""
-    knot = graph.knot()
-    edges = [edge for node in sorted(knot) for edge in graph.edges[node]]
-    for first, others in SEARCHES if knot else ():
+    cyclic_nodes = graph.cyclic_nodes()
+    edges = [edge for node in sorted(cyclic_nodes) for edge in graph.edges[node]]
+    for first, others in SEARCHES if cyclic_nodes else ():
         shortest: list[Edge] = []
         for tried, edge in enumerate(edge for edge in edges if edge.kind is first):
-            circle = _circle_from(edge, graph, others)
-            if circle and (not shortest or len(circle) < len(shortest)):
-                shortest = circle
+            cycle = _cycle_from(edge, graph, others)
+            if cycle and (not shortest or len(cycle) < len(shortest)):
+                shortest = cycle
             if shortest and (len(shortest) == 2 or tried > TRIES_MAX):
                 break
         if shortest:
             return shortest
-    assert not knot, "a graph without sources and sinks must contain a cycle"
+    assert not cyclic_nodes, "a graph without sources and sinks must contain a cycle"
     return []
 
 
-def _circle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
+def _cycle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
     """Return the shortest cycle of `first` and edges of `kinds`, or an empty list."""
     came_by: dict[int, Edge] = {}
     waiting = deque([first])
@@ -144,16 +144,16 @@ def _circle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
     way = [came_by[first.source]]
     while way[-1] is not first:
         way.append(came_by[way[-1].source])
-    circle: list[Edge] = []
+    cycle: list[Edge] = []
     for edge in reversed(way):
         if edge.kind is None:
-            circle[-1] = replace(circle[-1], target=edge.target)
+            cycle[-1] = replace(cycle[-1], target=edge.target)
         else:
-            circle.append(edge)
-    return circle
+            cycle.append(edge)
+    return cycle
 
 
-def name_of(circle: Sequence[Edge]) -> str:
+def name_of(cycle: Sequence[Edge]) -> str:
     """Return the standard name of the anomaly that a cycle represents.
 
     Under snapshot isolation, every cycle has two consecutive MISSED edges (Fekete et al., 2005). A
@@ -164,7 +164,7 @@ def name_of(circle: Sequence[Edge]) -> str:
     >>> name_of([Edge(1, 2, Kind.MISSED), Edge(2, 1, Kind.TIME)])
     'stale read'
     """
-    kinds = [edge.kind for edge in circle]
+    kinds = [edge.kind for edge in cycle]
     missed = kinds.count(Kind.MISSED)
     if Kind.TIME in kinds:
         return "stale read" if missed == 1 else "real-time violation"

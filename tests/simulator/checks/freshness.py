@@ -26,15 +26,15 @@ def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
 
     A `clock_drift` of 0.1 means that a node's clock may run up to 10% slow.
     """
-    told = sorted(
+    returned = sorted(
         (call.end, revision_of(call.outcome) or 0, number)
         for number, call in enumerate(history)
         if call.outcome is not None and call.staleness is None
     )
-    ends = [end for end, _, _ in told]
+    ends = [end for end, _, _ in returned]
     newest: list[tuple[int, int]] = []
     """The highest revision returned up to each end time, and the call that returned it."""
-    for _, revision, number in told:
+    for _, revision, number in returned:
         best = newest[-1] if newest else (0, number)
         newest.append(max(best, (revision, number), key=lambda pair: pair[0]))
     for call in history:

@@ -44,7 +44,7 @@ def check_total(balances: Mapping[str, int]) -> None:
     )
 
 
-def check_room(present: Sequence[str], places: int) -> None:
+def check_capacity(present: Sequence[str], places: int) -> None:
     """Check that at most `places` places are taken."""
     taken = len(present)
     require(
@@ -54,7 +54,7 @@ def check_room(present: Sequence[str], places: int) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
+class Observation:
     """A number that was read or written during a time interval."""
 
     number: int
@@ -63,20 +63,20 @@ class Sighting:
     what: str
 
 
-def check_visibility(sightings: Sequence[Sighting]) -> None:
+def check_visibility(observations: Sequence[Observation]) -> None:
     """Check that the observed number never decreases, whichever key is read.
 
     Each transaction writes the next number to all keys atomically.
     """
-    by_end = iter(sorted(sightings, key=lambda one: one.end))
+    by_end = iter(sorted(observations, key=lambda one: one.end))
     before = next(by_end, None)
-    highest: Sighting | None = None
-    for sighting in sorted(sightings, key=lambda one: one.begin):
-        while before is not None and before.end < sighting.begin:
+    highest: Observation | None = None
+    for observation in sorted(observations, key=lambda one: one.begin):
+        while before is not None and before.end < observation.begin:
             if highest is None or before.number > highest.number:
                 highest = before
             before = next(by_end, None)
         require(
-            highest is None or highest.number <= sighting.number,
-            f"partially visible transaction: {sighting} after {highest}",
+            highest is None or highest.number <= observation.number,
+            f"partially visible transaction: {observation} after {highest}",
         )

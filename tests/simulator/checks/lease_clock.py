@@ -11,7 +11,7 @@ The check tolerates the seed's clock drift, a rounding error of up to 2 ms per t
 election timeout per clock jump.
 
 Eventual expiry is checked elsewhere: a run ends only when all leases are gone, and
-``quiet_time.py`` checks that log time advances in an idle cluster.
+``idle_log_time.py`` checks that log time advances in an idle cluster.
 """
 
 from bisect import bisect_left, bisect_right
@@ -32,7 +32,7 @@ ROUNDING = 2 * MILLISECOND
 
 
 @dataclass(frozen=True, slots=True)
-class Life:
+class ExpiredLease:
     """An expired lease, with the entries of its last renewal and its expiry."""
 
     lease: LeaseName
@@ -45,7 +45,7 @@ class Life:
 class LeaseClock:
     """Tracks the deadlines of all leases during log replay."""
 
-    lives: list[Life] = field(default_factory=list)
+    lives: list[ExpiredLease] = field(default_factory=list)
     """All leases that have expired."""
     _deadlines: dict[LeaseName, int] = field(default_factory=dict)
     _renewals: dict[LeaseName, tuple[int, Entry]] = field(default_factory=dict)
@@ -58,11 +58,13 @@ class LeaseClock:
         self._keys = {one: other for one, other in self._keys.items() if other != key}
         self._keys[identity] = key
 
-    def over(self, asked: Expire, stamp: int) -> Expire:
-        """Return `asked` without the leases that have not expired at log time `stamp`."""
-        names = (self._keys.get(lease, lease) for lease in asked.leases if isinstance(lease, int))
+    def over(self, requested: Expire, stamp: int) -> Expire:
+        """Return `requested` without the leases that have not expired at log time `stamp`."""
+        names = (
+            self._keys.get(lease, lease) for lease in requested.leases if isinstance(lease, int)
+        )
         return replace(
-            asked, leases=tuple(name for name in names if self._deadlines.get(name, 0) <= stamp)
+            requested, leases=tuple(name for name in names if self._deadlines.get(name, 0) <= stamp)
         )
 
     def ran(
@@ -88,7 +90,7 @@ class LeaseClock:
             case Expire(names), _:
                 for name in names:
                     if _lives(before, name) and not _lives(after, name):
-                        self.lives.append(Life(name, *self._renewals[name], entry))
+                        self.lives.append(ExpiredLease(name, *self._renewals[name], entry))
                         self._deadlines[name] = 0
 
     def _renew(self, lease: LeaseName, ttl_ms: int, entry: Entry) -> None:
@@ -102,7 +104,9 @@ def _lives(model: ModelState, lease: LeaseName) -> bool:
     return any(one.identity == lease and not one.is_ending for one in model.leases)
 
 
-def check_lives(lives: Sequence[Life], times: Times, *, clock_drift: float, jump: float) -> None:
+def check_lease_durations(
+    lives: Sequence[ExpiredLease], times: Times, *, clock_drift: float, jump: float
+) -> None:
     """Raise Violation if a lease expired too early.
 
     `jump` is the most time that a leader counts for one forward jump of its clock.
@@ -122,7 +126,9 @@ def check_lives(lives: Sequence[Life], times: Times, *, clock_drift: float, jump
         )
 
 
-def check_pace(log: Sequence[Entry], times: Times, *, clock_drift: float, jump: float) -> None:
+def check_log_time_rate(
+    log: Sequence[Entry], times: Times, *, clock_drift: float, jump: float
+) -> None:
     """Raise Violation if log time advanced faster than real time between two entries.
 
     This applies across leader changes, even if no lease was affected.

@@ -42,7 +42,7 @@ from tests.simulator.checks.operations import (
     Written,
 )
 from tests.simulator.checks.traits import (
-    is_about_the_past,
+    is_historical,
     is_read,
     keys_of,
     revision_of,
@@ -134,8 +134,8 @@ def partition(history: Sequence[Call]) -> list[tuple[tuple[bytes, ...], list[Cal
     >>> [keys for keys, _ in partition([*calls, Call(0, 0, 9, Scan(b"b", b"d"), Found(4, ()))])]
     [(b'a',), (b'b', b'c')]
     """
-    judged = [call for call in history if not is_about_the_past(call.operation)]
-    names = sorted(set().union(*map(_named, judged)))
+    checked = [call for call in history if not is_historical(call.operation)]
+    names = sorted(set().union(*map(_named, checked)))
     above = {key: key for key in names}
 
     def root(key: bytes) -> bytes:
@@ -144,12 +144,12 @@ def partition(history: Sequence[Call]) -> list[tuple[tuple[bytes, ...], list[Cal
             key = above[key]
         return key
 
-    touched = [_touched(call.operation, names) for call in judged]
+    touched = [_touched(call.operation, names) for call in checked]
     for keys in touched:
         for key in keys[1:]:
             above[root(key)] = root(keys[0])
     parts: dict[bytes, list[Call]] = {}
-    for call, keys in zip(judged, touched, strict=True):
+    for call, keys in zip(checked, touched, strict=True):
         if keys:
             parts.setdefault(root(keys[0]), []).append(call)
     members: dict[bytes, list[bytes]] = {}
@@ -219,13 +219,13 @@ def _rank(call: Call) -> int | None:
 
 def search(history: Sequence[Call], initial: ModelState, steps_max: int) -> Verdict:
     """Search for an order of the calls that the model can execute from `initial`."""
-    judged = (
+    checked = (
         call
         for call in history
-        if not is_about_the_past(call.operation)
+        if not is_historical(call.operation)
         and (call.outcome is not None or not is_read(call.operation))
     )
-    calls = sorted(judged, key=lambda call: (call.earliest, call.end))
+    calls = sorted(checked, key=lambda call: (call.earliest, call.end))
     frontier = _Frontier(calls)
     if not initial.revision:
         calls = [_stripped(call) for call in calls]
@@ -375,15 +375,15 @@ def _explain(calls: Sequence[Call], frontier: _Frontier, placed: int, model: Mod
         "and none of these operations can come next:",
     ]
     for number in frontier.window(placed)[0]:
-        lines += _tell(calls[number], model)
+        lines += _describe(calls[number], model)
         earlier = frontier.waits_for(number, placed)
         if earlier is not None:
             lines.append("        its revision places it after:")
-            lines += _tell(calls[earlier], model)
+            lines += _describe(calls[earlier], model)
     return "\n".join(lines)
 
 
-def _tell(call: Call, model: ModelState) -> list[str]:
+def _describe(call: Call, model: ModelState) -> list[str]:
     end = "..." if call.end == NEVER else call.end
     return [
         f"    client {call.client} [{call.earliest}, {end}] {call.operation}",

@@ -150,7 +150,7 @@ class Found:
 
 
 @dataclass(frozen=True, slots=True)
-class Forgotten:
+class Compacted:
     """The outcome of a compaction, with the group's revision."""
 
     revision: int
@@ -166,12 +166,12 @@ class Decided:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class Rejected:
     """A deterministic rejection, which changes nothing."""
 
     code: int
 
 
-KeyOutcome = Written | Deleted | Incremented | Found | Forgotten | Decided | Refused
+KeyOutcome = Written | Deleted | Incremented | Found | Compacted | Decided | Rejected
 
 Outcome = KeyOutcome | Granted | Renewed | Revoked | Expired

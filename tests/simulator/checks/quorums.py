@@ -7,15 +7,15 @@ The rules follow the papers on joint consensus and Flexible Paxos.
 from kvorum_server.types import Configuration, ReplicaId
 
 
-def quorums_meet(before: Configuration, after: Configuration) -> bool:
+def quorums_intersect(before: Configuration, after: Configuration) -> bool:
     """Return whether each configuration's election quorums intersect the other's write quorums.
 
     >>> three, four = Configuration.initial((1, 2, 3)), Configuration.initial((1, 2, 3, 4))
-    >>> quorums_meet(three, four)
+    >>> quorums_intersect(three, four)
     True
     >>> swapped = Configuration((1, 2, 4), (), (), (), next_replica=5)
     >>> joint = Configuration((1, 2, 4), (1, 2, 3), (), (), next_replica=5)
-    >>> quorums_meet(three, swapped), quorums_meet(three, joint)
+    >>> quorums_intersect(three, swapped), quorums_intersect(three, joint)
     (False, True)
     """
     return all(

@@ -42,7 +42,7 @@ from tests.simulator.checks.model_state import ModelState
 from tests.simulator.checks.operations import Operation, Outcome, Put, Written
 from tests.simulator.checks.translation import number_of, operation_of_submission, outcome_of
 
-SESSION_REFUSALS = frozenset(
+SESSION_REJECTIONS = frozenset(
     (
         command_pb2.SESSION_EXPIRED,
         command_pb2.STALE_SEQUENCE,
@@ -51,7 +51,7 @@ SESSION_REFUSALS = frozenset(
 )
 """The errors that a session returns instead of executing a command."""
 
-LATE_REFUSALS = frozenset((command_pb2.SESSION_EXPIRED, command_pb2.STALE_SEQUENCE))
+DUPLICATE_REJECTIONS = frozenset((command_pb2.SESSION_EXPIRED, command_pb2.STALE_SEQUENCE))
 """The errors that a duplicate command may get instead of the stored result."""
 
 
@@ -64,9 +64,9 @@ class Applied:
     """The term of the entry."""
     session: int
     sequence: int
-    asked: Operation
+    requested: Operation
     ran: Operation
-    """The operation that ran, which covers less than `asked` if a limit truncated it."""
+    """The operation that ran, which covers less than `requested` if a limit truncated it."""
     outcome: Outcome
     before: ModelState
     after: ModelState
@@ -116,8 +116,8 @@ class Replay:
             where = f"group {self.group}, entry {entry.index}"
             for name in ("revision", "compacted_revision"):
                 was, now = getattr(before, name), getattr(self.model, name)
-                told = getattr(status, name)
-                require(told == now, f"{where}: {name} is {told}, expected {now}")
+                actual = getattr(status, name)
+                require(actual == now, f"{where}: {name} is {actual}, expected {now}")
                 require(now >= was, f"{where}: {name} decreased from {was} to {now}")
             private = sum(item.lease == PRIVATE for item in self.model.items)
             leases = len(self.model.leases) + private
@@ -128,7 +128,7 @@ class Replay:
                     other == status,
                     f"{where}: node {node} has {other}, but replaying the log gives {status}",
                 )
-        self.events = all_that_happened(overlay.engine, space=1)
+        self.events = all_events(overlay.engine, space=1)
         return self
 
     def _execute(self, entry: Entry, submission: command_pb2.Submission, encoded: bytes) -> None:
@@ -144,12 +144,12 @@ class Replay:
             known = self._results.get(number)
             if known is not None:
                 require(
-                    encoded == known or code in LATE_REFUSALS,
+                    encoded == known or code in DUPLICATE_REJECTIONS,
                     f"{where}: a duplicate command got a different result: first "
                     f"{Result.FromString(known)}, now {result}",
                 )
                 return
-            if code in SESSION_REFUSALS:
+            if code in SESSION_REJECTIONS:
                 return
         if code in (command_pb2.LIMIT_EXCEEDED, command_pb2.REQUEST_IDS_FULL):
             # No workload operation is too large on its own, so the session or the group has reached
@@ -174,13 +174,13 @@ class Replay:
         for one in applied:
             if isinstance(one.ran, Put) and isinstance(one.outcome, Written) and one.ran.ttl_ms:
                 key = one.outcome.key or one.ran.key
-                answer = machine.read(Query(get=Get(key=key)))
-                assert isinstance(answer, Result), "a point read must complete immediately"
-                if answer.get.item.lease > CHOSEN_MAX:
-                    self.clock.named(answer.get.item.lease, key)
+                response = machine.read(Query(get=Get(key=key)))
+                assert isinstance(response, Result), "a point read must complete immediately"
+                if response.get.item.lease > CHOSEN_MAX:
+                    self.clock.named(response.get.item.lease, key)
 
 
-def all_that_happened(engine: Engine, space: int) -> list[WatchEvent]:
+def all_events(engine: Engine, space: int) -> list[WatchEvent]:
     """Return all events of a group in order, from event rows that were never compacted.
 
     Each event's previous item is derived from the earlier events, not read from storage.

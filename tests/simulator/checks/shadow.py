@@ -68,7 +68,7 @@ class ShadowLog:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ObservedStatus:
     """The status that a replica reported after a turn."""
 
     replica: ReplicaId = 0
@@ -90,7 +90,7 @@ class ShadowNode:
     durable: dict[GroupId, ShadowLog] = field(default_factory=dict)
     unsynced: list[tuple[Record, ...]] = field(default_factory=list)
     leads: set[tuple[GroupId, int]] = field(default_factory=set)
-    seen: dict[GroupId, Look] = field(default_factory=dict)
+    seen: dict[GroupId, ObservedStatus] = field(default_factory=dict)
     """The last status reported by the current process."""
     changes: dict[GroupId, list[int]] = field(default_factory=dict)
     """The indexes of the configurations appended since the last status check."""

@@ -93,7 +93,7 @@ class Cluster:
         """Report an outgoing message."""
         self.checkers.promised(NODES[replica - 1], Envelope(GROUP, replica, target, message))
 
-    def look(
+    def report_status(
         self,
         replica: int,
         *,
@@ -123,7 +123,7 @@ class Cluster:
             log_bytes=0,
         )
         machine = MachineStatus(applied, 1, 0, revision, compacted_revision, 0, 0)
-        self.checkers.looked(NODES[replica - 1], GROUP, status, machine)
+        self.checkers.check_status(NODES[replica - 1], GROUP, status, machine)
 
     def restart(self, replica: int, *entries: Entry, hard_state: HardState = HardState()) -> None:
         """Restart a node so that it recovers `entries`."""
@@ -152,14 +152,14 @@ def agreed(commit: int = 2) -> Cluster:
     entries = [entry(index) for index in range(1, commit + 1)]
     for replica in (1, 2):
         cluster.log(replica, *entries)
-    cluster.look(1, commit=commit, leads=True, matched={1: commit, 2: commit})
+    cluster.report_status(1, commit=commit, leads=True, matched={1: commit, 2: commit})
     return cluster
 
 
 def test_correct_cluster_passes() -> None:
     cluster = agreed()
     cluster.send(2, AppendResponse(1, True, matched_index=2))
-    cluster.look(2, commit=2, applied=2)
+    cluster.report_status(2, commit=2, applied=2)
     cluster.restart(2, entry(1), entry(2))
     assert [one.index for one in cluster.checkers.log(GROUP)] == [1, 2]
 
@@ -169,9 +169,9 @@ def test_correct_cluster_passes() -> None:
 
 def test_two_leaders_in_one_term_are_detected() -> None:
     cluster = Cluster()
-    cluster.look(1, leads=True)
+    cluster.report_status(1, leads=True)
     with pytest.raises(Violation, match="election safety"):
-        cluster.look(2, leads=True)
+        cluster.report_status(2, leads=True)
 
 
 @pytest.mark.parametrize(
@@ -274,7 +274,7 @@ def test_commit_without_quorum_is_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1))
     with pytest.raises(Violation, match=r"only the replicas \[1\] hold durably"):
-        cluster.look(1, commit=1, leads=True)
+        cluster.report_status(1, commit=1, leads=True)
 
 
 def test_commit_without_durable_quorum_is_detected() -> None:
@@ -282,7 +282,7 @@ def test_commit_without_durable_quorum_is_detected() -> None:
     cluster.log(1, entry(1))
     cluster.append(2, EntriesAppended(GROUP, 2, (entry(1),)))
     with pytest.raises(Violation, match=r"only the replicas \[1\]"):
-        cluster.look(1, commit=1, leads=True)
+        cluster.report_status(1, commit=1, leads=True)
 
 
 def test_a_joint_configuration_needs_both_halves() -> None:
@@ -292,7 +292,7 @@ def test_a_joint_configuration_needs_both_halves() -> None:
     for replica in (1, 2):
         cluster.log(replica, entry(1))
     with pytest.raises(Violation, match="committed entry 1"):
-        cluster.look(1, commit=1, leads=True, configuration=joint)
+        cluster.report_status(1, commit=1, leads=True, configuration=joint)
 
 
 def test_learner_does_not_count_toward_quorum() -> None:
@@ -301,7 +301,7 @@ def test_learner_does_not_count_toward_quorum() -> None:
     for replica in (1, 3):
         cluster.log(replica, entry(1))
     with pytest.raises(Violation, match="committed entry 1"):
-        cluster.look(1, commit=1, leads=True, configuration=configuration)
+        cluster.report_status(1, commit=1, leads=True, configuration=configuration)
 
 
 def test_lost_disk_does_not_count_toward_quorum() -> None:
@@ -310,40 +310,40 @@ def test_lost_disk_does_not_count_toward_quorum() -> None:
         cluster.log(replica, entry(1))
     cluster.checkers.lost(NODES[1])
     with pytest.raises(Violation, match=r"only the replicas \[1\]"):
-        cluster.look(1, commit=1, leads=True)
+        cluster.report_status(1, commit=1, leads=True)
 
 
 def test_two_entries_committed_at_one_index_are_detected() -> None:
     cluster = agreed(1)
     cluster.log(3, entry(1, term=2))
     with pytest.raises(Violation, match="state machine safety"):
-        cluster.look(3, term=2, commit=1)
+        cluster.report_status(3, term=2, commit=1)
 
 
 def test_leader_missing_committed_entry_is_detected() -> None:
     cluster = agreed()
     cluster.log(3, entry(1))
     with pytest.raises(Violation, match=r"leader completeness.*without the committed entry 2"):
-        cluster.look(3, term=2, leads=True)
+        cluster.report_status(3, term=2, leads=True)
 
 
 def test_unacknowledged_match_index_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="matched index of replica 3 is 2, which that replica"):
-        cluster.look(1, commit=2, leads=True, matched={1: 2, 2: 2, 3: 2})
+        cluster.report_status(1, commit=2, leads=True, matched={1: 2, 2: 2, 3: 2})
 
 
 def test_match_index_decrease_within_term_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="matched index of replica 2 decreased from 2 to 1"):
-        cluster.look(1, commit=2, leads=True, matched={1: 2, 2: 1})
+        cluster.report_status(1, commit=2, leads=True, matched={1: 2, 2: 1})
 
 
 def test_overlapping_configuration_changes_are_detected() -> None:
     cluster = Cluster()
     cluster.log(1, entry(1), change(2), change(3))
     with pytest.raises(Violation, match=r"in entry 3 while \[2\] were not committed"):
-        cluster.look(1, leads=True)
+        cluster.report_status(1, leads=True)
 
 
 def test_reused_replica_id_is_detected() -> None:
@@ -357,18 +357,18 @@ def test_reused_replica_id_is_detected() -> None:
             cluster.log(replica, content)
         if configuration is again:
             with pytest.raises(Violation, match="reuses the replica ID 3"):
-                cluster.look(1, commit=place, leads=True, configuration=without)
+                cluster.report_status(1, commit=place, leads=True, configuration=without)
         else:
-            cluster.look(1, commit=place, leads=True, configuration=without)
+            cluster.report_status(1, commit=place, leads=True, configuration=without)
 
 
 def test_configuration_change_after_previous_commit_passes() -> None:
     cluster = Cluster()
     for replica in (1, 2):
         cluster.log(replica, change(1))
-    cluster.look(1, commit=1, leads=True)
+    cluster.report_status(1, commit=1, leads=True)
     cluster.log(1, change(2))
-    cluster.look(1, commit=1, leads=True)
+    cluster.report_status(1, commit=1, leads=True)
     assert len(cluster.checkers.log(GROUP)) == 1
 
 
@@ -376,7 +376,7 @@ def test_configuration_change_after_previous_commit_passes() -> None:
 
 
 @dataclass(frozen=True)
-class Figures:
+class Counters:
     """The progress counters of a replica."""
 
     term: int = 2
@@ -387,7 +387,7 @@ class Figures:
 
     def show(self, cluster: Cluster) -> None:
         """Report these counters for replica 2."""
-        cluster.look(
+        cluster.report_status(
             2,
             term=self.term,
             commit=self.commit,
@@ -398,33 +398,33 @@ class Figures:
 
 
 @pytest.mark.parametrize(
-    ("figures", "name"),
+    ("counters", "name"),
     [
-        (Figures(term=1), "term"),
-        (Figures(commit=1, applied=1), "commit"),
-        (Figures(applied=1), "applied"),
-        (Figures(revision=1), "revision"),
-        (Figures(compacted_revision=1), "compacted_revision"),
+        (Counters(term=1), "term"),
+        (Counters(commit=1, applied=1), "commit"),
+        (Counters(applied=1), "applied"),
+        (Counters(revision=1), "revision"),
+        (Counters(compacted_revision=1), "compacted_revision"),
     ],
 )
-def test_decreasing_counter_is_detected(figures: Figures, name: str) -> None:
+def test_decreasing_counter_is_detected(counters: Counters, name: str) -> None:
     cluster = agreed()
-    Figures().show(cluster)
+    Counters().show(cluster)
     with pytest.raises(Violation, match=f"{name} decreased from 2 to 1"):
-        figures.show(cluster)
+        counters.show(cluster)
 
 
 def test_applying_uncommitted_entry_is_detected() -> None:
     cluster = agreed()
     with pytest.raises(Violation, match="the applied index exceeds the commit index"):
-        cluster.look(2, commit=1, applied=2)
+        cluster.report_status(2, commit=1, applied=2)
 
 
 def test_different_status_at_same_index_is_detected() -> None:
     cluster = agreed()
-    cluster.look(1, commit=2, applied=2, leads=True, revision=3)
+    cluster.report_status(1, commit=2, applied=2, leads=True, revision=3)
     with pytest.raises(Violation, match="node n1 and node n2 differ after the same entries"):
-        cluster.look(2, commit=2, applied=2, revision=4)
+        cluster.report_status(2, commit=2, applied=2, revision=4)
 
 
 def test_different_rows_at_same_index_are_detected() -> None:
@@ -453,7 +453,7 @@ def test_snapshot_of_uncommitted_entries_is_detected() -> None:
 
 def test_successor_of_retired_replica_starts_empty() -> None:
     cluster = agreed()
-    cluster.look(2, commit=2, applied=2)
+    cluster.report_status(2, commit=2, applied=2)
     cluster.write(2, ReplicaRetired(GROUP, 2))
     cluster.write(2, ReplicaCreated(GROUP, 4, 2, THREE))
     status = cluster.checkers.nodes[NODES[1]].durable[GROUP]

@@ -4,10 +4,10 @@ import pytest
 
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.isolation import (
-    Sighting,
+    Observation,
     Transfer,
     check_balances,
-    check_room,
+    check_capacity,
     check_total,
     check_visibility,
 )
@@ -28,14 +28,14 @@ def test_partial_transfer_is_detected_in_total() -> None:
         check_total({"a": -6, "b": 5, "c": 3})
 
 
-def test_overbooked_room_is_reported_as_phantom() -> None:
-    check_room(["ann", "bob"], places=2)
+def test_overbooking_is_reported_as_phantom() -> None:
+    check_capacity(["ann", "bob"], places=2)
     with pytest.raises(Violation, match="phantom"):
-        check_room(["ann", "bob", "eve"], places=2)
+        check_capacity(["ann", "bob", "eve"], places=2)
 
 
-def seen(number: int, begin: int, end: int) -> Sighting:
-    return Sighting(number, begin, end, "a read")
+def seen(number: int, begin: int, end: int) -> Observation:
+    return Observation(number, begin, end, "a read")
 
 
 def test_decreasing_number_is_reported_as_partial_transaction() -> None:

@@ -9,7 +9,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.types import Entry, EntryKind
 from tests.simulator.checks.checkers import Violation
-from tests.simulator.checks.lease_clock import Life, check_lives
+from tests.simulator.checks.lease_clock import ExpiredLease, check_lease_durations
 from tests.simulator.checks.leases import (
     PRIVATE,
     Expire,
@@ -28,30 +28,30 @@ from tests.simulator.checks.operations import (
     Operation,
     Outcome,
     Put,
-    Refused,
+    Rejected,
     Transaction,
     Written,
 )
 from tests.simulator.checks.replay import Replay, replay
 from tests.simulator.checks.traits import revision_of, without_revisions
 from tests.simulator.checks.translation import submission_of
-from tests.simulator.mutants.leases import end_what_was_renewed
+from tests.simulator.mutants.leases import expire_renewed_lease
 from tests.simulator.world.scheduler import MILLISECOND
 from tests.simulator.world.world import Times
 
 
 def outcomes(*operations: Operation) -> tuple[ModelState, list[Outcome]]:
     """Apply `operations` to a new model and return the model and the outcomes."""
-    model, told = ModelState.numbered(), []
+    model, results = ModelState.numbered(), []
     for operation in operations:
         model, outcome = model.apply(operation)
-        told.append(outcome)
-    return model, told
+        results.append(outcome)
+    return model, results
 
 
 def test_model_tracks_keys_of_lease() -> None:
     guarded = Transaction(((b"b", None),), (Put(b"b", b"2", lease=5),), ())
-    model, told = outcomes(
+    model, results = outcomes(
         Grant(5, 100),
         Grant(5, 100),
         Put(b"a", b"1", lease=5),
@@ -60,8 +60,8 @@ def test_model_tracks_keys_of_lease() -> None:
         Put(b"d", b"4", ttl_ms=50),
         KeepAlive((5, 6)),
     )
-    assert told[:3] == [Granted(5, 100), Refused(wire.LEASE_EXISTS), Written(2)]
-    assert told[4:] == [Refused(wire.LEASE_NOT_FOUND), Written(4), Renewed((100, 0))]
+    assert results[:3] == [Granted(5, 100), Rejected(wire.LEASE_EXISTS), Written(2)]
+    assert results[4:] == [Rejected(wire.LEASE_NOT_FOUND), Written(4), Renewed((100, 0))]
     leases = {item.key: item.lease for item in model.items}
     assert leases == {b"a": 5, b"b": 5, b"d": PRIVATE}
     ended, outcome = model.apply(Expire((b"d", 5, 7), 10))
@@ -70,15 +70,15 @@ def test_model_tracks_keys_of_lease() -> None:
 
 def test_model_revokes_large_lease_in_steps() -> None:
     puts = [Put(b"%d" % n, b"", lease=5) for n in range(3)]
-    model, told = outcomes(Grant(5, 100), *puts, Revoke(5, 2), KeepAlive((5,)), Expire((5,), 2))
-    assert told[4:] == [Revoked(5, 2, is_ending=True), Renewed((0,)), Expired()]
+    model, results = outcomes(Grant(5, 100), *puts, Revoke(5, 2), KeepAlive((5,)), Expire((5,), 2))
+    assert results[4:] == [Revoked(5, 2, is_ending=True), Renewed((0,)), Expired()]
     assert (model.revision, model.items, model.leases) == (6, (), ())
 
 
 def test_a_sequential_put_is_named_after_its_revision() -> None:
-    model, told = outcomes(Put(b"q/", b"1", sequential=True))
+    model, results = outcomes(Put(b"q/", b"1", sequential=True))
     key = b"q/0000000000000002"
-    assert told == [Written(2, key)]
+    assert results == [Written(2, key)]
     assert model.items == (Item(key, b"1", 2, 2, 1),)
 
 
@@ -104,14 +104,14 @@ def log(*steps: tuple[int, Operation | Sequence[int]]) -> list[Entry]:
     return entries
 
 
-def judged(entries: list[Entry]) -> Replay:
+def replay_entries(entries: list[Entry]) -> Replay:
     return replay(1, Config(), entries, {})
 
 
 def test_expiry_command_ends_only_overdue_leases() -> None:
     put = Put(b"a", b"1", ttl_ms=100)
     private = 3 << 10
-    replayed = judged(
+    replayed = replay_entries(
         log(
             (0, Grant(5, 100)),
             (50, KeepAlive((5,))),
@@ -134,7 +134,7 @@ def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> 
     )
     both = Entry(2, 1, EntryKind.COMMANDS, 10, 1, batch.SerializeToString())
     end = Entry(3, 1, EntryKind.COMMANDS, 1000, 1, expire.payload)
-    replayed = judged([grant, both, end])
+    replayed = replay_entries([grant, both, end])
     assert [life.lease for life in replayed.clock.lives] == [5]
 
 
@@ -143,16 +143,16 @@ def test_a_private_lease_keeps_its_name_when_its_key_is_incremented_in_the_same_
     batch = wire.CommandBatch(submissions=commands)
     both = Entry(1, 1, EntryKind.COMMANDS, 0, 1, batch.SerializeToString())
     (expire,) = log((100, [1 << 10]))
-    replayed = judged([both, replace(expire, index=2)])
+    replayed = replay_entries([both, replace(expire, index=2)])
     assert replayed.model.items == ()
 
 
 def test_expiry_of_renewed_lease_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = log((0, Grant(5, 100)), (50, KeepAlive((5,))), (100, [5]))
-    assert judged(entries).model.leases
-    end_what_was_renewed(monkeypatch)
+    assert replay_entries(entries).model.leases
+    expire_renewed_lease(monkeypatch)
     with pytest.raises(Violation, match="entry 3: 0 leases, expected 1"):
-        judged(entries)
+        replay_entries(entries)
 
 
 # --- Real time ---
@@ -165,8 +165,8 @@ def check(
     first = Entry(1, 1, EntryKind.COMMANDS, 0, 1, b"")
     last = Entry(2, 1 + terms, EntryKind.COMMANDS, 0, 1, b"")
     end = int(elapsed_ms * MILLISECOND)
-    check_lives(
-        [Life(5, 100, first, last)],
+    check_lease_durations(
+        [ExpiredLease(5, 100, first, last)],
         Times({(1, 1): 0, (2, 1 + terms): end}, [jump * MILLISECOND for jump in jumps]),
         clock_drift=clock_drift,
         jump=40 * MILLISECOND,

@@ -27,7 +27,7 @@ from tests.simulator.checks.operations import (
     Operation,
     Outcome,
     Put,
-    Refused,
+    Rejected,
     Scan,
     Transaction,
     Written,
@@ -60,12 +60,12 @@ def test_a_read_sees_the_write_that_ended_before_it() -> None:
     assert verdict(call(0, 1, Put(A, b"1"), Written(2)), call(2, 3, Get(A), found(2, b"1", 2)))
 
 
-def test_a_stale_read_is_found() -> None:
+def test_a_stale_read_is_detected() -> None:
     first, second = call(0, 1, Put(A, b"1"), Written(2)), call(2, 3, Put(A, b"2"), Written(3))
     assert verdict(first, second, call(4, 5, Get(A), found(2, b"1", 2))) is False
 
 
-def test_a_lost_write_is_found() -> None:
+def test_a_lost_write_is_detected() -> None:
     assert verdict(call(0, 1, Put(A, b"1"), Written(2)), call(2, 3, Get(A), Found(1, ()))) is False
 
 
@@ -109,7 +109,7 @@ def test_an_unknown_write_does_not_happen_before_it_began() -> None:
     assert verdict(call(0, 1, Get(A), found(2, b"1", 2)), unknown(2, Put(A, b"1"))) is False
 
 
-def test_an_increment_applied_twice_is_found() -> None:
+def test_an_increment_applied_twice_is_detected() -> None:
     history = [
         call(0, 1, Increment(A, 1), Incremented(2, 1)),
         call(2, 3, Increment(A, 1), Incremented(4, 3)),
@@ -128,7 +128,7 @@ def test_two_compare_and_sets_from_one_value_cannot_both_win() -> None:
     assert verdict(create, won_first, lost_second)
 
 
-def test_write_skew_over_two_keys_is_found() -> None:
+def test_write_skew_over_two_keys_is_detected() -> None:
     """The history of each key is valid, but the combined history is not."""
     one = Transaction(((A, None),), (Put(B, b"1"),), ())
     two = Transaction(((B, None),), (Put(A, b"1"),), ())
@@ -179,9 +179,9 @@ def test_a_range_delete_counts_what_it_deleted() -> None:
 
 def test_rejection_without_cause_is_detected() -> None:
     text = call(0, 1, Put(A, b"words"), Written(2))
-    refused = call(2, 3, Increment(A, 1), Refused(NOT_AN_INTEGER))
-    assert verdict(text, refused)
-    assert verdict(refused) is False
+    rejected = call(2, 3, Increment(A, 1), Rejected(NOT_AN_INTEGER))
+    assert verdict(text, rejected)
+    assert verdict(rejected) is False
 
 
 def test_search_over_step_limit_is_undecided() -> None:
@@ -240,8 +240,8 @@ def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
         operation: Operation = generator.choice((Put(A, b"%d" % instant), Increment(A, 1), Get(A)))
         model, outcome = model.apply(operation)
         history.append(call(instant - generator.randrange(12), instant + 12, operation, outcome))
-    judged = check_keys(history, steps_max=10 * len(history))
-    assert judged.linearizable
+    checked = check_keys(history, steps_max=10 * len(history))
+    assert checked.linearizable
 
 
 @pytest.mark.parametrize("seed", range(20))

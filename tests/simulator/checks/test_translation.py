@@ -23,7 +23,7 @@ from tests.simulator.checks.operations import (
 )
 from tests.simulator.checks.translation import (
     AFTER_ALL_KEYS,
-    UnexpectedAnswer,
+    UnexpectedResponse,
     operation_of_query,
     operation_of_submission,
     outcome_of,
@@ -41,7 +41,7 @@ def test_workload_operations_round_trip(seed: int) -> None:
     limit = options.config.range_keys_max
     for number in range(200):
         operation, _ = workload.choose(0.3)
-        workload.heard(number)
+        workload.observe_revision(number)
         if isinstance(operation, Get | Scan):
             assert operation_of_query(query_of(operation)) == operation
         else:
@@ -81,7 +81,7 @@ def test_range_ends_are_translated() -> None:
 
 
 def test_mismatched_response_type_is_detected() -> None:
-    with pytest.raises(UnexpectedAnswer):
+    with pytest.raises(UnexpectedResponse):
         outcome_of(Put(b"a", b"1"), Result(range=RangeResult()))
 
 

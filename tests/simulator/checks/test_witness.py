@@ -19,11 +19,11 @@ from tests.simulator.checks.linearizability import NEVER, Call, check_history
 from tests.simulator.checks.model_state import ModelState
 from tests.simulator.checks.operations import (
     Compact,
+    Compacted,
     Decided,
     Delete,
     Deleted,
     DeleteRange,
-    Forgotten,
     Found,
     Get,
     Increment,
@@ -32,22 +32,22 @@ from tests.simulator.checks.operations import (
     Operation,
     Outcome,
     Put,
-    Refused,
+    Rejected,
     Scan,
     Transaction,
     Written,
 )
 from tests.simulator.checks.replay import replay
 from tests.simulator.checks.translation import submission_of
-from tests.simulator.checks.witness import judge
+from tests.simulator.checks.witness import check_against_log
 
 A, B = b"a", b"b"
 GROUP = 1
 SESSION = 1 << 10
-"""The session opened by the first entry of a ``Story``."""
+"""The session opened by the first entry of a ``Recording``."""
 
 
-class Story:
+class Recording:
     """A committed log and a history of client calls, built step by step."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Story:
         submission.session, submission.sequence = session, sequence
         self.append(submission)
 
-    def tell(
+    def record(
         self, begin: int, end: int, operation: Operation, outcome: Outcome, sequence: int = 0
     ) -> None:
         """Record a call that received a response."""
@@ -83,7 +83,7 @@ class Story:
 
     def check(self) -> None:
         """Raise Violation if the history does not match the log."""
-        judge(self.history, replay(GROUP, self.config, self.log, self.seen))
+        check_against_log(self.history, replay(GROUP, self.config, self.log, self.seen))
 
 
 def found(revision: int, *items: Item) -> Found:
@@ -94,244 +94,246 @@ def item(key: bytes, value: bytes, revision: int) -> Item:
     return Item(key, value, revision, revision, 1)
 
 
-def two_writes() -> Story:
-    """Return a story that writes key a and then key b."""
-    story = Story()
-    story.commit(Put(A, b"1"), 1)
-    story.commit(Put(B, b"2"), 2)
-    story.tell(0, 10, Put(A, b"1"), Written(2), 1)
-    story.tell(20, 30, Put(B, b"2"), Written(3), 2)
-    return story
+def two_writes() -> Recording:
+    """Return a recording that writes key a and then key b."""
+    recording = Recording()
+    recording.commit(Put(A, b"1"), 1)
+    recording.commit(Put(B, b"2"), 2)
+    recording.record(0, 10, Put(A, b"1"), Written(2), 1)
+    recording.record(20, 30, Put(B, b"2"), Written(3), 2)
+    return recording
 
 
 def test_correct_history_passes() -> None:
-    story = two_writes()
-    story.tell(40, 50, Get(A), found(3, item(A, b"1", 2)))
-    story.tell(40, 50, Scan(A, b"z"), found(3, item(A, b"1", 2), item(B, b"2", 3)))
-    story.check()
+    recording = two_writes()
+    recording.record(40, 50, Get(A), found(3, item(A, b"1", 2)))
+    recording.record(40, 50, Scan(A, b"z"), found(3, item(A, b"1", 2), item(B, b"2", 3)))
+    recording.check()
 
 
 def test_a_read_during_a_write_may_see_either_state() -> None:
-    for answer in (found(2), found(3, item(B, b"2", 3))):
-        story = two_writes()
-        story.tell(15, 25, Get(B), answer)
-        story.check()
+    for response in (found(2), found(3, item(B, b"2", 3))):
+        recording = two_writes()
+        recording.record(15, 25, Get(B), response)
+        recording.check()
 
 
 def test_stale_read_is_reported_with_missed_write() -> None:
-    story = two_writes()
-    story.tell(40, 50, Get(B), found(2))
+    recording = two_writes()
+    recording.record(40, 50, Get(B), found(2))
     with pytest.raises(Violation, match=r"(?s)not linearizable: read.*saw Found.*write.*key=b'b'"):
-        story.check()
+        recording.check()
 
 
 def test_requested_stale_read_passes() -> None:
-    story = two_writes()
-    story.history.append(Call(7, 40, 50, Get(B), found(2), staleness=0))
-    story.check()
+    recording = two_writes()
+    recording.history.append(Call(7, 40, 50, Get(B), found(2), staleness=0))
+    recording.check()
 
 
 def test_read_of_future_write_is_detected() -> None:
-    story = two_writes()
-    story.tell(0, 5, Get(B), found(3, item(B, b"2", 3)))
+    recording = two_writes()
+    recording.record(0, 5, Get(B), found(3, item(B, b"2", 3)))
     with pytest.raises(Violation, match="not linearizable"):
-        story.check()
+        recording.check()
 
 
 def test_stale_read_of_nonexistent_state_is_detected() -> None:
-    story = two_writes()
-    story.history.append(Call(7, 40, 50, Get(B), found(3, item(B, b"9", 3)), staleness=0))
+    recording = two_writes()
+    recording.history.append(Call(7, 40, 50, Get(B), found(3, item(B, b"9", 3)), staleness=0))
     with pytest.raises(Violation, match="no state of the log matches"):
-        story.check()
+        recording.check()
 
 
 def test_write_that_disappears_between_reads_is_detected() -> None:
-    story = Story()
-    story.commit(Put(A, b"1"), 1)
-    story.tell(0, 100, Put(A, b"1"), Written(2), 1)
-    story.tell(10, 20, Get(A), found(2, item(A, b"1", 2)))
-    story.tell(30, 40, Get(A), found(1))
+    recording = Recording()
+    recording.commit(Put(A, b"1"), 1)
+    recording.record(0, 100, Put(A, b"1"), Written(2), 1)
+    recording.record(10, 20, Get(A), found(2, item(A, b"1", 2)))
+    recording.record(30, 40, Get(A), found(1))
     with pytest.raises(Violation, match="not linearizable"):
-        story.check()
+        recording.check()
 
 
 def test_acknowledged_write_missing_from_log_is_detected() -> None:
-    story = two_writes()
-    del story.log[-1]
+    recording = two_writes()
+    del recording.log[-1]
     with pytest.raises(Violation, match="acknowledged write is not in the log"):
-        story.check()
+        recording.check()
 
 
 def test_sessionless_write_missing_from_log_is_detected() -> None:
-    story = two_writes()
-    story.tell(40, 50, Put(A, b"3"), Written(4))
+    recording = two_writes()
+    recording.record(40, 50, Put(A, b"3"), Written(4))
     with pytest.raises(Violation, match="acknowledged write is not in the log"):
-        story.check()
+        recording.check()
 
 
 def test_response_differing_from_log_is_detected() -> None:
-    story = Story()
-    story.commit(Increment(A, 5), 1)
-    story.tell(0, 10, Increment(A, 5), Incremented(2, 6), 1)
+    recording = Recording()
+    recording.commit(Increment(A, 5), 1)
+    recording.record(0, 10, Increment(A, 5), Incremented(2, 6), 1)
     with pytest.raises(Violation, match="differs from entry 2"):
-        story.check()
+        recording.check()
 
 
 def test_unknown_write_may_be_in_log_or_absent() -> None:
     for committed in (True, False):
-        story = Story()
+        recording = Recording()
         if committed:
-            story.commit(Increment(A, 5), 1)
-        story.lose(0, Increment(A, 5), 1)
-        story.check()
+            recording.commit(Increment(A, 5), 1)
+        recording.lose(0, Increment(A, 5), 1)
+        recording.check()
 
 
 def test_duplicate_command_with_session_passes() -> None:
-    story = two_writes()
-    story.commit(Put(A, b"1"), 1)
-    story.check()
+    recording = two_writes()
+    recording.commit(Put(A, b"1"), 1)
+    recording.check()
 
 
 def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The session table of every replica forgets all results."""
-    story = two_writes()
-    story.commit(Put(A, b"1"), 1)
+    recording = two_writes()
+    recording.commit(Put(A, b"1"), 1)
     monkeypatch.setattr("kvorum_server.kv.session.SessionTable.judge", lambda *_: None)
     monkeypatch.setattr("kvorum_server.kv.session.Session.keep", lambda *_: None)
     with pytest.raises(Violation, match="a duplicate command got a different result"):
-        story.check()
+        recording.check()
 
 
-def test_a_command_without_session_that_was_sent_once_and_logged_twice_is_found() -> None:
-    story = Story()
+def test_a_command_without_session_that_was_sent_once_and_logged_twice_is_detected() -> None:
+    recording = Recording()
     for _ in range(2):
-        story.commit(Increment(A, 1), 0, session=0)
-    story.tell(0, 10, Increment(A, 1), Incremented(2, 1))
+        recording.commit(Increment(A, 1), 0, session=0)
+    recording.record(0, 10, Increment(A, 1), Incremented(2, 1))
     with pytest.raises(Violation, match="was applied twice"):
-        story.check()
+        recording.check()
 
 
 def test_two_equal_lost_commands_may_have_had_two_effects() -> None:
-    story = Story()
+    recording = Recording()
     for _ in range(2):
-        story.commit(Increment(A, 1), 0, session=0)
-    story.lose(0, Increment(A, 1))
-    story.lose(5, Increment(A, 1))
-    story.tell(10, 20, Get(A), found(3, Item(A, b"2", 2, 3, 2)))
-    story.check()
+        recording.commit(Increment(A, 1), 0, session=0)
+    recording.lose(0, Increment(A, 1))
+    recording.lose(5, Increment(A, 1))
+    recording.record(10, 20, Get(A), found(3, Item(A, b"2", 2, 3, 2)))
+    recording.check()
 
 
 def test_unknown_write_visible_before_it_was_sent_is_detected() -> None:
-    story = Story()
-    story.commit(Increment(A, 1), 0, session=0)
-    story.tell(0, 10, Get(A), found(2, Item(A, b"1", 2, 2, 1)))
-    story.lose(20, Increment(A, 1))
+    recording = Recording()
+    recording.commit(Increment(A, 1), 0, session=0)
+    recording.record(0, 10, Get(A), found(2, Item(A, b"1", 2, 2, 1)))
+    recording.lose(20, Increment(A, 1))
     with pytest.raises(Violation, match="not linearizable"):
-        story.check()
+        recording.check()
 
 
 def test_effect_of_rejected_command_is_detected() -> None:
-    story = two_writes()
-    del story.history[-1]
+    recording = two_writes()
+    del recording.history[-1]
     with pytest.raises(Violation, match="was reported as not applied"):
-        story.check()
+        recording.check()
 
 
 def test_historical_read_must_match_past_state() -> None:
-    story = two_writes()
-    story.tell(40, 50, Get(A, 1), found(3))
-    story.tell(40, 50, Scan(A, b"z", 2), found(3, item(A, b"1", 2)))
-    story.tell(40, 50, Get(A, 4), Refused(command_pb2.FUTURE_REVISION))
-    story.check()
-    story.tell(40, 50, Get(A, 1), found(3, item(A, b"1", 2)))
+    recording = two_writes()
+    recording.record(40, 50, Get(A, 1), found(3))
+    recording.record(40, 50, Scan(A, b"z", 2), found(3, item(A, b"1", 2)))
+    recording.record(40, 50, Get(A, 4), Rejected(command_pb2.FUTURE_REVISION))
+    recording.check()
+    recording.record(40, 50, Get(A, 1), found(3, item(A, b"1", 2)))
     with pytest.raises(Violation, match="no state of the log matches"):
-        story.check()
+        recording.check()
 
 
 def test_read_of_compacted_revision_must_be_rejected() -> None:
-    story = two_writes()
-    story.commit(Compact(3), 3)
-    story.tell(40, 50, Compact(3), Forgotten(3), 3)
-    story.tell(15, 60, Get(A, 2), found(3, item(A, b"1", 2)))
-    story.tell(35, 60, Get(A, 2), Refused(command_pb2.COMPACTED))
-    story.check()
-    story.tell(55, 60, Get(A, 2), found(3, item(A, b"1", 2)))
+    recording = two_writes()
+    recording.commit(Compact(3), 3)
+    recording.record(40, 50, Compact(3), Compacted(3), 3)
+    recording.record(15, 60, Get(A, 2), found(3, item(A, b"1", 2)))
+    recording.record(35, 60, Get(A, 2), Rejected(command_pb2.COMPACTED))
+    recording.check()
+    recording.record(55, 60, Get(A, 2), found(3, item(A, b"1", 2)))
     with pytest.raises(Violation, match="not linearizable"):
-        story.check()
+        recording.check()
 
 
 def test_compacted_error_before_any_compaction_is_detected() -> None:
-    story = two_writes()
-    story.tell(40, 50, Get(A, 2), Refused(command_pb2.COMPACTED))
+    recording = two_writes()
+    recording.record(40, 50, Get(A, 2), Rejected(command_pb2.COMPACTED))
     with pytest.raises(Violation, match="no state of the log matches"):
-        story.check()
+        recording.check()
 
 
 def test_compaction_by_the_leader_itself_needs_no_client() -> None:
-    story = two_writes()
-    story.commit(Compact(2), 0, session=0)
-    story.check()
+    recording = two_writes()
+    recording.commit(Compact(2), 0, session=0)
+    recording.check()
 
 
 def test_a_lost_compaction_is_not_mistaken_for_the_leaders_own() -> None:
-    story = two_writes()
-    story.commit(Compact(2), 0, session=0)
-    story.tell(40, 50, Get(A, 1), Refused(command_pb2.COMPACTED))
-    story.lose(60, Compact(2))
-    story.check()
+    recording = two_writes()
+    recording.commit(Compact(2), 0, session=0)
+    recording.record(40, 50, Get(A, 1), Rejected(command_pb2.COMPACTED))
+    recording.lose(60, Compact(2))
+    recording.check()
 
 
 def test_nested_transaction_is_checked_as_one_step() -> None:
     inner = Transaction(((B, None),), (Increment(B, 2), Scan(A, b"z")), ())
     whole = Transaction(((A, b"1"),), (Put(A, b"9"), inner), (DeleteRange(A, B, 1000),))
-    story = Story()
-    story.commit(Put(A, b"1"), 1)
-    story.commit(whole, 2)
-    story.tell(0, 10, Put(A, b"1"), Written(2), 1)
+    recording = Recording()
+    recording.commit(Put(A, b"1"), 1)
+    recording.commit(whole, 2)
+    recording.record(0, 10, Put(A, b"1"), Written(2), 1)
     seen = found(0, Item(A, b"9", 2, 3, 2), item(B, b"2", 3))
     nested = Decided(0, True, (Incremented(0, 2), seen))
-    story.tell(20, 30, whole, Decided(3, True, (Written(0), nested)), 2)
-    story.check()
-    story.history[-1] = replace(story.history[-1], outcome=Decided(3, True, (Written(0), seen)))
+    recording.record(20, 30, whole, Decided(3, True, (Written(0), nested)), 2)
+    recording.check()
+    recording.history[-1] = replace(
+        recording.history[-1], outcome=Decided(3, True, (Written(0), seen))
+    )
     with pytest.raises(Violation, match="differs from entry"):
-        story.check()
+        recording.check()
 
 
 def test_error_inside_transaction_rolls_it_back() -> None:
     whole = Transaction((), (Put(A, b"9"), Increment(B, 1)), ())
-    story = Story()
-    story.commit(Put(B, b"text"), 1)
-    story.commit(whole, 2)
-    story.tell(0, 10, Put(B, b"text"), Written(2), 1)
-    story.tell(20, 30, whole, Refused(command_pb2.NOT_AN_INTEGER), 2)
-    story.tell(40, 50, Get(A), found(2))
-    story.check()
+    recording = Recording()
+    recording.commit(Put(B, b"text"), 1)
+    recording.commit(whole, 2)
+    recording.record(0, 10, Put(B, b"text"), Written(2), 1)
+    recording.record(20, 30, whole, Rejected(command_pb2.NOT_AN_INTEGER), 2)
+    recording.record(40, 50, Get(A), found(2))
+    recording.check()
 
 
 def test_range_delete_truncated_by_limit_passes() -> None:
-    story = Story()
-    story.config = Config(range_keys_max=1)
-    story.commit(Put(A, b"1"), 1)
-    story.commit(Put(B, b"2"), 2)
-    story.commit(DeleteRange(A, b"z", 1), 3)
-    story.tell(0, 10, Put(A, b"1"), Written(2), 1)
-    story.tell(20, 30, Put(B, b"2"), Written(3), 2)
-    story.tell(40, 50, DeleteRange(A, B, 1), Deleted(4, 1), 3)
-    story.tell(60, 70, Get(B), found(4, item(B, b"2", 3)))
-    story.check()
+    recording = Recording()
+    recording.config = Config(range_keys_max=1)
+    recording.commit(Put(A, b"1"), 1)
+    recording.commit(Put(B, b"2"), 2)
+    recording.commit(DeleteRange(A, b"z", 1), 3)
+    recording.record(0, 10, Put(A, b"1"), Written(2), 1)
+    recording.record(20, 30, Put(B, b"2"), Written(3), 2)
+    recording.record(40, 50, DeleteRange(A, B, 1), Deleted(4, 1), 3)
+    recording.record(60, 70, Get(B), found(4, item(B, b"2", 3)))
+    recording.check()
 
 
-def test_a_replica_that_differs_from_the_log_is_found() -> None:
-    story = two_writes()
+def test_a_replica_that_differs_from_the_log_is_detected() -> None:
+    recording = two_writes()
     honest = MachineStatus(3, 1, 3, 3, 0, 1, 0)
-    story.seen = {3: (honest, "n1")}
-    story.check()
-    story.seen = {3: (replace(honest, revision=4), "n2")}
+    recording.seen = {3: (honest, "n1")}
+    recording.check()
+    recording.seen = {3: (replace(honest, revision=4), "n2")}
     with pytest.raises(Violation, match="node n2 has"):
-        story.check()
+        recording.check()
 
 
-def test_a_state_machine_that_computes_wrongly_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_machine_that_computes_wrongly_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """All replicas compute the same wrong result, so only the model detects it."""
     original = Operations.sum_of
 
@@ -340,15 +342,15 @@ def test_a_state_machine_that_computes_wrongly_is_found(monkeypatch: pytest.Monk
         return number + 1, lease
 
     monkeypatch.setattr(Operations, "sum_of", sum_of)
-    story = Story()
-    story.commit(Increment(A, 5), 1)
+    recording = Recording()
+    recording.commit(Increment(A, 5), 1)
     with pytest.raises(Violation, match="expected Incremented"):
-        story.check()
+        recording.check()
 
 
-def random_story(generator: random.Random) -> Story:
+def random_recording(generator: random.Random) -> Recording:
     """Return a correct history with overlapping calls and some lost responses."""
-    story = Story()
+    recording = Recording()
     model = ModelState.numbered()
     for number in range(60):
         key = generator.choice((A, B))
@@ -357,33 +359,33 @@ def random_story(generator: random.Random) -> Story:
         )
         is_write = isinstance(operation, Put | Increment | Delete)
         if is_write:
-            story.commit(operation, number + 1)
+            recording.commit(operation, number + 1)
         model, outcome = model.apply(operation)
         begin = 10 * number - generator.randrange(40)
         if is_write and generator.random() < 0.05:
-            story.lose(begin, operation, number + 1)
+            recording.lose(begin, operation, number + 1)
         else:
             end = 10 * number + generator.randrange(40)
-            story.tell(begin, end, operation, outcome, number + 1 if is_write else 0)
-    return story
+            recording.record(begin, end, operation, outcome, number + 1 if is_write else 0)
+    return recording
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_witness_and_the_search_agree(seed: int) -> None:
     """The independent checkers agree on a correct history and on one with a shifted read."""
     generator = random.Random(seed)
-    story = random_story(generator)
-    story.check()
-    assert check_history(story.history).linearizable, f"seed {seed}"
+    recording = random_recording(generator)
+    recording.check()
+    assert check_history(recording.history).linearizable, f"seed {seed}"
     number, moved = generator.choice(
-        [pair for pair in enumerate(story.history) if isinstance(pair[1].outcome, Found)]
+        [pair for pair in enumerate(recording.history) if isinstance(pair[1].outcome, Found)]
     )
     shift = generator.choice((-1, 1)) * generator.randrange(1, 300)
-    story.history[number] = replace(moved, begin=moved.begin + shift, end=moved.end + shift)
-    by_search = check_history(story.history).linearizable
+    recording.history[number] = replace(moved, begin=moved.begin + shift, end=moved.end + shift)
+    by_search = check_history(recording.history).linearizable
     assert by_search is not None, f"seed {seed}: undecided"
     if by_search:
-        story.check()
+        recording.check()
     else:
         with pytest.raises(Violation, match="not linearizable"):
-            story.check()
+            recording.check()

@@ -15,11 +15,11 @@ from tests.simulator.checks.leases import (
 )
 from tests.simulator.checks.operations import (
     Compact,
+    Compacted,
     Decided,
     Delete,
     Deleted,
     DeleteRange,
-    Forgotten,
     Found,
     Get,
     Increment,
@@ -27,7 +27,7 @@ from tests.simulator.checks.operations import (
     Operation,
     Outcome,
     Put,
-    Refused,
+    Rejected,
     Scan,
     Transaction,
     Written,
@@ -77,11 +77,11 @@ def without_revisions(outcome: Outcome) -> Outcome:
         case Found(_, items):
             stripped = (replace(item, create_revision=0, mod_revision=0) for item in items)
             return Found(0, tuple(stripped))
-        case Forgotten():
-            return Forgotten(0)
+        case Compacted():
+            return Compacted(0)
         case Decided(_, succeeded, outcomes):
             return Decided(0, succeeded, tuple(without_revisions(part) for part in outcomes))
-        case Refused() | Granted() | Renewed() | Expired():
+        case Rejected() | Granted() | Renewed() | Expired():
             return outcome
         case _:
             assert_never(outcome)
@@ -90,10 +90,10 @@ def without_revisions(outcome: Outcome) -> Outcome:
 def revision_of(outcome: Outcome) -> int | None:
     """Return the group's revision in `outcome`, or None if it has none.
 
-    >>> revision_of(Written(7)), revision_of(Refused(4))
+    >>> revision_of(Written(7)), revision_of(Rejected(4))
     (7, None)
     """
-    if isinstance(outcome, Refused | Granted | Renewed | Expired):
+    if isinstance(outcome, Rejected | Granted | Renewed | Expired):
         return None
     return outcome.revision
 
@@ -103,7 +103,7 @@ def is_read(operation: Operation) -> bool:
     return isinstance(operation, Get | Scan)
 
 
-def is_about_the_past(operation: Operation) -> bool:
+def is_historical(operation: Operation) -> bool:
     """Return whether `operation` is a historical read or a compaction."""
     return isinstance(operation, Compact) or (
         isinstance(operation, Get | Scan) and operation.revision > 0

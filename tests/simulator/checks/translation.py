@@ -26,12 +26,12 @@ from tests.simulator.checks.operations import (
     INT64_MAX,
     INT64_MIN,
     Compact,
+    Compacted,
     Condition,
     Decided,
     Delete,
     Deleted,
     DeleteRange,
-    Forgotten,
     Found,
     Get,
     Increment,
@@ -41,7 +41,7 @@ from tests.simulator.checks.operations import (
     Outcome,
     Part,
     Put,
-    Refused,
+    Rejected,
     Scan,
     Transaction,
     Written,
@@ -64,7 +64,7 @@ PartOutcome = Written | Deleted | Incremented | Found | Decided
 """The outcome of one operation in a transaction that was not rejected."""
 
 
-class UnexpectedAnswer(AssertionError):
+class UnexpectedResponse(AssertionError):
     """A node sent a response that the protocol does not allow for the request."""
 
 
@@ -300,19 +300,19 @@ def outcome_of(
     arm = result.WhichOneof("result")
     match operation, arm:
         case _, "error":
-            return operation, Refused(result.error.code)
+            return operation, Rejected(result.error.code)
         case Put(), "put":
             return operation, Written(result.put.revision, result.put.key)
         case Delete(), "delete":
             return operation, Deleted(result.delete.revision, int(result.delete.deleted))
         case DeleteRange(start, end, limit), "delete_range":
-            answer = result.delete_range
-            ran = DeleteRange(start, answer.next_key or end, limit)
-            return ran, Deleted(answer.revision, answer.deleted)
+            response = result.delete_range
+            ran = DeleteRange(start, response.next_key or end, limit)
+            return ran, Deleted(response.revision, response.deleted)
         case Increment(), "increment":
             return operation, Incremented(result.increment.revision, result.increment.value)
         case Compact(), "compact":
-            return operation, Forgotten(result.compact.revision)
+            return operation, Compacted(result.compact.revision)
         case Get(), "get":
             items = (result.get.item,) if result.get.HasField("item") else ()
             return operation, Found(result.get.revision, tuple(map(item_of, items)))
@@ -330,35 +330,37 @@ def outcome_of(
         case Expire(), "done":
             return operation, Expired()
         case _:
-            raise UnexpectedAnswer(f"unexpected response to {operation}: {result}")
+            raise UnexpectedResponse(f"unexpected response to {operation}: {result}")
 
 
 def _scan_outcome(
-    scan: Scan, answer: command_pb2.RangeResult, reverse: bool
+    scan: Scan, response: command_pb2.RangeResult, reverse: bool
 ) -> tuple[Operation, Outcome]:
-    items = tuple(map(item_of, answer.items))
+    items = tuple(map(item_of, response.items))
     if reverse:
-        start = answer.next_key + b"\0" if answer.next_key else scan.start
-        return replace(scan, start=start), Found(answer.revision, items[::-1])
-    return replace(scan, end=answer.next_key or scan.end), Found(answer.revision, items)
+        start = response.next_key + b"\0" if response.next_key else scan.start
+        return replace(scan, start=start), Found(response.revision, items[::-1])
+    return replace(scan, end=response.next_key or scan.end), Found(response.revision, items)
 
 
 def _transaction_outcome(
-    transaction: Transaction, answer: command_pb2.TxnResult
+    transaction: Transaction, response: command_pb2.TxnResult
 ) -> tuple[Transaction, Decided]:
-    branch = transaction.success if answer.succeeded else transaction.failure
-    if len(branch) != len(answer.results):
-        raise UnexpectedAnswer(f"unexpected response to {transaction}: {answer}")
+    branch = transaction.success if response.succeeded else transaction.failure
+    if len(branch) != len(response.results):
+        raise UnexpectedResponse(f"unexpected response to {transaction}: {response}")
     ran: list[Part] = []
     outcomes: list[Outcome] = []
-    for part, result in zip(branch, answer.results, strict=True):
+    for part, result in zip(branch, response.results, strict=True):
         did, outcome = outcome_of(part, result)
         if not isinstance(did, Part) or not isinstance(outcome, PartOutcome):
-            raise UnexpectedAnswer(f"unexpected response to {part} inside a transaction: {result}")
+            raise UnexpectedResponse(
+                f"unexpected response to {part} inside a transaction: {result}"
+            )
         ran.append(did)
         outcomes.append(replace(outcome, revision=0))
-    decided = Decided(answer.revision, answer.succeeded, tuple(outcomes))
-    if answer.succeeded:
+    decided = Decided(response.revision, response.succeeded, tuple(outcomes))
+    if response.succeeded:
         return replace(transaction, success=tuple(ran)), decided
     return replace(transaction, failure=tuple(ran)), decided
 

@@ -35,12 +35,12 @@ from tests.simulator.checks.linearizability import Call, mutates
 from tests.simulator.checks.model_state import ModelState
 from tests.simulator.checks.operations import (
     Compact,
-    Forgotten,
+    Compacted,
     Found,
     Get,
     Operation,
     Outcome,
-    Refused,
+    Rejected,
     Scan,
 )
 from tests.simulator.checks.replay import Applied, Replay
@@ -61,7 +61,7 @@ class Witness:
     models: list[ModelState] = field(default_factory=list)
     """The model before the first command and after each command."""
 
-    def judge(self) -> None:
+    def check_against_log(self) -> None:
         """Raise Violation unless the order of the log explains the history."""
         applied = self.replayed.applied
         first = applied[0].before if applied else self.replayed.model
@@ -121,7 +121,7 @@ class Witness:
         for position in sorted(position for some in left for position in some):
             one = self.replayed.applied[position]
             if not _is_automatic(one):
-                positions.setdefault(one.asked, deque()).append(position)
+                positions.setdefault(one.requested, deque()).append(position)
         for number in sorted(lost, key=lambda number: self.history[number].begin):
             waiting = positions.get(self.history[number].operation)
             if waiting:
@@ -134,7 +134,7 @@ class Witness:
             mine = 2 * position + 2 in owned or not one.changes or _is_automatic(one)
             require(
                 mine,
-                f"entry {one.index} of the log applied {one.asked} (session {one.session}, "
+                f"entry {one.index} of the log applied {one.requested} (session {one.session}, "
                 f"sequence {one.sequence}), which matches no client call: it was never sent, was "
                 "applied twice, or was reported as not applied",
             )
@@ -161,8 +161,9 @@ class Witness:
                 continue
             require(
                 place > bound or (place == bound and place % 2 == 1),
-                f"not linearizable: {self._tell(call, place)}\nbegan after this call had ended: "
-                f"{bound_by and self._tell(bound_by, bound)}",
+                f"not linearizable: {self._describe(call, place)}\n"
+                "began after this call had ended: "
+                f"{bound_by and self._describe(bound_by, bound)}",
             )
             heapq.heappush(ended, (call.end, number, place))
 
@@ -178,7 +179,7 @@ class Witness:
             low, high = bisect_left(revisions, revision), bisect_right(revisions, revision)
         early = 0
         for position in range(low, high):
-            if self._answer(call.operation, self.models[position]) != call.outcome:
+            if self._outcome(call.operation, self.models[position]) != call.outcome:
                 continue
             place = 2 * position + 1
             if place >= bound:
@@ -187,23 +188,23 @@ class Witness:
         require(early > 0, f"no state of the log matches {call}")
         return early
 
-    def _answer(self, operation: Operation, model: ModelState) -> Outcome | None:
+    def _outcome(self, operation: Operation, model: ModelState) -> Outcome | None:
         """Return the outcome of `operation` on `model`, or None if it would change the model."""
         if isinstance(operation, Get | Scan) and operation.revision:
-            return self._answer_from_the_past(operation, model)
+            return self._historical_outcome(operation, model)
         after, outcome = model.apply(operation)
         return outcome if after is model else None
 
-    def _answer_from_the_past(self, operation: Get | Scan, model: ModelState) -> Outcome:
+    def _historical_outcome(self, operation: Get | Scan, model: ModelState) -> Outcome:
         if operation.revision > model.revision:
-            return Refused(FUTURE_REVISION)
+            return Rejected(FUTURE_REVISION)
         if operation.revision < model.compacted_revision:
-            return Refused(COMPACTED)
+            return Rejected(COMPACTED)
         _, outcome = self.replayed.past[operation.revision].apply(replace(operation, revision=0))
         assert isinstance(outcome, Found), "a historical read must return items"
         return replace(outcome, revision=model.revision)
 
-    def _tell(self, call: Call, place: Place) -> str:
+    def _describe(self, call: Call, place: Place) -> str:
         end = "..." if call.outcome is None else call.end
         model = self.models[(place - 1) // 2]
         kind = "read" if is_read(call.operation) else "write"
@@ -214,14 +215,14 @@ class Witness:
 
 
 def _has_effect(outcome: Outcome) -> bool:
-    return mutates(outcome) or isinstance(outcome, Forgotten)
+    return mutates(outcome) or isinstance(outcome, Compacted)
 
 
 def _is_automatic(one: Applied) -> bool:
     """Return whether the command is a lease expiry or may be an automatic compaction."""
-    return isinstance(one.asked, Compact | Expire) and not one.session
+    return isinstance(one.requested, Compact | Expire) and not one.session
 
 
-def judge(history: Sequence[Call], replayed: Replay) -> None:
+def check_against_log(history: Sequence[Call], replayed: Replay) -> None:
     """Raise Violation unless the order of the log explains `history`."""
-    Witness(replayed, history).judge()
+    Witness(replayed, history).check_against_log()

@@ -23,7 +23,7 @@ from tests.simulator.checks.linearizability import NEVER, Call
 from tests.simulator.checks.operations import Get, Operation, Outcome, Scan
 from tests.simulator.checks.traits import revision_of
 from tests.simulator.checks.translation import (
-    UnexpectedAnswer,
+    UnexpectedResponse,
     number_of,
     outcome_of,
     query_of,
@@ -55,7 +55,7 @@ NEVER_APPENDED = frozenset(
 """Errors with which a node rejects a request without logging it."""
 
 
-class Asker(Protocol):
+class SimulatedClient(Protocol):
     """The client interface that the cluster and the nemesis use."""
 
     endpoint: int
@@ -87,7 +87,7 @@ class Asker(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class ClientContext:
     """The state shared by all clients of a run.
 
     `history` gets a ``Call`` for each finished operation. `nodes` maps addresses to endpoints.
@@ -105,7 +105,7 @@ class Surroundings:
         """Record a finished operation."""
         self.history.append(call)
         if call.outcome is not None:
-            self.workload.heard(revision_of(call.outcome) or 0)
+            self.workload.observe_revision(revision_of(call.outcome) or 0)
 
 
 @dataclass(slots=True)
@@ -124,7 +124,7 @@ class Request:
     """The backoff that is added to the response timeout."""
 
 
-def may_be_named(request: Request) -> bool:
+def supports_request_id(request: Request) -> bool:
     """Return whether the command supports a request ID."""
     return request.submission is not None and request.submission.WhichOneof("command") in COMMANDS
 
@@ -134,7 +134,7 @@ class Client:
     """A client that sends individual frames without a stream."""
 
     endpoint: int
-    around: Surroundings
+    around: ClientContext
     generator: random.Random
     reads: float = 0.0
     budget: int = 0
@@ -199,7 +199,7 @@ class Client:
         request = Request(0, operation, submission_of(operation), now)
         if self._chance(self.around.options.without_session):
             self._send(self._register(request))
-        elif may_be_named(request) and self._chance(self.around.options.request_ids):
+        elif supports_request_id(request) and self._chance(self.around.options.request_ids):
             assert request.submission is not None
             self._register(request)
             request.submission.request.CopyFrom(request_of(self.endpoint, request.number))
@@ -226,7 +226,7 @@ class Client:
                 self.opening = self._register(Request(0, None, body, self.around.scheduler.now))
                 self._send(self.opening)
             return
-        while self.waiting and self._window_has_room():
+        while self.waiting and self._window_has_space():
             request = self.waiting.pop(0)
             assert request.submission is not None
             request.submission.session = self.session
@@ -234,7 +234,7 @@ class Client:
             self.next_sequence += 1
             self._send(self._register(request))
 
-    def _window_has_room(self) -> bool:
+    def _window_has_space(self) -> bool:
         return (
             self.next_sequence
             < self._acknowledged_below() + self.around.options.config.session_window
@@ -263,7 +263,7 @@ class Client:
             return
         idle_ms = self.around.options.config.session_idle_ms
         if idle_ms * MILLISECOND > 2 * self.around.scheduler.now:
-            raise UnexpectedAnswer(
+            raise UnexpectedResponse(
                 f"session {session} expired, but it cannot have been idle for {idle_ms} ms"
             )
         self.around.trace.note(f"c{self.endpoint}", f"session {session} expired")
@@ -371,12 +371,12 @@ class Client:
             for number, result in zip(replies.ids, replies.results, strict=True):
                 request = self.requests.get(number)
                 if request is not None:
-                    self._answered(request, source, result)
+                    self._handle_response(request, source, result)
         self._send_waiting()
 
-    def _answered(self, request: Request, source: int, result: command_pb2.Result) -> None:
+    def _handle_response(self, request: Request, source: int, result: command_pb2.Result) -> None:
         if result.WhichOneof("result") == "error":
-            self._refused(request, source, result.error)
+            self._handle_rejection(request, source, result.error)
         elif request.operation is None:
             self._session_changed(request, result)
         else:
@@ -387,12 +387,12 @@ class Client:
         del self.requests[request.number]
         if request is self.opening:
             if result.WhichOneof("result") != "session_open":
-                raise UnexpectedAnswer(f"unexpected response to opening a session: {result}")
+                raise UnexpectedResponse(f"unexpected response to opening a session: {result}")
             self.opening = None
             self.session = result.session_open.session
             self.next_sequence = 1
 
-    def _refused(self, request: Request, source: int, error: command_pb2.Error) -> None:
+    def _handle_rejection(self, request: Request, source: int, error: command_pb2.Error) -> None:
         submission = request.submission
         match error.code:
             case code if code in NEVER_APPENDED:
@@ -407,13 +407,13 @@ class Client:
                     self._retry_later(request)
             case command_pb2.SESSION_EXPIRED:
                 if submission is None:
-                    raise UnexpectedAnswer(f"unexpected error for {request}: {error}")
+                    raise UnexpectedResponse(f"unexpected error for {request}: {error}")
                 if submission.session:
                     self._session_expired(submission.session)
                 else:
                     del self.requests[request.number]
             case command_pb2.STALE_SEQUENCE | command_pb2.WINDOW_EXCEEDED:
-                raise UnexpectedAnswer(
+                raise UnexpectedResponse(
                     f"{request} followed the session rules but was rejected with {error}"
                 )
             case _ if request.operation is None:

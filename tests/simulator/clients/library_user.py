@@ -31,22 +31,22 @@ from kvorum._core.results import RANGE, Decoder
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result
 from tests.simulator.checks.linearizability import NEVER, Call
-from tests.simulator.checks.operations import DeleteRange, Get, Operation, Outcome, Refused, Scan
+from tests.simulator.checks.operations import DeleteRange, Get, Operation, Outcome, Rejected, Scan
 from tests.simulator.checks.translation import (
-    UnexpectedAnswer,
+    UnexpectedResponse,
     operation_of_query,
     outcome_of,
     query_of,
     submission_of,
 )
-from tests.simulator.clients.bare_client import KEY_GROUP, Surroundings
+from tests.simulator.clients.bare_client import KEY_GROUP, ClientContext
 from tests.simulator.clients.process import Process
 from tests.simulator.world.scheduler import MILLISECOND
 
 PATIENT_SECONDS = 30.0
 IMPATIENCE_SECONDS = 0.02
 
-REFUSALS: dict[type[KvorumError], int] = {
+REJECTIONS: dict[type[KvorumError], int] = {
     Compacted: command_pb2.COMPACTED,
     FutureRevision: command_pb2.FUTURE_REVISION,
     LeaseExists: command_pb2.LEASE_EXISTS,
@@ -65,7 +65,7 @@ def _as_it_is(result: Result) -> Result:
 class LibraryUser:
     """The program of one process and its random behavior settings."""
 
-    around: Surroundings
+    around: ClientContext
     generator: random.Random
     kv: AsyncClient = field(init=False)
     _impatience: float = 0.0
@@ -92,12 +92,12 @@ class LibraryUser:
 
     async def _work(self, process: Process) -> None:
         in_flight = self.around.options.in_flight
-        while await process.goes_on():
-            room = min(in_flight - process.acts, 1 + process.budget)
-            if room <= 0:
+        while await process.wait_for_next_step():
+            available = min(in_flight - process.acts, 1 + process.budget)
+            if available <= 0:
                 process.budget += 1
                 continue
-            count = self.generator.randint(1, room)
+            count = self.generator.randint(1, available)
             process.budget -= count - 1
             for _ in range(count):
                 act = process.begin(self._act(process, *self.around.workload.choose(process.reads)))
@@ -136,9 +136,9 @@ class LibraryUser:
             self._query(process, query_of(Get(key, get.revision)), staleness, reverse=False)
             for key in keys
         ]
-        for answer in await asyncio.gather(*reads, return_exceptions=True):
-            if isinstance(answer, BaseException):
-                raise answer
+        for response in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(response, BaseException):
+                raise response
 
     async def _scan(self, process: Process, scan: Scan, staleness: int | None) -> None:
         """Read all pages and merge them like ``AsyncClient.scan``."""
@@ -152,7 +152,7 @@ class LibraryUser:
 
         keys = [item.key async for item in _scan.items(read_page, (KEY_GROUP,), query, 0)]
         if keys != sorted(set(keys), reverse=query.range.reverse):
-            raise UnexpectedAnswer(f"unexpected keys in the response to {scan}: {keys}")
+            raise UnexpectedResponse(f"unexpected keys in the response to {scan}: {keys}")
 
     # --- Calls ---
 
@@ -169,7 +169,9 @@ class LibraryUser:
         assert isinstance(call, CommandCall)
         now = process.now
         try:
-            return await self._told(process, operation, now, caller.finish((call, future)), call)
+            return await self._await_outcome(
+                process, operation, now, caller.finish((call, future)), call
+            )
         except asyncio.CancelledError:
             was_answered = future.done() and not future.cancelled() and not future.exception()
             if call.maybe_applied or was_answered:
@@ -185,35 +187,35 @@ class LibraryUser:
         decoder = Decoder(query.WhichOneof("query") or "", _as_it_is)
         caller = self.kv._caller
         route = caller.dispatcher.route(KEY_GROUP, any_replica=staleness is not None)
-        answer = caller.query(route, query, decoder, self._timeout(process))
+        response = caller.query(route, query, decoder, self._timeout(process))
         operation = operation_of_query(query)
-        return await self._told(
-            process, operation, process.now, answer, None, staleness, reverse=reverse
+        return await self._await_outcome(
+            process, operation, process.now, response, None, staleness, reverse=reverse
         )
 
-    async def _told(
+    async def _await_outcome(
         self,
         process: Process,
         operation: Operation,
         begin: int,
-        answer: Awaitable[Result],
+        response: Awaitable[Result],
         call: CommandCall | None,
         staleness: int | None = None,
         *,
         reverse: bool = False,
     ) -> Result:
-        """Await `answer` and record its outcome."""
+        """Await `response` and record its outcome."""
         try:
-            result = await answer
-        except tuple(REFUSALS) as refusal:
-            outcome = Refused(REFUSALS[type(refusal)])
+            result = await response
+        except tuple(REJECTIONS) as rejection:
+            outcome = Rejected(REJECTIONS[type(rejection)])
             self._record(process, begin, operation, outcome, call, staleness)
             raise
         except UnknownOutcome:
             self._record(process, begin, operation, None, call)
             raise
-        ran, outcome_told = outcome_of(operation, result, reverse=reverse)
-        self._record(process, begin, ran, outcome_told, call, staleness)
+        ran, received = outcome_of(operation, result, reverse=reverse)
+        self._record(process, begin, ran, received, call, staleness)
         return result
 
     def _record(

@@ -6,12 +6,12 @@ still acknowledges frames, and the process reads them first when it resumes. Its
 *suspended*: the kernel and the loop's clock stop too. It can be *killed*, which resets its streams.
 Network partitions also affect it.
 
-A process runs a coroutine, its *program*, and implements ``Asker``. The program calls
-:meth:`Process.goes_on` before each *act* (unit of work). Acts count against a budget, so a run can
-request a number of acts and wait for them.
+A process runs a coroutine, its *program*, and implements ``SimulatedClient``. The program calls
+:meth:`Process.wait_for_next_step` before each *act* (unit of work). Acts count against a budget, so
+a run can request a number of acts and wait for them.
 
 A killed process leaves suspended coroutines, whose ``finally`` clauses Python would run at an
-arbitrary garbage collection. :meth:`Process.bury` runs them at a known time on an isolated
+arbitrary garbage collection. :meth:`Process.cancel_tasks` runs them at a known time on an isolated
 scheduler.
 """
 
@@ -31,14 +31,14 @@ from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.world.frames import ClientBytes, Frame
 from tests.simulator.world.network import Network
 from tests.simulator.world.scheduler import SECOND, Scheduler
-from tests.simulator.world.streams import Stream, StreamFrame, refuse
+from tests.simulator.world.streams import Stream, StreamFrame, send_reset
 from tests.simulator.world.trace import Trace
 from tests.simulator.world.virtual_loop import PASS_MAX, VirtualLoop
 
 KEEPALIVE = 1 * SECOND
 UNCONFIRMED_MAX = 16
 """The number of unacknowledged frames above which a writer waits."""
-AFTERLIFE = 600 * SECOND
+CLEANUP_TIME = 600 * SECOND
 """The time allowed for the tasks of a killed process to finish after cancellation."""
 
 
@@ -74,11 +74,11 @@ class ProcessStream:
 
     async def write(self, frame: bytes) -> None:
         """See ``FrameStream``."""
-        if self._stream.stands:
+        if self._stream.is_open:
             self._stream.send(frame)
         try:
             await asyncio.sleep(0)
-            while self._stream.stands and self._stream.unconfirmed > UNCONFIRMED_MAX:
+            while self._stream.is_open and self._stream.unconfirmed > UNCONFIRMED_MAX:
                 await asyncio.sleep(0.001)
         except asyncio.CancelledError:
             await self.close()
@@ -225,13 +225,13 @@ class Process:
         for stream in list(self._streams.values()):
             self.close_stream(stream)
 
-    def bury(self) -> bool:
+    def cancel_tasks(self) -> bool:
         """Cancel the remaining tasks. Return False if they do not finish in time."""
         self._end()
         afterlife = Scheduler()
         afterlife.now = self._scheduler.now
-        self.loop.haunt(afterlife)
-        end = afterlife.now + AFTERLIFE
+        self.loop.run_detached(afterlife)
+        end = afterlife.now + CLEANUP_TIME
         while afterlife.now < end and (pending := self.loop.pending_tasks()):
             for task in pending:
                 task.cancel()
@@ -247,7 +247,7 @@ class Process:
 
     # --- Acts ---
 
-    async def goes_on(self) -> bool:
+    async def wait_for_next_step(self) -> bool:
         """Wait until another workload step may start. Return False if the run is over."""
         while not self.over:
             pause = self.generator.expovariate(1 / self._think_mean) / SECOND
@@ -352,7 +352,7 @@ class Process:
             deliver=deliver,
             broken=lost,
             watches=watches,
-            stands=self.alive,
+            is_open=self.alive,
         )
         if self.alive:
             self._streams[number] = stream
@@ -362,7 +362,7 @@ class Process:
         return stream
 
     def _keep_alive(self, stream: Stream) -> None:
-        if stream.stands:
+        if stream.is_open:
             stream.send(b"")
             self._scheduler.after(KEEPALIVE, lambda: self._keep_alive(stream))
 
@@ -382,6 +382,6 @@ class Process:
             return
         stream = self._streams.get(frame.stream)
         if stream is None:
-            refuse(frame, lambda answer: self._network.send(self.endpoint, source, answer))
+            send_reset(frame, lambda response: self._network.send(self.endpoint, source, response))
         else:
             stream.receive(frame)

@@ -5,7 +5,7 @@ it. On the next node, it starts at that revision and skips that many events, whi
 known ones. After a progress notification, there is nothing to skip.
 
 Its watches start at current, past or future revisions. It records their events and COMPACTED errors
-in a ``Diary``, which ``telling.py`` checks against the committed log.
+in a ``WatchLog``, which ``watch_delivery.py`` checks against the committed log.
 
 It occasionally switches nodes, starts a watch or cancels one. In the quiet phase, it stays on its
 node and relies on the node to report if it cannot serve the watches.
@@ -24,17 +24,17 @@ from kvorum_proto.kv_pb2 import (
     WatchFrame,
 )
 from tests.simulator.checks.checkers import require
-from tests.simulator.clients.bare_client import KEY_GROUP, Surroundings
+from tests.simulator.clients.bare_client import KEY_GROUP, ClientContext
 from tests.simulator.clients.workload import RANGE_END, RANGE_START
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.scheduler import MILLISECOND
-from tests.simulator.world.streams import Stream, StreamFrame, refuse
+from tests.simulator.world.streams import Stream, StreamFrame, send_reset
 
 WATCHES_MAX = 4
 
 
 @dataclass(slots=True)
-class Diary:
+class WatchLog:
     """The events that one watch received across all its streams."""
 
     wanted: WatchCreate
@@ -58,7 +58,7 @@ class Diary:
         created.watch, created.from_revision = number, self.since
         return created
 
-    def hear(self, event: WatchEvent) -> None:
+    def record(self, event: WatchEvent) -> None:
         """Record a new event, or verify a redelivered one."""
         if self.to_skip:
             known = self.events[len(self.events) - self.to_skip]
@@ -93,7 +93,7 @@ class Watcher:
     """A client that only watches and sends no other requests."""
 
     endpoint: int
-    around: Surroundings
+    around: ClientContext
     generator: random.Random
     restless: float
     """The probability of a random action every 100 ms."""
@@ -102,11 +102,11 @@ class Watcher:
     completed: int = 0
     unknown: int = 0
     patient: bool = False
-    diaries: list[Diary] = field(default_factory=list)
+    watch_logs: list[WatchLog] = field(default_factory=list)
     _stream: Stream | None = None
     _last_stream: int = 0
     _last_watch: int = 0
-    _numbers: dict[int, Diary] = field(default_factory=dict)
+    _numbers: dict[int, WatchLog] = field(default_factory=dict)
     """The watches on the current stream."""
 
     def start(self) -> None:
@@ -119,12 +119,12 @@ class Watcher:
     def idle(self) -> bool:
         """Whether all watches have reached the newest revision known to any client."""
         newest = self.around.workload.newest_revision
-        return self.patient and all(one.is_over or one.since > newest for one in self.diaries)
+        return self.patient and all(one.is_over or one.since > newest for one in self.watch_logs)
 
     def describe(self) -> str:
         """Describe the progress of the watches."""
         newest = self.around.workload.newest_revision
-        return f"watches at {[one.since for one in self.diaries if not one.is_over]} of {newest}"
+        return f"watches at {[one.since for one in self.watch_logs if not one.is_over]} of {newest}"
 
     def receive(self, source: int, frame: ClientBytes) -> None:
         """Handle a stream frame, and reject it if the stream is unknown."""
@@ -132,7 +132,9 @@ class Watcher:
         if self._stream is not None and self._stream.number == frame.stream:
             self._stream.receive(frame)
         else:
-            refuse(frame, lambda answer: self.around.network.send(self.endpoint, source, answer))
+            send_reset(
+                frame, lambda response: self.around.network.send(self.endpoint, source, response)
+            )
 
     # --- Actions ---
 
@@ -143,12 +145,12 @@ class Watcher:
         if not self.patient and self.generator.random() < self.restless:
             self.generator.choice((self._begin, self._begin, self._cancel, self._dial))()
         elif self._stream is not None:
-            self._say(WatchFrame(progress=[KEY_GROUP]))
+            self._send(WatchFrame(progress=[KEY_GROUP]))
         self._think()
 
     def _begin(self) -> None:
         """Start a watch on random keys at a random revision."""
-        if sum(not one.is_over for one in self.diaries) >= WATCHES_MAX:
+        if sum(not one.is_over for one in self.watch_logs) >= WATCHES_MAX:
             return
         choice, newest = self.generator.choice, self.around.workload.newest_revision
         is_range = choice((True, False))
@@ -161,22 +163,22 @@ class Watcher:
             without_puts=choice((False, False, False, True)),
             without_deletes=choice((False, False, False, True)),
         )
-        diary = Diary(wanted, since, since=since)
-        self.diaries.append(diary)
+        watch_log = WatchLog(wanted, since, since=since)
+        self.watch_logs.append(watch_log)
         if self._stream is not None:
-            self._say(WatchFrame(created=[self._number(diary)]))
+            self._send(WatchFrame(created=[self._number(watch_log)]))
 
     def _cancel(self) -> None:
         """Cancel a random watch."""
         if self._numbers:
             number = self.generator.choice(list(self._numbers))
             self._numbers.pop(number).is_over = True
-            self._say(WatchFrame(cancelled=[number]))
+            self._send(WatchFrame(cancelled=[number]))
 
-    def _number(self, diary: Diary) -> WatchCreate:
+    def _number(self, watch_log: WatchLog) -> WatchCreate:
         self._last_watch += 1
-        self._numbers[self._last_watch] = diary
-        return diary.resume(self._last_watch)
+        self._numbers[self._last_watch] = watch_log
+        return watch_log.resume(self._last_watch)
 
     # --- Streams ---
 
@@ -193,14 +195,14 @@ class Watcher:
             number=number,
             scheduler=self.around.scheduler,
             transmit=lambda frame: self.around.network.send(self.endpoint, node, frame),
-            deliver=lambda data: self._hear(number, WatchedFrame.FromString(data)),
+            deliver=lambda data: self._handle_frame(number, WatchedFrame.FromString(data)),
             broken=lambda _: self._lose(number),
             watches=True,
         )
-        created = [self._number(one) for one in self.diaries if not one.is_over]
-        self._say(WatchFrame(hello=ClientHello(wire_version=1), created=created))
+        created = [self._number(one) for one in self.watch_logs if not one.is_over]
+        self._send(WatchFrame(hello=ClientHello(wire_version=1), created=created))
 
-    def _say(self, frame: WatchFrame) -> None:
+    def _send(self, frame: WatchFrame) -> None:
         assert self._stream is not None
         self._stream.send(frame.SerializeToString())
 
@@ -216,27 +218,27 @@ class Watcher:
         if self._stream is None:
             self._dial()
 
-    def _hear(self, stream: int, frame: WatchedFrame) -> None:
-        for told in frame.events:
-            diary = self._numbers.get(told.watch)
-            if diary is not None:
-                for event in told.events:
-                    diary.hear(event)
+    def _handle_frame(self, stream: int, frame: WatchedFrame) -> None:
+        for batch in frame.events:
+            watch_log = self._numbers.get(batch.watch)
+            if watch_log is not None:
+                for event in batch.events:
+                    watch_log.record(event)
         for mark in frame.progress:
-            for number, diary in self._numbers.items():
+            for number, watch_log in self._numbers.items():
                 if number <= mark.newest_watch:
-                    diary.reach(mark.revision)
+                    watch_log.reach(mark.revision)
         for end in frame.ended:
             self._end(end)
 
     def _end(self, end: WatchEnd) -> None:
         """Restart a watch that a node ended, on the same node or another one."""
-        diary = self._numbers.pop(end.watch, None)
-        if diary is None or self._stream is None:
+        watch_log = self._numbers.pop(end.watch, None)
+        if watch_log is None or self._stream is None:
             return
         if end.error.code == COMPACTED:
-            diary.miss(end.error.oldest_revision)
-            self._say(WatchFrame(created=[self._number(diary)]))
+            watch_log.miss(end.error.oldest_revision)
+            self._send(WatchFrame(created=[self._number(watch_log)]))
         else:
             self._stream.close()
             self._lose(self._stream.number)

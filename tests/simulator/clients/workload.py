@@ -82,7 +82,7 @@ class Workload:
             return self._read(), self._staleness()
         return self._write(), None
 
-    def heard(self, revision: int) -> None:
+    def observe_revision(self, revision: int) -> None:
         """Record that a client received `revision`."""
         self.newest_revision = max(self.newest_revision, revision)
 

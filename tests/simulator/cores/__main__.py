@@ -63,7 +63,7 @@ def courses(options: argparse.Namespace) -> Iterator[tuple[str, Callable[..., Re
     """Yield each function to run per seed, with the command-line option that selects it."""
     if options.mutant:
         (broken,) = (each for each in MUTANTS if each.name == options.mutant)
-        print(f"{broken.mistake} Seen in: {broken.seen_in}.")
+        print(f"{broken.description} Seen in: {broken.seen_in}.")
         yield f"--mutant {broken.name}", broken.run
         return
     for protocol in [options.protocol] if options.protocol else PROTOCOLS:

@@ -54,7 +54,7 @@ class Packet:
 
 
 class Group:
-    """The machines and network of one group. `tell` receives the trace lines."""
+    """The machines and network of one group. `log_line` receives the trace lines."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Group:
         identities: Sequence[NodeId],
         configuration: Configuration,
         generator: Random,
-        tell: Callable[[str], None],
+        log_line: Callable[[str], None],
     ) -> None:
         self.protocol = protocol
         self.config = config
@@ -87,7 +87,7 @@ class Group:
         self._floors: dict[int, int] = {}
         """For each read, the highest applied index when the read started."""
         self._generator = generator
-        self.tell = tell
+        self.log_line = log_line
         for member in configuration.members:
             self.machines[member.identity].hold(member.replica, configuration)
         for machine in self.machines.values():
@@ -96,7 +96,7 @@ class Group:
     def start(self, machine: Machine) -> None:
         """Start a process from the machine's disk."""
         machine.boot_up(self.protocol, self.config, self._generator)
-        self.tell(f"{machine} starts, r{machine.replica}, applied {machine.applied}")
+        self.log_line(f"{machine} starts, r{machine.replica}, applied {machine.applied}")
 
     def running(self) -> list[Machine]:
         """Return the machines that run a replica."""
@@ -116,8 +116,10 @@ class Group:
         while core is not None and core is machine.core and core.has_ready():
             ready = core.ready()
             for change in ready.transitions:
-                who = f"r{core.replica} on {machine}@{change.term}"
-                self.tell(f"{who} {change.role.value} of {change.leader}: {change.reason}")
+                replica_name = f"r{core.replica} on {machine}@{change.term}"
+                self.log_line(
+                    f"{replica_name} {change.role.value} of {change.leader}: {change.reason}"
+                )
                 if change.role is Role.LEADER:
                     self._check_leader(machine, core, change.term)
             for target, message in ready.messages:
@@ -259,9 +261,9 @@ class Group:
             return True
         if packet.target <= max(machine.retired, machine.replica):
             if not isinstance(packet.message, ReplicaRemoved):
-                answer = ReplicaRemoved(packet.target)
+                response = ReplicaRemoved(packet.target)
                 back = packet.machine, packet.replica
-                self._send(Packet(machine.identity, packet.target, *back, answer))
+                self._send(Packet(machine.identity, packet.target, *back, response))
             return False
         if not isinstance(packet.message, AppendRequest | HeartbeatRequest):
             return False
@@ -279,7 +281,7 @@ class Group:
 
     def end(self, machine: Machine) -> None:
         """Retire a replica that is no longer a member."""
-        self.tell(f"{machine} retires r{machine.replica}")
+        self.log_line(f"{machine} retires r{machine.replica}")
         machine.retire()
 
     def _dismiss(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
@@ -328,7 +330,7 @@ class Group:
                 self.changes += 1
                 new = step.configuration
                 members = f"{new.voters}/{new.outgoing}/{new.learners}"
-                self.tell(f"{machine}@{core.term} proposes members {members} at {entry.index}")
+                self.log_line(f"{machine}@{core.term} proposes members {members} at {entry.index}")
 
     def _is_gone(self, machine: Machine, core: ConsensusCore) -> bool:
         """Return whether the replica was removed, by the same rules as ``Membership``."""
@@ -409,7 +411,7 @@ class Group:
         keeps_log = core.rebuilding and core.rebuild(meta)
         if not keeps_log and not core.install(meta):
             return
-        self.tell(f"{machine} installed the snapshot at {meta.index}")
+        self.log_line(f"{machine} installed the snapshot at {meta.index}")
         write = machine.next_write
         write.installed = None if keeps_log else meta
         write.state_lost, write.applied_before = False, machine.applied
@@ -417,7 +419,7 @@ class Group:
         machine.applied_configuration = meta.configuration
         self.drain(machine)
 
-    def ask_for_state(self, machine: Machine) -> None:
+    def request_snapshot(self, machine: Machine) -> None:
         """Request a snapshot from the leader if the replica has lost its state."""
         core = machine.core
         if core is None or not core.rebuilding or machine.snapshot is not None:
@@ -432,7 +434,7 @@ class Group:
     def lose_state(self, machine: Machine) -> None:
         """Discard the applied state and record the loss in the log."""
         assert machine.core is not None
-        self.tell(f"{machine} loses its state")
+        self.log_line(f"{machine} loses its state")
         machine.core.lose_state()
         machine.next_write.state_lost = True
         self.drain(machine)

@@ -39,8 +39,8 @@ class Write:
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to write, so the messages wait only for earlier writes."""
-        is_said = self.installed is None and self.state_lost is None
-        return is_said and not (self.ready.entries or self.ready.hard_state)
+        is_unchanged = self.installed is None and self.state_lost is None
+        return is_unchanged and not (self.ready.entries or self.ready.hard_state)
 
 
 @dataclass(slots=True)

@@ -43,7 +43,7 @@ class CoreMutant(Planted):
 
 MUTANTS = (
     CoreMutant(core.forget_the_vote, "PySyncObj#84", hint=15),
-    CoreMutant(core.grant_votes_to_anybody, "Raft paper, 5.4.1", hint=5),
+    CoreMutant(core.skip_vote_log_check, "Raft paper, 5.4.1", hint=5),
     CoreMutant(
         core.compare_logs_by_length, "openraft a48a3282", profile=options.short_terms, hint=12
     ),
@@ -53,38 +53,43 @@ MUTANTS = (
         profile=options.short_terms,
         hint=13,
     ),
-    CoreMutant(core.count_what_was_sent, "CCF#5325"),
+    CoreMutant(core.count_sent_as_acknowledged, "CCF#5325"),
     CoreMutant(core.read_before_an_own_commit, "etcd#7331", hint=71),
     CoreMutant(
-        core.stand_back_without_a_state, "kvorum 0.1.0", profile=options.lost_states, hint=19
+        core.reject_candidates_without_state, "kvorum 0.1.0", profile=options.lost_states, hint=19
     ),
     CoreMutant(
-        core.install_what_a_follower_has_received,
+        core.install_snapshot_as_leader,
         "kvorum 0.1.0",
         profile=options.late_flushes,
         hint=21,
     ),
     CoreMutant(
-        core.refuse_what_would_commit_the_log,
+        core.reject_entry_needed_for_commit,
         "kvorum 0.1.0",
         profile=options.long_logs,
         hint=6,
     ),
     CoreMutant(
-        core.count_on_everybody_who_is_heard,
+        core.skip_needed_full_follower,
         "kvorum 0.1.0",
         profile=options.full_disks,
         hint=51,
     ),
     CoreMutant(membership.skip_joint_consensus, "raft-dev 2015, NuRaft#67", hint=125),
     CoreMutant(membership.learners_count, "Raft thesis, 4.2.1", hint=2),
-    CoreMutant(membership.give_ids_again, "etcd#20995", profile=options.changing_members, hint=3),
     CoreMutant(
-        membership.name_who_is_gone, "kvorum 0.1.0", profile=options.changing_members, hint=486
+        membership.reuse_replica_ids, "etcd#20995", profile=options.changing_members, hint=3
     ),
-    CoreMutant(membership.count_on_voters_without_a_state, "kvorum 0.1.0", hint=21),
+    CoreMutant(
+        membership.wait_for_declined_replica,
+        "kvorum 0.1.0",
+        profile=options.changing_members,
+        hint=486,
+    ),
+    CoreMutant(membership.rely_on_rebuilding_voters, "kvorum 0.1.0", hint=21),
     CoreMutant(paxos.forget_the_promise, "Paxos Made Simple, 2.2", "paxos", hint=3),
-    CoreMutant(paxos.ignore_what_was_accepted, "Paxos Made Simple, P2c", "paxos", hint=5),
+    CoreMutant(paxos.ignore_accepted_entries, "Paxos Made Simple, P2c", "paxos", hint=5),
     CoreMutant(
         paxos.compare_accepted_logs_by_length,
         "Paxos Made Simple, P2c",
@@ -92,7 +97,7 @@ MUTANTS = (
         options.short_terms,
         hint=16,
     ),
-    CoreMutant(paxos.leave_places_open, "OCons#21", "paxos", hint=11),
+    CoreMutant(paxos.recover_only_first_batch, "OCons#21", "paxos", hint=11),
     CoreMutant(paxos.elect_by_majority, "Flexible Paxos, section 4", "paxos", hint=49),
     CoreMutant(paxos.count_late_votes, "kvorum 0.1.0", "paxos", options.growing_groups, hint=80),
 )

@@ -49,7 +49,7 @@ class Report:
 class Run:
     """The events of one seed."""
 
-    def __init__(self, seed: int, options: Options, tell: Callable[[str], None]) -> None:
+    def __init__(self, seed: int, options: Options, log_line: Callable[[str], None]) -> None:
         self.options = options
         self.dice = random.Random(f"{options.protocol} {seed}")
         self.identities = [FIRST_IDENTITY + number for number in range(options.machines)]
@@ -60,7 +60,7 @@ class Run:
             identities=self.identities,
             configuration=Configuration.initial(voters, write_quorum=options.write_quorum),
             generator=self.dice,
-            tell=tell,
+            log_line=log_line,
         )
         self.now = 0
         self.proposed = 0
@@ -84,10 +84,10 @@ class Run:
             happen()
             if step % 16 == 0:
                 for machine in self.group.running():
-                    self.group.ask_for_state(machine)
+                    self.group.request_snapshot(machine)
         self.check()
-        self.live_with_a_core()
-        self.live_together()
+        self.check_quorum_progress()
+        self.check_convergence()
         self.check()
 
     def some(self) -> Machine | None:
@@ -239,7 +239,7 @@ class Run:
     def crash(self) -> None:
         if machine := self.some():
             kept = self.dice.randint(0, len(machine.writes))
-            self.group.tell(f"{machine} crashes, {len(machine.writes) - kept} writes lost")
+            self.group.log_line(f"{machine} crashes, {len(machine.writes) - kept} writes lost")
             machine.crash(kept)
 
     def restart(self) -> None:
@@ -260,7 +260,7 @@ class Run:
         """Isolate two machines in turn while the rest progress, then reconnect both together."""
         self.heal()
         for left in self.dice.sample(self.identities, min(2, len(self.identities))):
-            self.group.tell(f"{left} is left behind")
+            self.group.log_line(f"{left} is left behind")
             links = {(left, other) for other in self.identities}
             self.group.blocked |= links | {link[::-1] for link in links}
             self.work()
@@ -271,7 +271,7 @@ class Run:
         out = {(one, other) for one in side for other in others}
         back = {(other, one) for one, other in out}
         self.group.blocked = self.dice.choice((out, back, out | back, out | back))
-        self.group.tell(f"{sorted(side)} are cut off")
+        self.group.log_line(f"{sorted(side)} are cut off")
 
     def heal(self) -> None:
         self.group.blocked = set()
@@ -356,7 +356,7 @@ class Run:
             for machine in machines
         )
 
-    def live_with_a_core(self) -> None:
+    def check_quorum_progress(self) -> None:
         """Check that a minimal quorum of machines elects a leader and commits."""
         self.group.blocked = set()
         for machine in self.group.machines.values():
@@ -370,7 +370,7 @@ class Run:
         for machine in self.group.running():
             if machine not in core and self.dice.random() < 0.5:
                 machine.crash(len(machine.writes))
-        self.group.tell(f"the minimal quorum is {core}")
+        self.group.log_line(f"the minimal quorum is {core}")
         missing = "nothing happened"
         for _ in range(TIMEOUTS_MAX * self.options.config.election_ticks_max):
             self._round(core)
@@ -391,7 +391,7 @@ class Run:
                 return f"{machine} did not commit {entry.index}"
         return "no leader was elected"
 
-    def live_together(self) -> None:
+    def check_convergence(self) -> None:
         """Start all machines and check that they converge on the requested membership."""
         for machine in self.group.machines.values():
             if not machine.is_up:
@@ -439,7 +439,7 @@ class Run:
                 assert machine.core is not None
                 machine.core.connection_restored(other)
             self._tick(machine)
-            self.group.ask_for_state(machine)
+            self.group.request_snapshot(machine)
             self._checkpoint(machine)
         self._settle()
         replicas = {machine.replica for machine in fed}
@@ -507,12 +507,12 @@ def run_cores(
     options = profile(draw_options(seed, protocol))
     report = Report(seed, options)
 
-    def tell(line: str) -> None:
+    def log_line(line: str) -> None:
         report.trace.append(line)
         if print_lines:
             print(line)
 
-    run = Run(seed, options, tell)
+    run = Run(seed, options, log_line)
     try:
         run.run()
     except Exception as failure:  # noqa: BLE001 - a finding

@@ -3,7 +3,7 @@
 A full, slow or failing disk at worst stops the process. Durable data survives, and the node
 restarts. *Corruption* destroys durable data: bit flips in the log, unreadable rows, lost state
 files, a wiped disk or an outdated disk. Such a node cannot simply recover, so corruption is
-injected only if the cluster tolerates losing the node (``Cluster.bears_the_loss_of``).
+injected only if the cluster tolerates losing the node (``Cluster.tolerates_loss_of``).
 
 Peers detect an outdated disk because they remember each node's latest boot and durable log
 position, but only in memory. A copy is therefore restored only while all other members are running
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.wal import Position
-from tests.simulator.faults.rhythm import Rhythm
+from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.damage import flip_log
 from tests.simulator.world.disk import SimulatedDisk
@@ -45,18 +45,18 @@ class DiskFaults:
     def __init__(
         self,
         cluster: Cluster,
-        rhythm: Rhythm,
+        schedule: FaultSchedule,
         victim: Callable[[Sequence[Node]], Node],
         restart: Callable[[Node], None],
     ) -> None:
         self._cluster = cluster
         self._options = cluster.options
-        self._rhythm = rhythm
-        self._generator = rhythm.generator
+        self._schedule = schedule
+        self._generator = schedule.generator
         self._victim = victim
         self._restart = restart
         self._backups: dict[int, Backup] = {}
-        self._seed = rhythm.generator.getrandbits(63)
+        self._seed = schedule.generator.getrandbits(63)
 
     def start(self) -> None:
         """Schedule the faults that the options enable."""
@@ -66,13 +66,13 @@ class DiskFaults:
             (options.error_every, self._fail),
             (options.stick_every, self._stick),
             (options.flip_every, self._flip),
-            (options.rot_every, self._rot),
+            (options.corrupt_rows_every, self._corrupt_rows),
             (options.lose_state_every, self._lose_state),
             (options.wipe_every, self._wipe),
             (options.restore_every, self._restore),
             (options.restore_every and options.restore_every // 3 + 1, self._back_up),
         ):
-            self._rhythm.every(mean, fault)
+            self._schedule.every(mean, fault)
 
     def _note(self, node: Node, fault: str, what: str = "") -> None:
         self._cluster.count(fault)
@@ -83,12 +83,12 @@ class DiskFaults:
     def _fill(self) -> None:
         """Temporarily fill the disk of one machine or of all machines."""
         victims = [self._victim(self._cluster.machines)]
-        if self._rhythm.chance(0.3):
+        if self._schedule.chance(0.3):
             victims = self._cluster.machines
         self._cluster.count("disk full")
         for node in victims:
             node.fill_disk(self._generator.randrange(3 * self._options.config.segment_bytes))
-        self._rhythm.later(self._options.fill_mean, lambda: self._free(victims))
+        self._schedule.later(self._options.fill_mean, lambda: self._free(victims))
 
     def _free(self, nodes: Sequence[Node]) -> None:
         for node in nodes:
@@ -99,14 +99,14 @@ class DiskFaults:
         """Make one of a disk's next operations fail, possibly during startup."""
         node = self._victim(self._cluster.machines)
         error = OSError(errno.EIO, "input/output error")
-        if self._rhythm.chance(self._options.full_errors):
+        if self._schedule.chance(self._options.full_errors):
             error = NoSpaceLeft(errno.ENOSPC, "no space left")
         node.ambush = Ambush(self._generator.randrange(STEPS_MAX), error)
 
     def _stick(self) -> None:
         node = self._victim(self._cluster.machines)
         self._cluster.count("disk stuck")
-        node.stick_disk(self._rhythm.wait(self._options.stick_mean))
+        node.stick_disk(self._schedule.wait(self._options.stick_mean))
 
     # --- Corruption ---
 
@@ -117,8 +117,8 @@ class DiskFaults:
             for node in self._cluster.members
             if node.manager is not None
             and node.manager.has_bootstrapped
-            and not node.is_spoiled
-            and self._cluster.bears_the_loss_of(node)
+            and not node.is_corrupt
+            and self._cluster.tolerates_loss_of(node)
         ]
 
     def _flip(self) -> None:
@@ -129,11 +129,11 @@ class DiskFaults:
             if where:
                 self._note(node, "bit flip in the log", f"bit flipped in {where}")
 
-    def _rot(self) -> None:
+    def _corrupt_rows(self) -> None:
         candidates = self._damageable()
         if candidates:
             node = self._victim(candidates)
-            node.engine.rot(self._generator.randrange(1, 10))
+            node.engine.corrupt_rows(self._generator.randrange(1, 10))
             self._note(node, "corrupt state rows")
 
     def _lose_state(self) -> None:
@@ -143,7 +143,7 @@ class DiskFaults:
             return
         node = self._victim(candidates)
         self._note(node, "state files lost")
-        node.crash(power_loss=self._rhythm.chance(0.5))
+        node.crash(power_loss=self._schedule.chance(0.5))
         node.state_is_lost = True
         node.engine.lose()
         self._cluster.links_changed()
@@ -174,7 +174,7 @@ class DiskFaults:
         node = self._generator.choice(running)
         assert node.manager is not None
         node.engine.remember()
-        if not node.is_spoiled:
+        if not node.is_corrupt:
             self._seed += 1
             self._backups[node.number] = Backup(
                 node.manager.boot,
@@ -185,8 +185,8 @@ class DiskFaults:
 
     def _restore(self) -> None:
         """Restore an old disk in place of the current one, or on an additional machine."""
-        beside = self._rhythm.chance(0.4)
-        candidates = [node for node in self._cluster.members if self._is_known_better(node)]
+        beside = self._schedule.chance(0.4)
+        candidates = [node for node in self._cluster.members if self._peers_know_newer_state(node)]
         if not beside:
             candidates = [node for node in self._damageable() if node in candidates]
         if not candidates:
@@ -211,7 +211,7 @@ class DiskFaults:
             copy.crash(power_loss=False)
             copy.lost = "rejected by every member"
 
-    def _is_known_better(self, node: Node) -> bool:
+    def _peers_know_newer_state(self, node: Node) -> bool:
         """Return whether all peers know a newer state of `node` than its backup has."""
         backup = self._backups.get(node.number)
         if backup is None or node.manager is None or not node.manager.has_bootstrapped:

@@ -10,7 +10,7 @@ links of several machines in turn and unclogs them in a different order.
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from tests.simulator.faults.rhythm import Rhythm
+from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.node import Node
 from tests.simulator.world.scheduler import MILLISECOND
@@ -22,21 +22,21 @@ class LinkFaults:
     """Injects network faults. `victim` chooses one of the given machines."""
 
     def __init__(
-        self, cluster: Cluster, rhythm: Rhythm, victim: Callable[[Sequence[Node]], Node]
+        self, cluster: Cluster, schedule: FaultSchedule, victim: Callable[[Sequence[Node]], Node]
     ) -> None:
         self._cluster = cluster
         self._network = cluster.network
         self._options = cluster.options
-        self._rhythm = rhythm
-        self._generator = rhythm.generator
+        self._schedule = schedule
+        self._generator = schedule.generator
         self._victim = victim
 
     def start(self) -> None:
         """Schedule the faults that the options enable."""
         options = self._options
-        self._rhythm.every(options.partition_every, self._partition)
-        self._rhythm.every(options.isolate_every, self._isolate)
-        self._rhythm.every(options.clog_every, self._clog)
+        self._schedule.every(options.partition_every, self._partition)
+        self._schedule.every(options.isolate_every, self._isolate)
+        self._schedule.every(options.clog_every, self._clog)
 
     def _nodes(self) -> list[int]:
         return [node.number for node in self._cluster.machines]
@@ -49,7 +49,7 @@ class LinkFaults:
     def _partition(self) -> None:
         nodes, clients = self._nodes(), self._clients()
         kind = self._generator.randrange(5)
-        if self._rhythm.chance(self._options.one_way):
+        if self._schedule.chance(self._options.one_way):
             source, target = self._pair([*nodes, *clients], nodes)
             self._network.cut(source, target)
             what = f"cut {source}->{target}"
@@ -62,7 +62,7 @@ class LinkFaults:
         self._cluster.count(f"partition: {what.split()[0]}")
         self._cluster.trace.note("network", what)
         self._cluster.links_changed()
-        self._rhythm.later(self._options.partition_mean, self._heal)
+        self._schedule.later(self._options.partition_mean, self._heal)
 
     def _pair(self, sources: Sequence[int], targets: Sequence[int]) -> Link:
         target = self._generator.choice(targets)
@@ -100,7 +100,7 @@ class LinkFaults:
         clients = self._clients()
         readers = [client.endpoint for client in self._cluster.clients if client.reads == 1.0]
         # Readers stay with the old leader while writers find the new one, exposing stale reads.
-        stay = readers if self._rhythm.chance(0.7) else clients
+        stay = readers if self._schedule.chance(0.7) else clients
         faithful = sorted(self._generator.sample(stay, self._generator.randrange(1, len(stay) + 1)))
         others = [n for n in (*self._nodes(), *clients) if n not in (victim, *faithful)]
         self._network.split([victim, *faithful], others)
@@ -109,7 +109,7 @@ class LinkFaults:
         self._cluster.links_changed()
         config = self._options.config
         election = config.election_ticks_max * config.tick_ms * MILLISECOND
-        self._rhythm.later(2 * election, self._heal)
+        self._schedule.later(2 * election, self._heal)
 
     def _heal(self) -> None:
         self._cluster.trace.note("network", "heal")
@@ -119,14 +119,14 @@ class LinkFaults:
     # --- Clogs ---
 
     def _clog(self) -> None:
-        if self._rhythm.chance(self._options.swizzle):
+        if self._schedule.chance(self._options.swizzle):
             self._swizzle()
             return
         link = self._pair([*self._nodes(), *self._clients()], self._nodes())
-        links = [link, link[::-1]] if self._rhythm.chance(0.5) else [link]
+        links = [link, link[::-1]] if self._schedule.chance(0.5) else [link]
         self._cluster.count("clog")
         self._close(links)
-        self._rhythm.later(self._options.clog_mean, lambda: self._open(links))
+        self._schedule.later(self._options.clog_mean, lambda: self._open(links))
 
     def _swizzle(self) -> None:
         """Clog the links of some machines in turn, and unclog them in a different order."""
@@ -140,11 +140,11 @@ class LinkFaults:
                 if other != node
                 for link in ((node, other), (other, node))
             ]
-            self._rhythm.later(self._options.clog_mean // 4 + 1, partial(self._swing, links))
+            self._schedule.later(self._options.clog_mean // 4 + 1, partial(self._swing, links))
 
     def _swing(self, links: list[Link]) -> None:
         self._close(links)
-        self._rhythm.later(self._options.clog_mean, lambda: self._open(links))
+        self._schedule.later(self._options.clog_mean, lambda: self._open(links))
 
     def _close(self, links: list[Link]) -> None:
         self._cluster.trace.note("network", f"clog {links[0]} and {len(links) - 1} more")

@@ -14,12 +14,12 @@ import random
 from collections.abc import Sequence
 
 from kvorum_server.events import TransferRequested
+from tests.simulator.faults.auth import set_auth_command
 from tests.simulator.faults.disk_faults import STEPS_MAX, DiskFaults
 from tests.simulator.faults.link_faults import LinkFaults
 from tests.simulator.faults.operator import Operator
 from tests.simulator.faults.overthrow import Overthrow
-from tests.simulator.faults.rhythm import Rhythm
-from tests.simulator.faults.rights import let_rights_count
+from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.disk import Killed
 from tests.simulator.world.node import Node
@@ -39,11 +39,11 @@ class Nemesis:
         self._cluster = cluster
         self._generator = generator
         self._options = cluster.options
-        self._rhythm = Rhythm(cluster.scheduler, generator)
-        self._links = LinkFaults(cluster, self._rhythm, self._victim)
+        self._schedule = FaultSchedule(cluster.scheduler, generator)
+        self._links = LinkFaults(cluster, self._schedule, self._victim)
         self._overthrow = Overthrow(cluster, generator)
-        self._disks = DiskFaults(cluster, self._rhythm, self._victim, self._restart_later)
-        self.operator = Operator(cluster, self._rhythm)
+        self._disks = DiskFaults(cluster, self._schedule, self._victim, self._restart_later)
+        self.operator = Operator(cluster, self._schedule)
         self._repairing = False
         self._core: list[Node] = []
         self._answering: list[Node] = []
@@ -60,9 +60,9 @@ class Nemesis:
             (options.slow_every, self._slow_down),
             (options.clock_step_every, self._step_clock),
             (options.transfer_every, self._transfer),
-            (options.rights_every, self._change_rights),
+            (options.auth_toggle_every, self._toggle_auth),
         ):
-            self._rhythm.every(mean, fault)
+            self._schedule.every(mean, fault)
         if options.overthrow:
             self._overthrow.start()
         self.operator.start()
@@ -71,8 +71,8 @@ class Nemesis:
 
     def stop(self) -> None:
         """Stop injecting faults, without repairing existing ones."""
-        self._rhythm.stop()
-        self.operator.rest()
+        self._schedule.stop()
+        self.operator.pause()
         self._overthrow.over = True
 
     # --- Repair ---
@@ -82,7 +82,7 @@ class Nemesis:
 
         Every other node stays down, partitioned, paused or stuck on its disk.
         """
-        assert self._rhythm.over
+        assert self._schedule.over
         cluster = self._cluster
         self._cluster.end_copies()
         for node in cluster.members:
@@ -94,10 +94,10 @@ class Nemesis:
         numbers = sorted(node.number for node in core)
         inside = [*numbers, *(client.endpoint for client in cluster.clients)]
         cluster.trace.note("nemesis", f"repair the quorum {numbers}")
-        cluster.network.be_good()
-        cluster.network.mend_among(inside)
+        cluster.network.disable_faults()
+        cluster.network.restore_among(inside)
         for node in core:
-            self._mend(node)
+            self._repair_node(node)
         outside = [node for node in cluster.machines if node not in core]
         stuck = [node for node in outside if self._leave_out(node, inside) == "stuck"]
         self._answering = [node for node in stuck if self._knows_the_core(node)]
@@ -112,7 +112,7 @@ class Nemesis:
         """
         alive = [node for node in self._cluster.members if node.alive]
         core = self._generator.sample(alive, len(alive))
-        for node in sorted(core, key=lambda node: not node.is_spoiled):
+        for node in sorted(core, key=lambda node: not node.is_corrupt):
             without = [other for other in core if other is not node]
             if self._cluster.suffices(without):
                 core = without
@@ -129,7 +129,7 @@ class Nemesis:
         fate = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
         self._cluster.count(f"outside the quorum: {fate}")
         self._cluster.trace.note(node.name, f"outside the quorum: {fate}")
-        network.mend_among([node.number, *inside])
+        network.restore_among([node.number, *inside])
         match fate:
             case "dead" if node.alive:
                 node.crash(power_loss=False)
@@ -159,7 +159,7 @@ class Nemesis:
 
     def _members_changed(self) -> None:
         """Update the addresses, because membership also changes after the faults have stopped."""
-        if self._rhythm.over:
+        if self._schedule.over:
             self._point_addresses()
 
     def _point_addresses(self) -> None:
@@ -173,17 +173,17 @@ class Nemesis:
 
     def repair(self) -> None:
         """Start all machines, repair all links and disable network faults."""
-        assert self._rhythm.over
+        assert self._schedule.over
         self._repairing = True
         self.operator.finish()
-        self._cluster.network.calm()
+        self._cluster.network.repair_all()
         self._cluster.end_copies()
         for node in self._cluster.machines:
-            self._mend(node)
+            self._repair_node(node)
         self._point_addresses()
         self._cluster.links_changed()
 
-    def _mend(self, node: Node) -> None:
+    def _repair_node(self, node: Node) -> None:
         node.ambush = None
         node.slowness = 1.0
         node.free_disk()
@@ -198,8 +198,8 @@ class Nemesis:
 
     def _ended(self, node: Node) -> None:
         """Restart a process that exited, as a supervisor would."""
-        if self._repairing or (self._rhythm.over and node in self._core):
-            self._cluster.scheduler.after(STOP_GRACE, lambda: self._mend(node))
+        if self._repairing or (self._schedule.over and node in self._core):
+            self._cluster.scheduler.after(STOP_GRACE, lambda: self._repair_node(node))
         else:
             self._restart_later(node)
 
@@ -211,7 +211,7 @@ class Nemesis:
     def _victim(self, nodes: Sequence[Node]) -> Node:
         """Return one of `nodes`, preferring leaders."""
         leaders = [node for node in nodes if node.manager is not None and node.manager.leads]
-        return self._generator.choice(leaders if leaders and self._rhythm.chance(0.6) else nodes)
+        return self._generator.choice(leaders if leaders and self._schedule.chance(0.6) else nodes)
 
     # --- Processes ---
 
@@ -219,13 +219,13 @@ class Nemesis:
         alive = self._alive()
         if not alive:
             return
-        power_loss = self._rhythm.chance(self._options.power_loss)
-        if self._rhythm.chance(self._options.crash_all):
+        power_loss = self._schedule.chance(self._options.power_loss)
+        if self._schedule.chance(self._options.crash_all):
             for node in alive:
                 self._kill(node, power_loss)
-        elif self._rhythm.chance(self._options.graceful):
+        elif self._schedule.chance(self._options.graceful):
             self._stop_gracefully(self._victim(alive))
-        elif self._rhythm.chance(self._options.ambush):
+        elif self._schedule.chance(self._options.ambush):
             # If the victim is down, the ambush triggers during its recovery.
             victim = self._victim(self._cluster.machines)
             steps = self._generator.randrange(STEPS_MAX)
@@ -240,7 +240,7 @@ class Nemesis:
         self._restart_later(node)
 
     def _restart_later(self, node: Node) -> None:
-        self._rhythm.later(self._options.restart_mean, lambda: self._restart(node))
+        self._schedule.later(self._options.restart_mean, lambda: self._restart(node))
 
     def _restart(self, node: Node) -> None:
         self._cluster.end_copies()
@@ -253,7 +253,7 @@ class Nemesis:
     def _stop_gracefully(self, node: Node) -> None:
         if node.paused or node.stopping:
             return
-        if self._options.graceful == 1 and not self._cluster.is_whole:
+        if self._options.graceful == 1 and not self._cluster.is_healthy:
             return
         life = node.life
         self._cluster.count("graceful stop")
@@ -278,7 +278,7 @@ class Nemesis:
             if node.life == life and node.paused:
                 node.resume()
 
-        self._rhythm.later(self._options.pause_mean, resume)
+        self._schedule.later(self._options.pause_mean, resume)
 
     def _slow_down(self) -> None:
         """Temporarily make every turn of one machine many times slower."""
@@ -290,7 +290,7 @@ class Nemesis:
         def recover() -> None:
             node.slowness = 1.0
 
-        self._rhythm.later(self._options.slow_mean, recover)
+        self._schedule.later(self._options.slow_mean, recover)
 
     def _step_clock(self) -> None:
         alive = self._alive()
@@ -299,10 +299,10 @@ class Nemesis:
             step_ms = self._generator.randrange(1, self._options.clock_step_ms_max + 1)
             self._victim(alive).step_clock(step_ms)
 
-    def _change_rights(self) -> None:
-        is_wanted = self._rhythm.chance(0.6)
+    def _toggle_auth(self) -> None:
+        is_wanted = self._schedule.chance(0.6)
         self._cluster.count("auth enabled" if is_wanted else "auth disabled")
-        self.operator.tell(let_rights_count(is_wanted))
+        self.operator.send(set_auth_command(is_wanted))
 
     def _transfer(self) -> None:
         running = [node for node in self._alive() if not node.stopping]

@@ -29,13 +29,13 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.events import Proposed
 from kvorum_server.placement.roster import Roster
 from kvorum_server.types import CATALOG_GROUP
-from tests.simulator.faults.rhythm import Rhythm
+from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.world.client_links import USER
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.node import PORT, Node
 from tests.simulator.world.scheduler import MILLISECOND
 
-ASK_AGAIN = 150 * MILLISECOND
+RETRY_INTERVAL = 150 * MILLISECOND
 PATIENCE = 20
 """The number of attempts before a task is abandoned, unless it replaces a lost member."""
 
@@ -53,16 +53,16 @@ class Task:
     submission: Submission
     is_done: Callable[[Roster], bool]
     must: bool = False
-    asked: int = 0
+    attempts: int = 0
 
 
 class Operator:
     """Changes the members of one cluster."""
 
-    def __init__(self, cluster: Cluster, rhythm: Rhythm) -> None:
+    def __init__(self, cluster: Cluster, schedule: FaultSchedule) -> None:
         self._cluster = cluster
-        self._rhythm = rhythm
-        self._generator: random.Random = rhythm.generator
+        self._schedule = schedule
+        self._generator: random.Random = schedule.generator
         self._tasks: list[Task] = []
         self._machines = len(cluster.nodes)
         self._last_id = 0
@@ -72,10 +72,10 @@ class Operator:
         """Schedule membership changes if the options enable them."""
         every = self._cluster.options.change_every
         if every:
-            self._rhythm.every(every, self._begin_task)
-            self._cluster.scheduler.after(ASK_AGAIN, self._work)
+            self._schedule.every(every, self._begin_task)
+            self._cluster.scheduler.after(RETRY_INTERVAL, self._work)
 
-    def rest(self) -> None:
+    def pause(self) -> None:
         """Send no commands until ``finish`` is called."""
         self._resting = True
 
@@ -111,14 +111,14 @@ class Operator:
         if roster is not None and not self._resting:
             self._replace_lost(roster)
             for task in list(self._tasks):
-                if task.is_done(roster) or (task.asked >= PATIENCE and not task.must):
+                if task.is_done(roster) or (task.attempts >= PATIENCE and not task.must):
                     self._tasks.remove(task)
                 else:
-                    task.asked += 1
-                    self.tell(task.submission)
-        self._cluster.scheduler.after(ASK_AGAIN, self._work)
+                    task.attempts += 1
+                    self.send(task.submission)
+        self._cluster.scheduler.after(RETRY_INTERVAL, self._work)
 
-    def tell(self, submission: Submission) -> bool:
+    def send(self, submission: Submission) -> bool:
         """Send a command to the catalog leader, or to any running node if there is no leader."""
         running = [node for node in self._cluster.members if node.manager is not None]
         leading = [node for node in running if _leads_catalog(node)]
@@ -148,9 +148,9 @@ class Operator:
             return
         staying = self._staying(roster)
         voters = [info for info in staying if not info.learner and not info.draining]
-        if self._rhythm.chance(self._cluster.options.drains):
+        if self._schedule.chance(self._cluster.options.drains):
             draining = [info for info in staying if info.draining]
-            if len(voters) > VOTERS_MIN and not (draining and self._rhythm.chance(0.5)):
+            if len(voters) > VOTERS_MIN and not (draining and self._schedule.chance(0.5)):
                 self._drain(self._victim(voters))
             elif draining:
                 self._drain(self._generator.choice(draining))
@@ -165,7 +165,7 @@ class Operator:
             kinds += ["promote", "promote"]
         match self._generator.choice(kinds):
             case "add":
-                self._add(learner=self._rhythm.chance(0.3))
+                self._add(learner=self._schedule.chance(0.3))
             case "remove":
                 self._remove(self._victim(voters))
             case "promote":
@@ -178,7 +178,9 @@ class Operator:
         leading = [
             one for one in members if (manager := nodes(one.identity).manager) and manager.leads
         ]
-        return self._generator.choice(leading if leading and self._rhythm.chance(0.5) else members)
+        return self._generator.choice(
+            leading if leading and self._schedule.chance(0.5) else members
+        )
 
     def _new_name(self) -> str:
         self._machines += 1
@@ -241,8 +243,8 @@ class Operator:
             return member is None or member.draining != undo
 
         command = DrainMember(name=info.name, undo=undo)
-        verb = "fill" if undo else "drain"
-        self._add_task(Task(f"{verb} {info.name}", Submission(drain_member=command), is_done))
+        action = "fill" if undo else "drain"
+        self._add_task(Task(f"{action} {info.name}", Submission(drain_member=command), is_done))
 
     def _replace(self, info: MemberInfo, new_name: str, *, must: bool = False) -> None:
         node = self._newcomer(new_name)

@@ -13,7 +13,7 @@ from kvorum_server.types import GroupId
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.scheduler import MILLISECOND
 
-LOOK_EVERY = MILLISECOND
+POLL_INTERVAL = MILLISECOND
 
 
 class Overthrow:
@@ -34,7 +34,7 @@ class Overthrow:
         if leader and self._generator.random() < options.overthrow:
             wait = 1 + int(self._generator.expovariate(1 / options.overthrow_mean))
             self._cluster.scheduler.after(wait, lambda: self._strike(leader))
-        self._cluster.scheduler.after(LOOK_EVERY, self.start)
+        self._cluster.scheduler.after(POLL_INTERVAL, self.start)
 
     def _new_leader(self) -> int:
         """Return the number of a node that leads in a new highest term, or 0 if there is none."""

@@ -54,7 +54,7 @@ def forget_the_vote(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "__init__", init)
 
 
-def grant_votes_to_anybody(patch: pytest.MonkeyPatch) -> None:
+def skip_vote_log_check(patch: pytest.MonkeyPatch) -> None:
     """A voter does not check that the candidate's log is up to date."""
     patch.setattr(Log, "is_up_to_date", lambda self, last_index, last_term: True)
 
@@ -68,7 +68,7 @@ def compare_logs_by_length(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Log, "is_up_to_date", is_up_to_date)
 
 
-def keep_the_votes_of_the_last_candidacy(patch: pytest.MonkeyPatch) -> None:
+def reuse_old_votes(patch: pytest.MonkeyPatch) -> None:
     """Votes from a failed election are counted again in the next term."""
     stand, count = ConsensusCore.stand_for_election, Candidate.count
     votes: WeakKeyDictionary[ConsensusCore, set[ReplicaId]] = WeakKeyDictionary()
@@ -101,13 +101,13 @@ def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Candidate, "step", step)
 
 
-def stand_back_without_a_state(patch: pytest.MonkeyPatch) -> None:
+def reject_candidates_without_state(patch: pytest.MonkeyPatch) -> None:
     """A voter without a state rejects candidates with older logs and never helps them catch up."""
     patch.setattr(Voter, "_can_help", lambda self, source, request: False)
     patch.setattr(follower, "STAND_BACK_TIMEOUTS", 10**6)
 
 
-def break_off_the_handover(patch: pytest.MonkeyPatch) -> None:
+def abandon_leadership_transfer(patch: pytest.MonkeyPatch) -> None:
     """A stopping leader abandons the transfer after one tick while its successor catches up."""
 
     def hand_over_once(
@@ -121,7 +121,7 @@ def break_off_the_handover(patch: pytest.MonkeyPatch) -> None:
 # --- Logs ---
 
 
-def accept_after_another_term(patch: pytest.MonkeyPatch) -> None:
+def skip_previous_term_check(patch: pytest.MonkeyPatch) -> None:
     """A follower appends entries without checking the term of the previous entry."""
     original = Follower._append
 
@@ -193,7 +193,7 @@ def keep_a_conflicting_log_behind_a_snapshot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Log, "install", install)
 
 
-def install_what_a_follower_has_received(patch: pytest.MonkeyPatch) -> None:
+def install_snapshot_as_leader(patch: pytest.MonkeyPatch) -> None:
     """A flushed snapshot is installed without checking whether the replica has become leader."""
     original = ConsensusCore.install
 
@@ -206,7 +206,7 @@ def install_what_a_follower_has_received(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "install", install)
 
 
-def refuse_what_would_commit_the_log(patch: pytest.MonkeyPatch) -> None:
+def reject_entry_needed_for_commit(patch: pytest.MonkeyPatch) -> None:
     """An oversized log rejects the entry that is needed to commit its existing entries."""
 
     def log_is_overlong(self: ConsensusCore) -> bool:
@@ -244,7 +244,7 @@ def commit_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Leader, "advance_commit", advance_commit)
 
 
-def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
+def count_sent_as_acknowledged(patch: pytest.MonkeyPatch) -> None:
     """Entries that were sent to a follower count as acknowledged."""
     original = Leader.matched
 
@@ -259,7 +259,7 @@ def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Leader, "matched", matched)
 
 
-def commit_beyond_what_matches(patch: pytest.MonkeyPatch) -> None:
+def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
     """A heartbeat commits a follower's entries beyond its match index."""
     send, answer = Leader._send_heartbeat, Follower.answer_heartbeat
 
@@ -277,7 +277,7 @@ def commit_beyond_what_matches(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Follower, "answer_heartbeat", answer_heartbeat)
 
 
-def count_on_everybody_who_is_heard(patch: pytest.MonkeyPatch) -> None:
+def skip_needed_full_follower(patch: pytest.MonkeyPatch) -> None:
     """A follower with a full disk is skipped even if the others are waiting for a snapshot."""
     patch.setattr(ReplicaHealth, "_keeps_up", lambda self, progress: True)
 

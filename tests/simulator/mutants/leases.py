@@ -14,7 +14,7 @@ from kvorum_server.replica.requests import Requests
 END_OF_TIME = 1 << 62
 
 
-def begin_with_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
+def resume_log_time_from_node_clock(patch: pytest.MonkeyPatch) -> None:
     """A new leader continues log time from its own clock instead of the last stamp."""
     original = ConsensusCore.become_leader
 
@@ -26,7 +26,7 @@ def begin_with_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "become_leader", become_leader)
 
 
-def go_on_from_whatever_was_heard(patch: pytest.MonkeyPatch) -> None:
+def resume_log_time_from_any_leader(patch: pytest.MonkeyPatch) -> None:
     """A new leader continues from the highest log time that any earlier leader announced."""
     original = ConsensusCore.hear_log_time
 
@@ -42,12 +42,12 @@ def go_on_from_whatever_was_heard(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "become_leader", become_leader)
 
 
-def go_back_to_the_last_entry(patch: pytest.MonkeyPatch) -> None:
+def resume_log_time_from_last_entry(patch: pytest.MonkeyPatch) -> None:
     """A new leader continues log time from the last entry, however old that entry is."""
     patch.setattr(ConsensusCore, "hear_log_time", lambda self, log_time: None)
 
 
-def end_what_was_renewed(patch: pytest.MonkeyPatch) -> None:
+def expire_renewed_lease(patch: pytest.MonkeyPatch) -> None:
     """A lease expires even though it was renewed before the expiry entry."""
     original = Operations.lease_expire
 
@@ -59,13 +59,13 @@ def end_what_was_renewed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Operations, "lease_expire", lease_expire)
 
 
-def propose_each_end_once(patch: pytest.MonkeyPatch) -> None:
+def propose_each_expiry_once(patch: pytest.MonkeyPatch) -> None:
     """A leader proposes each expiry only once, so a lost proposal leaves the lease forever."""
     original = Requests.submit_own
-    said: WeakKeyDictionary[Requests, set[int]] = WeakKeyDictionary()
+    proposed: WeakKeyDictionary[Requests, set[int]] = WeakKeyDictionary()
 
     def submit_own(self: Requests, submission: Submission) -> None:
-        known = said.setdefault(self, set())
+        known = proposed.setdefault(self, set())
         leases = [one for one in submission.lease_expire.leases if one not in known]
         known.update(leases)
         if leases:

@@ -21,7 +21,7 @@ from kvorum_server.types import Configuration, ReplicaId
 def skip_joint_consensus(patch: pytest.MonkeyPatch) -> None:
     """Voters are replaced in one step, so the old and new majorities can be disjoint."""
 
-    def next_step_at_once(*arguments: Any, **options: Any) -> Step:
+    def next_step_without_joint(*arguments: Any, **options: Any) -> Step:
         step = next_step(*arguments, **options)
         wanted = step.configuration
         if wanted is None or not wanted.is_joint:
@@ -30,10 +30,10 @@ def skip_joint_consensus(patch: pytest.MonkeyPatch) -> None:
         members = tuple(member for member in wanted.members if member.replica in stay)
         return Step(replace(wanted, outgoing=(), members=members))
 
-    patch.setattr(membership, "next_step", next_step_at_once)
+    patch.setattr(membership, "next_step", next_step_without_joint)
 
 
-def let_go_too_early(patch: pytest.MonkeyPatch) -> None:
+def remove_voter_too_early(patch: pytest.MonkeyPatch) -> None:
     """A moving partition removes a voter that has no replacement, leaving too few voters."""
 
     def next_step_of_any_size(*arguments: Any, voters_min: int, **options: Any) -> Step:
@@ -52,7 +52,7 @@ def learners_count(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(quorum, "halves", halves)
 
 
-def give_ids_again(patch: pytest.MonkeyPatch) -> None:
+def reuse_replica_ids(patch: pytest.MonkeyPatch) -> None:
     """A new replica gets an ID that is currently free but may have been used before."""
 
     def next_step_with_old_ids(
@@ -64,7 +64,7 @@ def give_ids_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "next_step", next_step_with_old_ids)
 
 
-def name_who_is_gone(patch: pytest.MonkeyPatch) -> None:
+def wait_for_declined_replica(patch: pytest.MonkeyPatch) -> None:
     """A leader waits for a replica that its node has permanently declined to host."""
 
     def next_step_with_the_gone(*arguments: Any, gone: Any, **options: Any) -> Step:
@@ -73,6 +73,6 @@ def name_who_is_gone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "next_step", next_step_with_the_gone)
 
 
-def count_on_voters_without_a_state(patch: pytest.MonkeyPatch) -> None:
+def rely_on_rebuilding_voters(patch: pytest.MonkeyPatch) -> None:
     """Voters are removed while the remaining voters are still rebuilding their states."""
     patch.setattr(ReplicaHealth, "with_state", lambda self: {self._core.replica, *self._followers})

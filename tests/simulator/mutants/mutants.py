@@ -60,16 +60,16 @@ class Mutant(Planted):
         """Run a seed with the mutant applied, by default with the mutant's own profile."""
         with pytest.MonkeyPatch.context() as patch:
             self.plant(patch)
-            weather = profile or self.profile
+            profile = profile or self.profile
             if self.scenario:
-                return run_scenario(self.scenario, seed, profile=weather, print_lines=print_lines)
-            return run_seed(seed, profile=weather, print_lines=print_lines)
+                return run_scenario(self.scenario, seed, profile=profile, print_lines=print_lines)
+            return run_seed(seed, profile=profile, print_lines=print_lines)
 
 
 MUTANTS = (
     # Votes
     Mutant(agreement.forget_the_vote, "PySyncObj#84", profiles.quick_restarts),
-    Mutant(agreement.grant_votes_to_anybody, "Raft paper, 5.4.1", profiles.quick_successions),
+    Mutant(agreement.skip_vote_log_check, "Raft paper, 5.4.1", profiles.quick_successions),
     Mutant(
         agreement.compare_logs_by_length,
         "openraft a48a3282",
@@ -77,16 +77,16 @@ MUTANTS = (
         hint=5,
     ),
     Mutant(
-        agreement.keep_the_votes_of_the_last_candidacy,
+        agreement.reuse_old_votes,
         "Raft paper, 5.1",
         profiles.late_votes,
         hint=7,
     ),
     Mutant(agreement.count_pre_votes_as_votes, "Raft thesis, 9.6", profiles.late_votes, hint=5),
-    Mutant(agreement.break_off_the_handover, "kvorum 0.1.0", profiles.rolling_restarts),
+    Mutant(agreement.abandon_leadership_transfer, "kvorum 0.1.0", profiles.rolling_restarts),
     # Logs
     Mutant(
-        agreement.accept_after_another_term, "Raft paper, 5.3", profiles.quick_successions, hint=2
+        agreement.skip_previous_term_check, "Raft paper, 5.3", profiles.quick_successions, hint=2
     ),
     Mutant(agreement.acknowledge_across_a_gap, "oxia#1239", profiles.late_messages),
     Mutant(
@@ -107,9 +107,9 @@ MUTANTS = (
         profiles.half_replicated_entries,
         hint=4,
     ),
-    Mutant(agreement.count_what_was_sent, "CCF#5325", profiles.late_messages),
+    Mutant(agreement.count_sent_as_acknowledged, "CCF#5325", profiles.late_messages),
     Mutant(
-        agreement.commit_beyond_what_matches,
+        agreement.commit_beyond_match_index,
         "ongardie/raft.tla#18",
         profiles.quick_successions,
         hint=2,
@@ -123,7 +123,7 @@ MUTANTS = (
     ),
     Mutant(membership.learners_count, "Raft thesis, 4.2.1", profiles.changing_members, hint=1),
     Mutant(
-        membership.let_go_too_early,
+        membership.remove_voter_too_early,
         "kvorum, before 0.1",
         profiles.moving_partitions,
         scenario="counting",
@@ -135,7 +135,7 @@ MUTANTS = (
         profiles.lingering_leaders,
         hint=3,
     ),
-    Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_beginnings),
+    Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_first_commits),
     Mutant(
         agreement.reuse_read_rounds,
         "etcd#20418, tsoracle#224",
@@ -149,7 +149,7 @@ MUTANTS = (
         together(profiles.quick_restarts, profiles.paxos),
     ),
     Mutant(
-        paxos.ignore_what_was_accepted,
+        paxos.ignore_accepted_entries,
         "Paxos Made Simple, P2c",
         together(profiles.quick_successions, profiles.paxos),
     ),
@@ -160,7 +160,7 @@ MUTANTS = (
         hint=5,
     ),
     Mutant(
-        paxos.leave_places_open,
+        paxos.recover_only_first_batch,
         "OCons#21",
         together(profiles.half_replicated_entries, profiles.paxos),
         hint=5,
@@ -168,7 +168,7 @@ MUTANTS = (
     Mutant(
         paxos.elect_by_majority,
         "Flexible Paxos, section 4",
-        together(profiles.two_keep_a_write, profiles.paxos),
+        together(profiles.write_quorum_of_two, profiles.paxos),
         hint=2,
     ),
     Mutant(
@@ -181,84 +181,93 @@ MUTANTS = (
     Mutant(state.acknowledge_before_sync, "ZOOKEEPER-4646", profiles.power_losses),
     Mutant(state.sync_nothing, "PySyncObj#98", profiles.power_losses),
     Mutant(state.forget_the_term_with_its_segment, "PySyncObj#201", profiles.frequent_checkpoints),
-    Mutant(state.cut_before_the_flush, "Raft paper, section 7", profiles.frequent_checkpoints),
+    Mutant(state.compact_before_flush, "Raft paper, section 7", profiles.frequent_checkpoints),
     Mutant(
-        state.keep_whatever_a_few_entries_need,
+        state.pin_old_segments,
         "kvorum 0.1.0",
-        together(profiles.lonely_catalogs, profiles.paxos),
+        together(profiles.catalog_without_quorum, profiles.paxos),
     ),
-    Mutant(shell.confirm_what_is_only_appended, "etcd#14370", profiles.power_losses),
+    Mutant(shell.confirm_unsynced_write, "etcd#14370", profiles.power_losses),
     # Streams
-    Mutant(shell.forget_whom_one_has_met, "design: identities", profiles.old_disks),
-    Mutant(shell.keep_the_shares_of_the_answered, "design: shares", profiles.general_swarm),
-    Mutant(shell.never_relieve_a_slow_client, "design: backpressure", profiles.slow_watchers),
+    Mutant(shell.forget_peer_hellos, "design: identities", profiles.old_disks),
+    Mutant(shell.leak_request_quota, "design: shares", profiles.general_swarm),
+    Mutant(shell.never_resume_slow_client, "design: backpressure", profiles.slow_watchers),
     # Limits
-    Mutant(state.take_limits_as_told, "kvorum 0.1.0", profiles.long_absences),
+    Mutant(state.keep_conflicting_limits, "kvorum 0.1.0", profiles.long_absences),
     # Apply
-    Mutant(state.write_the_applied_index_apart, "etcd#13766", profiles.quick_restarts, hint=2),
+    Mutant(state.write_applied_index_separately, "etcd#13766", profiles.quick_restarts, hint=2),
     Mutant(state.apply_the_clock_of_the_node, "ZOOKEEPER-2832", profiles.general_swarm),
     # Sessions
-    Mutant(state.retry_without_a_session, "jetcd 0.8.2, TiDB 2.1.7", profiles.lost_answers),
+    Mutant(state.retry_without_a_session, "jetcd 0.8.2, TiDB 2.1.7", profiles.lost_responses),
     Mutant(state.drop_the_sessions_at_restart, "ZOOKEEPER-1154", profiles.quick_restarts),
-    Mutant(state.begin_sessions_anew_with_rights, "kvorum", profiles.changing_rights),
+    Mutant(state.disown_sessions_when_auth_enabled, "kvorum", profiles.toggling_auth),
     Mutant(
-        state.apply_late_copies,
+        state.apply_late_duplicates,
         "FoundationDB: commit_unknown_result",
         profiles.repeated_requests,
         hint=4,
     ),
     Mutant(
-        state.take_what_comes_again_for_new,
+        state.ignore_request_ids,
         "design: exactly-once",
-        profiles.lost_answers,
+        profiles.lost_responses,
         scenario="repeated requests",
     ),
     # Leases
-    Mutant(leases.begin_with_the_clock_of_the_node, "design: log time", profiles.many_leases),
+    Mutant(leases.resume_log_time_from_node_clock, "design: log time", profiles.many_leases),
     Mutant(
-        leases.go_on_from_whatever_was_heard, "design: log time", profiles.quiet_successions, hint=4
+        leases.resume_log_time_from_any_leader,
+        "design: log time",
+        profiles.quiet_successions,
+        hint=4,
     ),
-    Mutant(leases.go_back_to_the_last_entry, "kvorum 0.1.0", profiles.short_elections),
-    Mutant(leases.end_what_was_renewed, "etcd#15247", profiles.many_leases, hint=7),
-    Mutant(leases.propose_each_end_once, "design: log time", profiles.many_leases, hint=7),
+    Mutant(leases.resume_log_time_from_last_entry, "kvorum 0.1.0", profiles.short_elections),
+    Mutant(leases.expire_renewed_lease, "etcd#15247", profiles.many_leases, hint=7),
+    Mutant(leases.propose_each_expiry_once, "design: log time", profiles.many_leases, hint=7),
     # Snapshots
     Mutant(state.leave_sessions_out_of_snapshots, "etcd#14571", profiles.frequent_snapshots),
     # Watches
-    Mutant(watches.join_without_the_last_events, "etcd#17529", profiles.many_watches),
-    Mutant(watches.tell_the_turn_of_joining_again, "etcd#15274", profiles.many_watches),
-    Mutant(watches.tell_what_is_only_in_the_log, "Raft paper, 5.3", profiles.many_watches, hint=3),
+    Mutant(watches.skip_events_at_catch_up, "etcd#17529", profiles.many_watches),
+    Mutant(watches.repeat_events_after_catch_up, "etcd#15274", profiles.many_watches),
+    Mutant(watches.deliver_uncommitted_events, "Raft paper, 5.3", profiles.many_watches, hint=3),
     # Recipes
     Mutant(
-        recipes.release_before_the_work_is_done,
+        recipes.release_reentrant_lock_early,
         "kazoo#291",
         profiles.working_cluster,
         scenario="lock",
     ),
     Mutant(
-        recipes.wake_without_looking_again,
+        recipes.acquire_without_recheck,
         "ZooKeeper's recipe of a lock, step 5",
         profiles.working_cluster,
         hint=2,
         scenario="lock",
     ),
     Mutant(
-        recipes.enter_when_the_time_is_over,
+        recipes.acquire_with_expired_lease,
         "etcd#11456",
         profiles.working_cluster,
         hint=2,
         scenario="lock",
     ),
-    Mutant(recipes.hold_what_has_expired, "etcd#10811", profiles.working_cluster, scenario="lock"),
+    Mutant(recipes.hold_expired_lock, "etcd#10811", profiles.working_cluster, scenario="lock"),
     Mutant(
-        recipes.sleep_with_the_machine,
+        recipes.ignore_suspended_time,
         "kvorum 0.1.0",
         profiles.working_cluster,
         hint=2,
         scenario="lock",
     ),
-    Mutant(recipes.lose_in_silence, "etcd#6127", profiles.working_cluster, hint=2, scenario="lock"),
     Mutant(
-        recipes.stay_in_line_after_giving_up,
+        recipes.omit_lock_loss_notification,
+        "etcd#6127",
+        profiles.working_cluster,
+        hint=2,
+        scenario="lock",
+    ),
+    Mutant(
+        recipes.stay_queued_after_timeout,
         "kazoo#732",
         profiles.working_cluster,
         scenario="lock",
@@ -268,37 +277,37 @@ MUTANTS = (
     Mutant(
         transactions.leave_scanned_ranges_unlocked,
         "Eswaran and others, 1976",
-        profiles.slow_answers,
+        profiles.slow_responses,
         scenario="places",
         hint=2,
     ),
     Mutant(
-        transactions.read_what_is_about_to_change,
+        transactions.read_ignoring_locks,
         "design: transactions",
         profiles.slow_decisions,
         scenario="news",
     ),
     Mutant(
-        transactions.scan_what_is_about_to_change,
+        transactions.scan_ignoring_locks,
         "design: transactions",
         profiles.slow_decisions,
         hint=2,
         scenario="lists",
     ),
     Mutant(
-        transactions.let_questions_pass_older_locks,
+        transactions.retry_read_ignoring_old_locks,
         "design: transactions",
         profiles.slow_decisions,
         scenario="news",
     ),
     Mutant(
-        transactions.begin_to_watch_beside_the_locks,
+        transactions.start_watch_ignoring_locks,
         "kvorum 0.1.0",
         profiles.slow_decisions,
         scenario="news",
     ),
     Mutant(
-        transactions.take_what_is_forgotten_for_aborted,
+        transactions.report_deleted_record_as_aborted,
         "kvorum 0.1.0",
         profiles.slow_commit_points,
         hint=3,
@@ -312,14 +321,14 @@ MUTANTS = (
         scenario="lists",
     ),
     Mutant(
-        transactions.judge_only_the_participants,
+        transactions.skip_primary_validation,
         "design: transactions",
         profiles.slow_decisions,
         hint=2,
         scenario="lists",
     ),
     Mutant(
-        transactions.trust_what_was_read_one_by_one,
+        transactions.skip_read_only_validation,
         "design: transactions",
         profiles.slow_decisions,
         hint=2,

@@ -30,7 +30,7 @@ def forget_the_promise(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ConsensusCore, "__init__", init)
 
 
-def ignore_what_was_accepted(patch: pytest.MonkeyPatch) -> None:
+def ignore_accepted_entries(patch: pytest.MonkeyPatch) -> None:
     """A new leader proposes its own log and ignores the entries that its voters accepted."""
 
     def elected(self: Paxos, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
@@ -62,7 +62,7 @@ def count_late_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LogRecovery, "step", step)
 
 
-def leave_places_open(patch: pytest.MonkeyPatch) -> None:
+def recover_only_first_batch(patch: pytest.MonkeyPatch) -> None:
     """A new leader recovers only the first batch of missing entries before proposing its own."""
     original = LogRecovery._take_over
 

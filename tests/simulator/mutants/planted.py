@@ -22,7 +22,7 @@ class Planted:
         return self.plant.__name__
 
     @property
-    def mistake(self) -> str:
+    def description(self) -> str:
         """The one-sentence description of the bug."""
         return (self.plant.__doc__ or "").strip()
 

@@ -17,7 +17,7 @@ from kvorum._recipes.wait_queue import WaitQueue
 A_DAY = 86_400.0
 
 
-def release_before_the_work_is_done(patch: pytest.MonkeyPatch) -> None:
+def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
     """A reentrant lock that was acquired twice is released by the first exit."""
     original = Lock.release
 
@@ -29,7 +29,7 @@ def release_before_the_work_is_done(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Lock, "release", release)
 
 
-def wake_without_looking_again(patch: pytest.MonkeyPatch) -> None:
+def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:
     """A waiter takes the lock when its predecessor leaves, even if that one was only waiting."""
 
     async def advance(self: WaitQueue, place: Contender, ahead: list[bytes]) -> None:
@@ -39,12 +39,12 @@ def wake_without_looking_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(WaitQueue, "_advance", advance)
 
 
-def enter_when_the_time_is_over(patch: pytest.MonkeyPatch) -> None:
+def acquire_with_expired_lease(patch: pytest.MonkeyPatch) -> None:
     """The first waiter acquires the lock even though its lease expired while it waited."""
     patch.setattr(Contender, "is_held", True)
 
 
-def hold_what_has_expired(patch: pytest.MonkeyPatch) -> None:
+def hold_expired_lock(patch: pytest.MonkeyPatch) -> None:
     """A client considers a lock held until the cluster reports it lost, ignoring the TTL."""
 
     def renewed(self: KeptAliveLease, since: float) -> None:
@@ -54,7 +54,7 @@ def hold_what_has_expired(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(KeptAliveLease, "renewed", renewed)
 
 
-def sleep_with_the_machine(patch: pytest.MonkeyPatch) -> None:
+def ignore_suspended_time(patch: pytest.MonkeyPatch) -> None:
     """The client measures time with a clock that stops while its machine is suspended."""
     original = Caller.__init__
 
@@ -65,12 +65,12 @@ def sleep_with_the_machine(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Caller, "__init__", init)
 
 
-def lose_in_silence(patch: pytest.MonkeyPatch) -> None:
+def omit_lock_loss_notification(patch: pytest.MonkeyPatch) -> None:
     """The library detects a lost lock but does not notify the holder."""
     patch.setattr(LossGuard, "lose", lambda self, reason: None)
     patch.setattr(Loss, "is_set", lambda self: False)
 
 
-def stay_in_line_after_giving_up(patch: pytest.MonkeyPatch) -> None:
+def stay_queued_after_timeout(patch: pytest.MonkeyPatch) -> None:
     """A waiter that gives up stays in the queue until its client closes."""
     patch.setattr(Contender, "abandon", lambda self: None)

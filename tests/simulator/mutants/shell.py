@@ -10,7 +10,7 @@ from kvorum_server.peers import peer_streams
 from kvorum_server.peers.handshake import Self, judge
 
 
-def confirm_what_is_only_appended(patch: pytest.MonkeyPatch) -> None:
+def confirm_unsynced_write(patch: pytest.MonkeyPatch) -> None:
     """A write is confirmed when it is appended, before it is durable."""
 
     def sync(self: LogWriter, newest: int | None) -> None:
@@ -22,20 +22,20 @@ def confirm_what_is_only_appended(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LogWriter, "_sync", sync)
 
 
-def forget_whom_one_has_met(patch: pytest.MonkeyPatch) -> None:
+def forget_peer_hellos(patch: pytest.MonkeyPatch) -> None:
     """A node ignores a peer's earlier hellos, so it accepts an outdated copy of a disk."""
 
-    def judge_as_new(own: Self, other: PeerHello, before: object, reached: object) -> None:
+    def validate_as_new(own: Self, other: PeerHello, before: object, reached: object) -> None:
         judge(own, other)
 
-    patch.setattr(peer_streams, "judge", judge_as_new)
+    patch.setattr(peer_streams, "judge", validate_as_new)
 
 
-def keep_the_shares_of_the_answered(patch: pytest.MonkeyPatch) -> None:
+def leak_request_quota(patch: pytest.MonkeyPatch) -> None:
     """Completed requests still count against the limit, so all requests are eventually rejected."""
     patch.setattr(FairShareLimiter, "give_back", lambda self, connection, requests: None)
 
 
-def never_relieve_a_slow_client(patch: pytest.MonkeyPatch) -> None:
+def never_resume_slow_client(patch: pytest.MonkeyPatch) -> None:
     """A client that was slow once receives nothing more, even after it catches up."""
     patch.setattr(ClientStream, "written", lambda self: None)

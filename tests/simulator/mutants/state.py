@@ -32,7 +32,7 @@ TABLE_BYTE = PREFIX_BYTES - 1
 # --- Users ---
 
 
-def begin_sessions_anew_with_rights(patch: pytest.MonkeyPatch) -> None:
+def disown_sessions_when_auth_enabled(patch: pytest.MonkeyPatch) -> None:
     """A session that was opened before auth was enabled no longer belongs to its client."""
     patch.setattr(SessionTable, "_is_ours", lambda self, session: self.user in (0, session.owner))
 
@@ -67,24 +67,24 @@ def forget_the_term_with_its_segment(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ReplicaState, "encode", encode)
 
 
-def cut_before_the_flush(patch: pytest.MonkeyPatch) -> None:
+def compact_before_flush(patch: pytest.MonkeyPatch) -> None:
     """The log is compacted when a checkpoint is requested, before the state is durable."""
 
     def after_flush(self: Checkpoints, action: Callable[[Outbox], None]) -> None:
-        asked.append(action)
+        deferred.append(action)
 
     def effects(self: ReplicaManager, outbox: Outbox) -> Effects:
-        while asked:
-            asked.pop()(outbox)
+        while deferred:
+            deferred.pop()(outbox)
         return original(self, outbox)
 
-    asked: list[Callable[[Outbox], None]] = []
+    deferred: list[Callable[[Outbox], None]] = []
     original = ReplicaManager._effects
     patch.setattr(Checkpoints, "after_flush", after_flush)
     patch.setattr(ReplicaManager, "_effects", effects)
 
 
-def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:
+def pin_old_segments(patch: pytest.MonkeyPatch) -> None:
     """A few uncompacted entries of one group keep old log segments from being removed."""
     patch.setattr(WriteAheadLog, "_rewrite_old_entries", lambda self: False)
 
@@ -92,7 +92,7 @@ def keep_whatever_a_few_entries_need(patch: pytest.MonkeyPatch) -> None:
 # --- Limits ---
 
 
-def take_limits_as_told(patch: pytest.MonkeyPatch) -> None:
+def keep_conflicting_limits(patch: pytest.MonkeyPatch) -> None:
     """Configured limits are used unchanged even if they are incompatible with each other."""
     patch.setattr(limits, "kept", lambda config, bounds, nearest, largest: (config, []))
 
@@ -100,7 +100,7 @@ def take_limits_as_told(patch: pytest.MonkeyPatch) -> None:
 # --- Apply ---
 
 
-def write_the_applied_index_apart(patch: pytest.MonkeyPatch) -> None:
+def write_applied_index_separately(patch: pytest.MonkeyPatch) -> None:
     """The applied index and the data are written to the engine in separate batches."""
 
     def flush(self: Overlay) -> None:
@@ -149,25 +149,25 @@ def drop_the_sessions_at_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SessionTable, "__init__", init)
 
 
-def apply_late_copies(patch: pytest.MonkeyPatch) -> None:
+def apply_late_duplicates(patch: pytest.MonkeyPatch) -> None:
     """A duplicate that arrives after the client acknowledged the result is applied again."""
     judge, keep = SessionTable.judge, Session.keep
 
-    def judge_kindly(
+    def check_leniently(
         self: SessionTable, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
-        answer = judge(self, session, sequence, acknowledged_below)
-        return None if answer is STALE else answer
+        response = judge(self, session, sequence, acknowledged_below)
+        return None if response is STALE else response
 
     def keep_the_awaited(self: Session, sequence: int, result: bytes) -> None:
         if sequence >= self.acknowledged_below:
             keep(self, sequence, result)
 
-    patch.setattr(SessionTable, "judge", judge_kindly)
+    patch.setattr(SessionTable, "judge", check_leniently)
     patch.setattr(Session, "keep", keep_the_awaited)
 
 
-def take_what_comes_again_for_new(patch: pytest.MonkeyPatch) -> None:
+def ignore_request_ids(patch: pytest.MonkeyPatch) -> None:
     """A request that is retried with the same request ID is applied again."""
     patch.setattr(RequestIds, "find", lambda self, request, user: None)
     patch.setattr(RequestIds, "keep", lambda self, request, result, user: None)

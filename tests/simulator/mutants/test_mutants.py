@@ -15,13 +15,20 @@ from tests.simulator.profiles import PROFILES, profile
 from tests.simulator.scenarios.registry import SCENARIOS
 from tests.simulator.selection import selected
 from tests.simulator.simulation import replay_command
-from tests.simulator.workers import Hunt, Outcome, hunt, run_one, usable_cores, workers
+from tests.simulator.workers import (
+    MutantSearch,
+    Outcome,
+    run_one,
+    search_mutant,
+    usable_cores,
+    workers,
+)
 
 CONTROL_SEEDS = (1,)
 
 BROKEN = [pytest.param(each, id=each.name) for each in MUTANTS]
 
-WEATHER = [
+CONTROL_RUNS = [
     pytest.param(place, id=" ".join(place).strip())
     for place in sorted(
         {(each.__name__, "") for each in PROFILES}
@@ -40,10 +47,12 @@ def pool() -> Iterator[ProcessPoolExecutor]:
 
 
 @pytest.fixture(scope="module")
-def hunts(pool: ProcessPoolExecutor, request: pytest.FixtureRequest) -> dict[str, Future[Hunt]]:
+def searches(
+    pool: ProcessPoolExecutor, request: pytest.FixtureRequest
+) -> dict[str, Future[MutantSearch]]:
     """Start the searches for all selected mutants concurrently."""
     return {
-        each.name: pool.submit(hunt, each.name, tuple(each.seeds()), each.profile.__name__)
+        each.name: pool.submit(search_mutant, each.name, tuple(each.seeds()), each.profile.__name__)
         for each in selected(request, "broken")
     }
 
@@ -57,24 +66,24 @@ def controls(
         (name, scenario): [
             pool.submit(run_one, seed, name, scenario=scenario) for seed in CONTROL_SEEDS
         ]
-        for name, scenario in selected(request, "weather")
+        for name, scenario in selected(request, "profile_name")
     }
 
 
-@pytest.mark.parametrize("weather", WEATHER)
+@pytest.mark.parametrize("profile_name", CONTROL_RUNS)
 def test_profile_without_mutant_passes(
-    weather: tuple[str, str], controls: dict[tuple[str, str], list[Future[Outcome]]]
+    profile_name: tuple[str, str], controls: dict[tuple[str, str], list[Future[Outcome]]]
 ) -> None:
-    name, scenario = weather
-    for future in controls[weather]:
+    name, scenario = profile_name
+    for future in controls[profile_name]:
         outcome = future.result()
         replay = replay_command(outcome.seed, scenario=scenario, profile=name)
         assert not outcome.failure, f"{outcome.details}\nreplay: {replay}"
 
 
 @pytest.mark.parametrize("broken", BROKEN)
-def test_mutant_is_detected(broken: Mutant, hunts: dict[str, Future[Hunt]]) -> None:
-    found = hunts[broken.name].result()
+def test_mutant_is_detected(broken: Mutant, searches: dict[str, Future[MutantSearch]]) -> None:
+    found = searches[broken.name].result()
     assert found.seed is not None, (
         f"{broken.name} was not detected in {SEEDS_MAX} seeds of {broken.profile.__name__}"
     )
@@ -95,7 +104,7 @@ def test_cli_with_mutant_prints_timeline(capsys: pytest.CaptureFixture[str]) -> 
 def test_every_mutant_has_valid_metadata() -> None:
     assert len({each.name for each in MUTANTS}) == len(MUTANTS)
     for each in MUTANTS:
-        assert each.mistake.endswith("."), f"{each.name} needs a sentence as its docstring"
+        assert each.description.endswith("."), f"{each.name} needs a sentence as its docstring"
         assert each.seen_in
         assert profile(each.profile.__name__).__name__ == each.profile.__name__
         assert not each.scenario or each.scenario in SCENARIOS

@@ -39,17 +39,17 @@ def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LockTable, "may_write", may_write)
 
 
-def read_what_is_about_to_change(patch: pytest.MonkeyPatch) -> None:
+def read_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
     """Plain reads ignore the locks of a transaction that may already be committed."""
     patch.setattr(Queries, "_check_locks", lambda self, arm, query, log_time: None)
 
 
-def scan_what_is_about_to_change(patch: pytest.MonkeyPatch) -> None:
+def scan_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
     """Plain scans ignore the locks that plain gets respect."""
     patch.setattr(Queries, "_check_range", lambda self, query, log_time: None)
 
 
-def let_questions_pass_older_locks(patch: pytest.MonkeyPatch) -> None:
+def retry_read_ignoring_old_locks(patch: pytest.MonkeyPatch) -> None:
     """A retried read ignores locks that already existed at its first attempt."""
     original = Queries._check_locks
 
@@ -78,7 +78,7 @@ def write_over_locks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Txn, "run", run)
 
 
-def judge_only_the_participants(patch: pytest.MonkeyPatch) -> None:
+def skip_primary_validation(patch: pytest.MonkeyPatch) -> None:
     """The primary partition commits its writes without validating its reads."""
     original = Transactions.decide
 
@@ -92,7 +92,7 @@ def judge_only_the_participants(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Transactions, "decide", decide)
 
 
-def take_what_is_forgotten_for_aborted(patch: pytest.MonkeyPatch) -> None:
+def report_deleted_record_as_aborted(patch: pytest.MonkeyPatch) -> None:
     """A transaction whose commit record has been deleted is reported as aborted."""
     original = Transactions._outcome_without_record
 
@@ -103,7 +103,7 @@ def take_what_is_forgotten_for_aborted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Transactions, "_outcome_without_record", outcome)
 
 
-def trust_what_was_read_one_by_one(patch: pytest.MonkeyPatch) -> None:
+def skip_read_only_validation(patch: pytest.MonkeyPatch) -> None:
     """A read-only transaction does not validate that its reads form a consistent snapshot."""
 
     async def validate(
@@ -114,7 +114,7 @@ def trust_what_was_read_one_by_one(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Transaction, "_validate", validate)
 
 
-def begin_to_watch_beside_the_locks(patch: pytest.MonkeyPatch) -> None:
+def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
     """A watch's start revision is read with a key that no transaction locks."""
     original = Caller.revisions
 

@@ -12,7 +12,7 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import GroupId
 
 
-def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
+def skip_events_at_catch_up(patch: pytest.MonkeyPatch) -> None:
     """A watch misses the events of the batch during which it catches up."""
     original = Changes.since
 
@@ -25,7 +25,7 @@ def join_without_the_last_events(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Changes, "since", since)
 
 
-def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
+def repeat_events_after_catch_up(patch: pytest.MonkeyPatch) -> None:
     """A watch receives the events of the batch during which it caught up a second time."""
     original = GroupWatches._run
 
@@ -44,7 +44,7 @@ def tell_the_turn_of_joining_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(GroupWatches, "_run", run)
 
 
-def tell_what_is_only_in_the_log(patch: pytest.MonkeyPatch) -> None:
+def deliver_uncommitted_events(patch: pytest.MonkeyPatch) -> None:
     """Watches receive the events of entries that are appended but not yet committed."""
     original = WatchManager._changes
 

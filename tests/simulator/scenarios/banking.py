@@ -8,8 +8,8 @@ balances must match the committed transfers, including those whose outcome was n
 from kvorum._client import AsyncClient
 from tests.simulator.checks.isolation import Transfer, check_balances, check_total
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.deals import Deal, Deals
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.transaction_tracker import TrackedTransaction, TransactionTracker
 
 PREFIX = "account/"
 ACCOUNTS = tuple(f"{PREFIX}{name}" for name in ("ann", "bob", "eve", "joe", "sue"))
@@ -20,8 +20,8 @@ class Banking:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._deals = Deals(run)
-        self._transfers: list[tuple[Deal, Transfer]] = []
+        self._tracker = TransactionTracker(run)
+        self._transfers: list[tuple[TrackedTransaction, Transfer]] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Transfer money, or occasionally audit all accounts."""
@@ -32,39 +32,39 @@ class Banking:
         transfer = Transfer(source, target, self._generator.randrange(1, 10))
         adds = self._generator.random() < 0.5
 
-        async def move(deal: Deal) -> None:
-            self._transfers.append((deal, transfer))
+        async def move(tracked: TrackedTransaction) -> None:
+            self._transfers.append((tracked, transfer))
             for account, amount in ((source, -transfer.amount), (target, transfer.amount)):
                 if adds:
-                    deal.transaction.increment(account, by=amount)
+                    tracked.transaction.increment(account, by=amount)
                     continue
-                item = await deal.transaction.get(account)
+                item = await tracked.transaction.get(account)
                 balance = 0 if item is None else int(item.value)
-                deal.transaction.put(account, str(balance + amount))
+                tracked.transaction.put(account, str(balance + amount))
 
-        await self._deals.make(kv, process, move, insist=self._generator.random() < 0.5)
+        await self._tracker.make(kv, process, move, insist=self._generator.random() < 0.5)
 
     async def _audit(self, kv: AsyncClient, process: Process) -> None:
         """Read all accounts with gets or with a scan, and check their sum."""
         balances: dict[str, int] = {}
         scans = self._generator.random() < 0.5
 
-        async def look(deal: Deal) -> None:
+        async def read_all(tracked: TrackedTransaction) -> None:
             balances.clear()
             if scans:
-                async for item in deal.transaction.scan(prefix=PREFIX):
+                async for item in tracked.transaction.scan(prefix=PREFIX):
                     balances[item.key.decode()] = int(item.value)
                 return
             for account in ACCOUNTS:
-                present = await deal.transaction.get(account)
+                present = await tracked.transaction.get(account)
                 balances[account] = 0 if present is None else int(present.value)
 
-        await self._deals.make(kv, process, look)
+        await self._tracker.make(kv, process, read_all)
         check_total(balances)
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check the balances against the committed transfers."""
-        await self._deals.settle(kv)
-        done = [transfer for deal, transfer in self._transfers if deal.outcome == "committed"]
+        await self._tracker.settle(kv)
+        done = [transfer for tracked, transfer in self._transfers if tracked.outcome == "committed"]
         balances = {item.key.decode(): int(item.value) async for item in kv.scan(prefix=PREFIX)}
         check_balances(done, balances)

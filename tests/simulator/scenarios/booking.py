@@ -5,10 +5,10 @@ different keys, so only the range that both scanned reveals their conflict (a *p
 """
 
 from kvorum._client import AsyncClient
-from tests.simulator.checks.isolation import check_room
+from tests.simulator.checks.isolation import check_capacity
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.deals import Deal, Deals
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.transaction_tracker import TrackedTransaction, TransactionTracker
 
 PREFIX = "place/"
 PLACES = 3
@@ -20,28 +20,28 @@ class Booking:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._deals = Deals(run)
+        self._tracker = TransactionTracker(run)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Book a place if one is free and otherwise release one, or only read."""
         guest = self._generator.choice(GUESTS)
-        only_looks = self._generator.random() < 0.2
+        is_read_only = self._generator.random() < 0.2
         taken: list[str] = []
 
-        async def book(deal: Deal) -> None:
-            transaction = deal.transaction
+        async def book(tracked: TrackedTransaction) -> None:
+            transaction = tracked.transaction
             taken[:] = [item.key.decode() async for item in transaction.scan(prefix=PREFIX)]
-            if only_looks:
+            if is_read_only:
                 return
             if len(taken) < PLACES:
                 transaction.put(f"{PREFIX}{guest}", process.name)
             else:
                 transaction.delete(self._generator.choice(taken))
 
-        await self._deals.make(kv, process, book, insist=self._generator.random() < 0.5)
-        check_room(taken, PLACES)
+        await self._tracker.make(kv, process, book, insist=self._generator.random() < 0.5)
+        check_capacity(taken, PLACES)
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the places are not overbooked."""
-        await self._deals.settle(kv)
-        check_room([item.key.decode() async for item in kv.scan(prefix=PREFIX)], PLACES)
+        await self._tracker.settle(kv)
+        check_capacity([item.key.decode() async for item in kv.scan(prefix=PREFIX)], PLACES)

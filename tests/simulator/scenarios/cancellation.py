@@ -23,7 +23,7 @@ class Moment(enum.Enum):
     """The point during an await at which the task is cancelled."""
 
     WAITING = "as soon as it waits"
-    ANSWERED = "after the awaited result is ready but before the task resumes"
+    READY = "after the awaited result is ready but before the task resumes"
     TWICE = "as soon as it waits, and again while it cleans up"
 
 
@@ -48,7 +48,7 @@ class Cut:
             return
         task = asyncio.current_task()
         assert task is not None
-        if self.moment is Moment.ANSWERED and awaited is not None:
+        if self.moment is Moment.READY and awaited is not None:
             # This callback runs before the task's own wakeup callback.
             awaited.add_done_callback(lambda _: task.cancel())
         else:

@@ -30,7 +30,7 @@ class Counters:
         """Add to a counter, or occasionally read or claim a key."""
         match self._generator.randrange(6):
             case 0:
-                await self._look(kv)
+                await self._read(kv)
             case 1:
                 await self._claim(kv, process)
             case _:
@@ -38,7 +38,7 @@ class Counters:
                 with self._added[mode].attempt(by):
                     await kv.counter(mode, mode=mode).add(by)
 
-    async def _look(self, kv: AsyncClient) -> None:
+    async def _read(self, kv: AsyncClient) -> None:
         added = self._added["optimistic"].certain
         item = await kv.update("optimistic", lambda old: None)
         seen = 0 if item is None else int(item.value)
@@ -52,7 +52,7 @@ class Counters:
         owner = self._claimed.setdefault(key, item.value)
         require(item.value == owner, f"{key} was claimed by both {owner!r} and {item.value!r}")
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check each counter against the number of acknowledged and unknown additions."""
         for mode, tally in self._added.items():
             tally.check(await kv.counter(mode, mode=mode).get(), f"the {mode} counter")

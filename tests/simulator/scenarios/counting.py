@@ -61,7 +61,7 @@ class Counting:
                 continue
             return
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check the counts, the sum of the accounts and the written keys."""
         for tally, key in ((self._added, "added"), (self._compared, "compared")):
             item = await kv.get(key)

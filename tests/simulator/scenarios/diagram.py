@@ -33,7 +33,7 @@ from kvorum_server.types import (
     VoteRequest,
     VoteResponse,
 )
-from tests.simulator.scenarios.story import CONFIG, KEYS, Story
+from tests.simulator.scenarios.scripted_cluster import CONFIG, KEYS, ScriptedCluster
 from tests.simulator.world.node import Node
 from tests.simulator.world.scheduler import MILLISECOND
 
@@ -130,7 +130,7 @@ def draw(arrows: Sequence[Arrow], names: Sequence[str]) -> Iterator[str]:
 
 
 class Recorder:
-    """Records the key group's messages that the nodes of a story receive."""
+    """Records the key group's messages that the nodes of a scripted cluster receive."""
 
     def __init__(self, protocol: str, **changes: Any) -> None:
         self.arrows: list[Arrow] = []
@@ -145,8 +145,8 @@ class Recorder:
             "operations_max": 300,
             "watchers": 0,
         }
-        self.story = Story(config=config, **quiet, **changes)
-        for node in self.story.nodes:
+        self.scripted = ScriptedCluster(config=config, **quiet, **changes)
+        for node in self.scripted.nodes:
             self._listen(node)
 
     def _listen(self, node: Node) -> None:
@@ -158,8 +158,8 @@ class Recorder:
                 if text and isinstance(envelope.message, AppendRequest):
                     self.has_seen_a_put = is_put(envelope.message.entries[-1])
                 if text:
-                    number = self.story.cluster.node_of(stream.peer.identity).number
-                    now = self.story.simulation.scheduler.now
+                    number = self.scripted.cluster.node_of(stream.peer.identity).number
+                    now = self.scripted.simulation.scheduler.now
                     size = len(encode_frame([envelope]))
                     self.arrows.append(Arrow(now, number, node.number, text, size))
             receive(stream, payload)
@@ -172,32 +172,34 @@ class Recorder:
 
     def has_seen_one_entry(self) -> bool:
         """Return whether exactly two appends and their acknowledgements were recorded."""
-        said = Counter(arrow.text for arrow in self.arrows)
-        return list(said.values()) == [2, 2] and self.count("append") == 2
+        counts = Counter(arrow.text for arrow in self.arrows)
+        return list(counts.values()) == [2, 2] and self.count("append") == 2
 
     def has_caught_up(self, node: Node) -> bool:
         """Return whether the followers have acknowledged the leader's whole log."""
-        assert self.story.leader.manager is not None
-        status = self.story.leader.manager.replicas[KEYS].consensus.status()
+        assert self.scripted.leader.manager is not None
+        status = self.scripted.leader.manager.replicas[KEYS].consensus.status()
         return min(status.matched.values()) == status.last_index
 
     def names(self, leader: Node) -> list[str]:
         """Return the column headings."""
-        return [f"{node.name}{' (leads)' if node is leader else ''}" for node in self.story.nodes]
+        return [
+            f"{node.name}{' (leads)' if node is leader else ''}" for node in self.scripted.nodes
+        ]
 
 
 def a_put(protocol: str) -> list[str]:
     """Draw one put, from the leader's append to the last acknowledgement."""
     recorder = Recorder(protocol)
-    story = recorder.story
-    story.run_until(lambda: recorder.count("accepted") >= 10, "a few commands")
+    scripted = recorder.scripted
+    scripted.run_until(lambda: recorder.count("accepted") >= 10, "a few commands")
     # A response for the previous entry may still be in flight.
     while not (recorder.has_seen_a_put and recorder.has_seen_one_entry()):
-        story.run_until(lambda: recorder.has_caught_up(story.leader), "idle network")
+        scripted.run_until(lambda: recorder.has_caught_up(scripted.leader), "idle network")
         recorder.arrows.clear()
-        story.run_until(lambda: recorder.count("accepted") >= 2, "second acknowledgement")
+        scripted.run_until(lambda: recorder.count("accepted") >= 2, "second acknowledgement")
     traffic = f"{len(recorder.arrows)} messages, {sum(each.size for each in recorder.arrows)} bytes"
-    return [*draw(recorder.arrows, recorder.names(story.leader)), "", traffic]
+    return [*draw(recorder.arrows, recorder.names(scripted.leader)), "", traffic]
 
 
 def a_dead_leader(protocol: str) -> list[str]:
@@ -215,47 +217,47 @@ def a_dead_leader(protocol: str) -> list[str]:
 
 def _dead_leader(protocol: str, behind_ms: int) -> list[str]:
     recorder = Recorder(protocol, silence=1.0)
-    story = recorder.story
-    story.run(300)
-    leader = story.leader
+    scripted = recorder.scripted
+    scripted.run(300)
+    leader = scripted.leader
     names = recorder.names(leader)
-    behind = next(node for node in story.nodes if node is not leader)
-    story.cluster.network.cut(leader.number, behind.number)
-    story.run(behind_ms)
-    story.crash(leader)
+    behind = next(node for node in scripted.nodes if node is not leader)
+    scripted.cluster.network.cut(leader.number, behind.number)
+    scripted.run(behind_ms)
+    scripted.crash(leader)
     recorder.arrows.clear()
-    story.run_until(lambda: _follows(story, leader), "next leader")
+    scripted.run_until(lambda: _follows(scripted, leader), "next leader")
     return list(draw(recorder.arrows, names))
 
 
 def a_leader_cut_off(protocol: str) -> list[str]:
     """Draw the return of a partitioned leader after the others have replaced it."""
     recorder = Recorder(protocol, silence=1.0)
-    story = recorder.story
-    story.run(200)
-    leader = story.leader
+    scripted = recorder.scripted
+    scripted.run(200)
+    leader = scripted.leader
     names = recorder.names(leader)
-    others = [node.number for node in story.nodes if node is not leader]
+    others = [node.number for node in scripted.nodes if node is not leader]
     recorder.arrows.clear()
-    story.cluster.network.split([leader.number], others)
-    story.cluster.links_changed()
-    story.run_until(lambda: _follows(story, leader), "next leader")
-    story.cluster.network.heal()
-    story.cluster.links_changed()
-    story.run_until(lambda: recorder.has_caught_up(leader), "same log everywhere")
+    scripted.cluster.network.split([leader.number], others)
+    scripted.cluster.links_changed()
+    scripted.run_until(lambda: _follows(scripted, leader), "next leader")
+    scripted.cluster.network.heal()
+    scripted.cluster.links_changed()
+    scripted.run_until(lambda: recorder.has_caught_up(leader), "same log everywhere")
     return list(draw(recorder.arrows, names))
 
 
-def _follows(story: Story, old: Node) -> bool:
+def _follows(scripted: ScriptedCluster, old: Node) -> bool:
     """Return whether a node other than `old` leads and has committed its own entry."""
-    leader = story.leader if story.has_leader else old
+    leader = scripted.leader if scripted.has_leader else old
     if leader is old or leader.manager is None:
         return False
     status = leader.manager.replicas[KEYS].consensus.status()
     return status.commit == status.last_index
 
 
-STORIES: dict[str, Callable[[str], list[str]]] = {
+CASES: dict[str, Callable[[str], list[str]]] = {
     "a put": a_put,
     "a dead leader": a_dead_leader,
     "a leader cut off": a_leader_cut_off,

@@ -64,7 +64,7 @@ class Electing:
                             )
                             newest = leader.token
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that no leader remains."""
         leader = await kv.election(NAME).leader()
         require(leader is None, f"all candidates have resigned, but {leader} is still leader")

@@ -38,7 +38,7 @@ class Gathering:
                     break
             await asyncio.sleep(self._generator.expovariate(1 / 0.1))
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that no member remains."""
         members = await kv.party(NAME).members()
         require(members == (), f"all members have left, but the party still lists {members}")

@@ -19,15 +19,15 @@ from kvorum._types import Item
 from tests.simulator.checks.appends import Append, Read, Transaction, check_appends
 from tests.simulator.checks.linearizability import NEVER
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.deals import Deal, Deals
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.transaction_tracker import TrackedTransaction, TransactionTracker
 
 PREFIX = "list/"
 KEYS = tuple(f"{PREFIX}{letter}" for letter in "abcdef")
 
 LENT = "lent/"
 LENT_SECONDS = (0.1, 0.5)
-LENT_AT_ONCE = 3
+RECENT_LENT_LISTS = 3
 """The number of recent lists with a TTL that are used. Older ones have expired."""
 
 THINKS_SECONDS = 0.03
@@ -42,8 +42,8 @@ class Listing:
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._scheduler = run.setup.scheduler
-        self._deals = Deals(run)
-        self._together: list[tuple[Deal, list[Read | Append]]] = []
+        self._tracker = TransactionTracker(run)
+        self._together: list[tuple[TrackedTransaction, list[Read | Append]]] = []
         self._alone: dict[int, Transaction] = {}
         self._numbers = itertools.count(1)
         self._leases = run.setup.simulation.options.leases
@@ -63,13 +63,13 @@ class Listing:
                 await self._append(kv, process.name, self._busy_list())
             case _:
                 insists = self._generator.random() < 0.5
-                await self._deals.make(kv, process, self._change, insist=insists)
+                await self._tracker.make(kv, process, self._change, insist=insists)
 
-    async def _change(self, deal: Deal) -> None:
+    async def _change(self, tracked: TrackedTransaction) -> None:
         """Read some lists and append to some of them."""
         steps: list[Read | Append] = []
-        self._together.append((deal, steps))
-        transaction = deal.transaction
+        self._together.append((tracked, steps))
+        transaction = tracked.transaction
         lists: dict[str, Values] = {}
         if self._generator.random() < 0.2:
             lists = dict.fromkeys(KEYS, ())
@@ -78,7 +78,7 @@ class Listing:
             steps += [Read(key, values) for key, values in lists.items()]
         keys = self._generator.sample(KEYS, self._generator.randrange(1, 4))
         if self._lent:
-            keys.append(self._generator.choice(self._lent[-LENT_AT_ONCE:]))
+            keys.append(self._generator.choice(self._lent[-RECENT_LENT_LISTS:]))
         for key in keys:
             if key not in lists or self._generator.random() < 0.2:
                 lists[key] = found(key, await transaction.get(key))
@@ -166,20 +166,20 @@ class Listing:
         self._alone[number] = replace(put, end=self._scheduler.now, outcome="committed")
         self._lent.append(key)
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Read all lists and check the history for strict serializability."""
-        await self._deals.settle(kv)
+        await self._tracker.settle(kv)
         for key in (*KEYS, *self._lent):
-            await self._read(kv, "judge", key)
+            await self._read(kv, "final read", key)
         together = [
             Transaction(
-                name=f"{deal.process} {number}",
-                begin=deal.begin,
-                end=deal.end,
+                name=f"{tracked.process} {number}",
+                begin=tracked.begin,
+                end=tracked.end,
                 steps=tuple(steps),
-                outcome=deal.outcome,
+                outcome=tracked.outcome,
             )
-            for number, (deal, steps) in enumerate(self._together)
+            for number, (tracked, steps) in enumerate(self._together)
         ]
         check_appends([*together, *self._alone.values()])
 

@@ -40,7 +40,7 @@ class Locking:
                     await asyncio.sleep(self._generator.expovariate(1 / step_mean))
                     await self._resource.write(lock.token)
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the lock is free and issues the newest token."""
         lock = kv.lock(NAME, ttl=TTL)
         require(await lock.try_acquire(), "all processes have exited, but the lock is still held")

@@ -9,8 +9,8 @@ from collections import defaultdict
 from kvorum._client import AsyncClient
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.room import Visitor
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.shared_resource import Visitor
 
 TTL = 1.0
 PARTIES = 2
@@ -52,7 +52,7 @@ class Meeting:
             not late or not self._clocks_agree, f"{visitor} left the barrier before {late} finished"
         )
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the barrier is still usable and starts a new round."""
         async with kv.double_barrier(NAME, parties=1, ttl=TTL) as barrier:
             require(barrier._round not in self._rounds, "a round number was reused")

@@ -26,7 +26,7 @@ from kvorum_server.types import GroupId
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process, Program
 from tests.simulator.options import Options
-from tests.simulator.scenarios.story import options_of_a_story
+from tests.simulator.scenarios.scripted_cluster import scripted_options
 from tests.simulator.simulation import LIVENESS_STEP, Simulation
 from tests.simulator.world.scheduler import SECOND
 from tests.simulator.world.wire import CLIENT_ENDPOINTS
@@ -87,7 +87,7 @@ class ProcessCluster:
             require(self.scheduler.now < deadline, f"not cleaned up in time: {missing()}")
             self.scheduler.run(until=self.scheduler.now + LIVENESS_STEP)
 
-    def say_goodbye(self) -> None:
+    def finish(self) -> None:
         """Wait for all programs to finish, and check that they leaked nothing."""
         self.wait(lambda: ", ".join(one.name for one in self.processes if not one.has_ended))
         for process in self.processes:
@@ -138,7 +138,7 @@ def quiet_cluster(
     By default it is a single node with a 2 s election timeout, so a simulated hour takes seconds.
     `changes` override fields of ``Options``.
     """
-    quiet = options_of_a_story(
+    quiet = scripted_options(
         nodes=1,
         config=Config(tick_ms=200, heartbeat_ticks=2, election_ticks_min=6, election_ticks_max=10),
         liveness=seconds * SECOND,
@@ -148,7 +148,7 @@ def quiet_cluster(
         setup.cluster.start()
         setup.wait(lambda: "" if setup.has_leader else "no leader yet")
         yield setup
-        setup.say_goodbye()
+        setup.finish()
     finally:
         setup.simulation.close()
 

@@ -7,10 +7,14 @@ seen a number, no reader may see an older one.
 
 from kvorum._client import AsyncClient
 from tests.simulator.checks.checkers import require
-from tests.simulator.checks.isolation import Sighting, check_visibility
+from tests.simulator.checks.isolation import Observation, check_visibility
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.deals import PATIENCE_SECONDS, Deal, Deals
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.transaction_tracker import (
+    PATIENCE_SECONDS,
+    TrackedTransaction,
+    TransactionTracker,
+)
 
 KIOSKS = ("kiosk/north", "kiosk/east", "kiosk/south", "kiosk/west")
 
@@ -21,8 +25,8 @@ class Publishing:
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._scheduler = run.setup.scheduler
-        self._deals = Deals(run)
-        self._seen: list[Sighting] = []
+        self._tracker = TransactionTracker(run)
+        self._seen: list[Observation] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Publish the next number, or read the keys."""
@@ -32,15 +36,17 @@ class Publishing:
             return
         number = 0
 
-        async def publish(deal: Deal) -> None:
+        async def publish(tracked: TrackedTransaction) -> None:
             nonlocal number
-            item = await deal.transaction.get(self._generator.choice(KIOSKS))
+            item = await tracked.transaction.get(self._generator.choice(KIOSKS))
             number = 1 if item is None else int(item.value) + 1
             for kiosk in KIOSKS:
-                deal.transaction.put(kiosk, str(number))
+                tracked.transaction.put(kiosk, str(number))
 
-        deal = await self._deals.make(kv, process, publish)
-        self._seen.append(Sighting(number, deal.begin, deal.end, f"{process.name} publishes"))
+        tracked = await self._tracker.make(kv, process, publish)
+        self._seen.append(
+            Observation(number, tracked.begin, tracked.end, f"{process.name} publishes")
+        )
 
     async def _read(self, kv: AsyncClient, process: Process) -> None:
         for kiosk in self._generator.choices(KIOSKS, k=5):
@@ -48,7 +54,7 @@ class Publishing:
             item = await kv.get(kiosk, timeout=PATIENCE_SECONDS if process.patient else None)
             number = 0 if item is None else int(item.value)
             what = f"{process.name} reads {kiosk}"
-            self._seen.append(Sighting(number, begin, self._scheduler.now, what))
+            self._seen.append(Observation(number, begin, self._scheduler.now, what))
 
     async def _watch(self, kv: AsyncClient, process: Process) -> None:
         timeout = PATIENCE_SECONDS if process.patient else None
@@ -58,11 +64,11 @@ class Publishing:
             present = {event.key.decode(): int(event.value) async for event in watch.present()}
         for kiosk in KIOSKS:
             what = f"{process.name} watches {kiosk}"
-            self._seen.append(Sighting(present.get(kiosk, 0), begin, end, what))
+            self._seen.append(Observation(present.get(kiosk, 0), begin, end, what))
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the number never decreased and that all keys are equal."""
-        await self._deals.settle(kv)
+        await self._tracker.settle(kv)
         check_visibility(self._seen)
         values = {item and item.value for item in [await kv.get(kiosk) for kiosk in KIOSKS]}
         require(len(values) == 1, f"the keys have different final values: {values}")

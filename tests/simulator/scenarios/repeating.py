@@ -27,18 +27,18 @@ class Repeating:
     def __init__(self, run: ScenarioRun) -> None:
         run.load = replace(run.load, level=FIRST_LEVEL)
         self._generator = run.generator
-        self._answers: list[tuple[int, int] | None] = []
+        self._responses: list[tuple[int, int] | None] = []
         """The response to each request, or None if none has been received."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Send a new request or repeat an earlier one."""
-        if not self._answers or self._generator.random() < 0.5:
-            self._answers.append(None)
-            await self._ask(kv, len(self._answers) - 1)
+        if not self._responses or self._generator.random() < 0.5:
+            self._responses.append(None)
+            await self._send(kv, len(self._responses) - 1)
         else:
-            await self._ask(kv, self._generator.randrange(len(self._answers)))
+            await self._send(kv, self._generator.randrange(len(self._responses)))
 
-    async def _ask(self, kv: AsyncClient, number: int) -> None:
+    async def _send(self, kv: AsyncClient, number: int) -> None:
         key = b"count/%d" % (number % KEYS)
         batch = CommandBatch()
         submission = batch.submissions.add()
@@ -46,23 +46,23 @@ class Repeating:
         submission.request.CopyFrom(request_of(0, number))
         caller = kv._caller
         route = caller.route(await caller.table("increment", None), key)
-        answer = await caller.finish(caller.start_idempotent(route, batch, ANSWER, None))
-        known = self._answers[number]
+        response = await caller.finish(caller.start_idempotent(route, batch, ANSWER, None))
+        known = self._responses[number]
         require(
-            known in (None, answer),
-            f"request {number} got different responses: first {known}, then {answer}",
+            known in (None, response),
+            f"request {number} got different responses: first {known}, then {response}",
         )
-        self._answers[number] = answer
+        self._responses[number] = response
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Complete the unanswered requests and check that each counted once."""
-        for number, answer in enumerate(self._answers):
-            if answer is None:
-                await self._ask(kv, number)
-        for key in range(min(KEYS, len(self._answers))):
+        for number, response in enumerate(self._responses):
+            if response is None:
+                await self._send(kv, number)
+        for key in range(min(KEYS, len(self._responses))):
             item = await kv.get(f"count/{key}")
             assert item is not None, "the key must exist after a request succeeded"
-            count = len(self._answers[key::KEYS])
+            count = len(self._responses[key::KEYS])
             require(
                 int(item.value) == count, f"{count} requests were sent, but the counter is {item}"
             )

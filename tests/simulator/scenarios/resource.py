@@ -39,7 +39,7 @@ class Resource:
     ) -> None:
         self.name = name
         self.accepted = 0
-        self.refused = 0
+        self.rejected = 0
         self._scheduler = scheduler
         self._generator = generator
         self._clocks_agree = clocks_agree
@@ -74,17 +74,17 @@ class Resource:
 
     async def write(self, token: int) -> bool:
         """Write with `token`. Return False if the resource has seen a newer token."""
-        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def arrive() -> None:
             is_valid = token >= self._written
             self._written = max(token, self._written)
             self.accepted += is_valid
-            self.refused += not is_valid
-            self._later(lambda: _answer(answer, is_valid))
+            self.rejected += not is_valid
+            self._later(lambda: _answer(response, is_valid))
 
         self._later(arrive)
-        return await answer
+        return await response
 
     def _later(self, action: Action) -> None:
         self._scheduler.after(int(self._generator.expovariate(1 / MILLISECOND)), action)

@@ -24,19 +24,19 @@ from kvorum_server.config import KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from kvorum_server.placement.roster import INITIAL_LEVEL
 from tests.simulator.clients.process import Process
-from tests.simulator.faults.rhythm import Rhythm
+from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.options import Draw, Options, draw_options, with_moves, with_partitions
 from tests.simulator.profiles import Profile, general_swarm, paxos
 from tests.simulator.scenarios.process_cluster import ProcessCluster
 from tests.simulator.scenarios.resource import Resource
-from tests.simulator.scenarios.room import Room, Visitor
+from tests.simulator.scenarios.shared_resource import SharedResource, Visitor
 from tests.simulator.simulation import Report, report_on
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
-STEPS_AT_ONCE = 100
+CONCURRENT_REQUESTS = 100
 """The number of concurrent requests that one node may receive from all processes."""
 
-SCANNED_AT_ONCE = 10
+SCAN_KEYS_MAX = 10
 """The number of keys that a transaction may scan at a time."""
 
 RETENTION_MS = 200
@@ -45,7 +45,7 @@ RETENTION_MS = 200
 SLEEP_MAX = 5 * SECOND
 """The longest suspension of a machine."""
 
-BLOW_MEAN = 20 * MILLISECOND
+FAULT_DELAY_MEAN = 20 * MILLISECOND
 """The mean delay of a fault requested with ``endanger``."""
 
 
@@ -56,7 +56,7 @@ class Scenario(Protocol):
         """Run one workload step. A library error ends the step but does not fail the run."""
         ...
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check the final state of the idle cluster, and raise Violation if it is wrong."""
         ...
 
@@ -86,7 +86,7 @@ class Load:
     """Whether the cluster retains transaction outcomes only briefly."""
 
 
-def weather_for_scenarios(options: Options) -> Options:
+def options_for_scenarios(options: Options) -> Options:
     """Adapt `options` for scenarios, keeping network faults, crashes and pauses.
 
     Disk faults are disabled, and so are membership changes unless partitions should move. To a
@@ -94,7 +94,17 @@ def weather_for_scenarios(options: Options) -> Options:
     node can admit all requests of one recipe step, because a frame is admitted as a whole, and so
     that every library request fits in a frame.
     """
-    faults = ("fill", "error", "stick", "flip", "rot", "lose_state", "wipe", "restore", "change")
+    faults = (
+        "fill",
+        "error",
+        "stick",
+        "flip",
+        "corrupt_rows",
+        "lose_state",
+        "wipe",
+        "restore",
+        "change",
+    )
     off: dict[str, Any] = {f"{fault}_every": 0 for fault in faults}
     if options.drains:
         del off["change_every"]
@@ -110,9 +120,9 @@ def weather_for_scenarios(options: Options) -> Options:
         election_ticks_max=12,
         segment_bytes=64 * KIB,
         append_bytes_max=usual.append_bytes_max,
-        pending_commands_max=max(options.config.pending_commands_max, STEPS_AT_ONCE),
+        pending_commands_max=max(options.config.pending_commands_max, CONCURRENT_REQUESTS),
         log_inflight_bytes_max=max(options.config.log_inflight_bytes_max, 64 * KIB),
-        range_keys_max=max(options.config.range_keys_max, SCANNED_AT_ONCE),
+        range_keys_max=max(options.config.range_keys_max, SCAN_KEYS_MAX),
         snapshot_chunk_bytes=usual.snapshot_chunk_bytes,
         state_hash_interval_ms=usual.state_hash_interval_ms,
         lease_ttl_ms_min=100,
@@ -130,7 +140,7 @@ def weather_for_scenarios(options: Options) -> Options:
     )
 
 
-def draw_cast(seed: int) -> Load:
+def draw_load(seed: int) -> Load:
     """Return the load for `seed`."""
     generator = random.Random(f"load {seed}")
     draw = Draw(generator)
@@ -167,7 +177,7 @@ class ScenarioRun:
         self.load = load
         self.generator = random.Random(f"{seed} run")
         self.scenario = make(self)
-        self._rhythm = Rhythm(self.setup.scheduler, self.generator)
+        self._schedule = FaultSchedule(self.setup.scheduler, self.generator)
         self._think_mean = options.safety * load.processes * load.tasks // load.acts
         for _ in range(load.processes):
             self._enter(load.acts // load.processes)
@@ -178,8 +188,8 @@ class ScenarioRun:
         for process in self.setup.processes:
             process.over = True
         self.setup.trace.note("setup", "all workload steps have finished")
-        self.setup.say_goodbye()
-        self._judge()
+        self.setup.finish()
+        self._check()
 
     def _play(self) -> None:
         simulation = self.setup.simulation
@@ -188,10 +198,10 @@ class ScenarioRun:
         if self.load.level > INITIAL_LEVEL:
             self._raise_level()
         simulation.nemesis.start()
-        self._rhythm.every(self.load.pause_every, lambda: self._pause(self._anybody()))
-        self._rhythm.every(self.load.kill_every, lambda: self._kill(self._anybody()))
+        self._schedule.every(self.load.pause_every, lambda: self._pause(self._random_process()))
+        self._schedule.every(self.load.kill_every, lambda: self._kill(self._random_process()))
         simulation.scheduler.run(until=max(simulation.scheduler.now, simulation.options.safety))
-        self._rhythm.stop()
+        self._schedule.stop()
         for process in self.setup.processes:
             if process.paused and not process.suspended:
                 process.resume()
@@ -213,13 +223,13 @@ class ScenarioRun:
         self.setup.wait(lambda: "" if operator.has_ended else operator.name)
         operator.kill()  # Otherwise the run would wait for more acts from it.
 
-    def _judge(self) -> None:
-        async def judge(process: Process) -> None:
+    def _check(self) -> None:
+        async def check(process: Process) -> None:
             async with process.client(timeout=30.0) as kv:
-                await self.scenario.judge(kv)
+                await self.scenario.check(kv)
 
-        self.setup.enter(judge).start()
-        self.setup.say_goodbye()
+        self.setup.enter(check).start()
+        self.setup.finish()
 
     @property
     def clocks_agree(self) -> bool:
@@ -231,9 +241,11 @@ class ScenarioRun:
         """Return a resource for the scenario's lock to protect."""
         return Resource(name, self.setup.scheduler, self.generator, clocks_agree=self.clocks_agree)
 
-    def room(self, name: str, allows: Callable[[Sequence[Visitor]], bool]) -> Room:
+    def shared_resource(
+        self, name: str, allows: Callable[[Sequence[Visitor]], bool]
+    ) -> SharedResource:
         """Return a resource that several holders may share according to `allows`."""
-        return Room(name, allows, clocks_agree=self.clocks_agree)
+        return SharedResource(name, allows, clocks_agree=self.clocks_agree)
 
     # --- Programs ---
 
@@ -243,7 +255,7 @@ class ScenarioRun:
             await asyncio.gather(*(self._act(kv, process) for _ in range(self.load.tasks)))
 
     async def _act(self, kv: AsyncClient, process: Process) -> None:
-        while await process.goes_on():
+        while await process.wait_for_next_step():
             with process.acting():
                 wait_timeout = 30.0 if process.patient else self.load.wait_timeout
                 async with asyncio.timeout(wait_timeout):
@@ -262,24 +274,24 @@ class ScenarioRun:
 
         If `counts_time` is false, the process does not rely on clocks, so it may be frozen.
         """
-        if self._rhythm.over or not self._rhythm.chance(self.load.danger):
+        if self._schedule.over or not self._schedule.chance(self.load.danger):
             return False
         # The worst fault is a partition, because the process keeps running. With short outcome
         # retention, it is a suspension that outlasts the retention.
         sleep = self._suspend if counts_time else self._freeze
         worst = sleep if self.load.forgets else self._cut_off
         blow = self.generator.choice((worst, worst, self._cut_off, self._pause, sleep, self._kill))
-        self._rhythm.later(BLOW_MEAN, lambda: blow(process))
+        self._schedule.later(FAULT_DELAY_MEAN, lambda: blow(process))
         return True
 
-    def _anybody(self) -> Process:
+    def _random_process(self) -> Process:
         return self.generator.choice([one for one in self.setup.processes if one.alive])
 
     def _pause(self, process: Process) -> None:
         if process.alive and not process.paused:
             self.setup.cluster.count("client process paused")
             process.pause()
-            self._rhythm.later(self.load.pause_mean, lambda: self._resume(process))
+            self._schedule.later(self.load.pause_mean, lambda: self._resume(process))
 
     def _resume(self, process: Process) -> None:
         if process.alive and process.paused:
@@ -295,13 +307,13 @@ class ScenarioRun:
         nodes = [node.number for node in cluster.machines]
         cluster.network.split([process.endpoint], nodes)
 
-        def mend() -> None:
+        def restore() -> None:
             process.note("is reconnected")
             for node in nodes:
-                cluster.network.mend(process.endpoint, node)
-                cluster.network.mend(node, process.endpoint)
+                cluster.network.restore(process.endpoint, node)
+                cluster.network.restore(node, process.endpoint)
 
-        self._rhythm.later(self.load.pause_mean, mend)
+        self._schedule.later(self.load.pause_mean, restore)
 
     def _suspend(self, process: Process, *, is_frozen: bool = False) -> None:
         """Suspend the process's machine, possibly until long after the faults stop."""
@@ -333,8 +345,8 @@ def report_of(
     options = with_partitions(draw_options(seed), seed)
     if profile in (general_swarm, paxos):  # Other profiles decide whether partitions move.
         options = with_moves(options, seed)
-    options = weather_for_scenarios(profile(options))
-    load = draw_cast(seed)
+    options = options_for_scenarios(profile(options))
+    load = draw_load(seed)
     if load.forgets:
         config = replace(options.config, transaction_outcome_retention_ms=RETENTION_MS)
         options = replace(options, config=config)

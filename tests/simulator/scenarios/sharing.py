@@ -7,8 +7,8 @@ from kvorum._client import AsyncClient
 from kvorum._recipes.lock import Lock
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.room import Room, Visitor
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.shared_resource import SharedResource, Visitor
 
 TTL = 1.0
 PERMITS = 2
@@ -24,8 +24,8 @@ class Sharing:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._library = run.room("library", writers_are_alone)
-        self._workshop = run.room("workshop", lambda inside: len(inside) <= PERMITS)
+        self._library = run.shared_resource("library", writers_are_alone)
+        self._workshop = run.shared_resource("workshop", lambda inside: len(inside) <= PERMITS)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Hold the read lock, the write lock or a permit for a while."""
@@ -40,12 +40,14 @@ class Sharing:
                 tools = kv.semaphore("tools", permits=PERMITS, ttl=TTL, timeout=timeout)
                 await self._visit(process, self._workshop, "work", tools.permit())
 
-    async def _visit(self, process: Process, room: Room, purpose: str, lock: Lock) -> None:
+    async def _visit(
+        self, process: Process, resource: SharedResource, purpose: str, lock: Lock
+    ) -> None:
         async with lock:
-            with room.visit(process, purpose, lock.token, lock.lost.is_set):
+            with resource.visit(process, purpose, lock.token, lock.lost.is_set):
                 await asyncio.sleep(self._generator.expovariate(1 / 0.1))
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the write lock and all permits are free."""
         writer = kv.read_write_lock("books", ttl=TTL).write()
         require(

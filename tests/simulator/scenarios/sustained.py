@@ -16,7 +16,7 @@ from kvorum_server.config import Config
 from tests.simulator.checks.upkeep import UpkeepCheck
 from tests.simulator.profiles import general_swarm
 from tests.simulator.scenarios.process_cluster import ProcessCluster
-from tests.simulator.scenarios.story import options_of_a_story
+from tests.simulator.scenarios.scripted_cluster import scripted_options
 from tests.simulator.simulation import report_on
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
@@ -98,11 +98,11 @@ def report_of_load(seed, workload, *, profile=general_swarm, print_lines=False):
     chooses the delay.
     """
     generator = random.Random(f"sustained {seed}")
-    chosen = profile(options_of_a_story(config=CONFIG))
+    chosen = profile(scripted_options(config=CONFIG))
     delay = generator.randint(DELAY_MS_MIN, DELAY_MS_MAX) * MILLISECOND
     if chosen.delay_min >= DELAY_MS_MIN * MILLISECOND:
         delay = chosen.delay_min
-    options = options_of_a_story(
+    options = scripted_options(
         config=replace(CONFIG, consensus=chosen.config.consensus),
         partitions=2,
         replicas=3,
@@ -134,6 +134,6 @@ def report_of_load(seed, workload, *, profile=general_swarm, print_lines=False):
         while not process.has_ended:
             setup.scheduler.run(until=setup.scheduler.now + CHECK_INTERVAL)
             upkeep.check()
-        setup.say_goodbye()
+        setup.finish()
 
     return report_on(seed, setup.simulation, run)

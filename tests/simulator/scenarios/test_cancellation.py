@@ -63,7 +63,7 @@ def test_client_cancelled_at_any_await_leaves_no_tasks() -> None:
     assert attempts[0] > 10
 
 
-def test_a_broken_semaphore_is_found() -> None:
+def test_a_broken_semaphore_is_detected() -> None:
     """The token is lost if the waiter is cancelled after it has acquired the token."""
 
     async def program(process: Process) -> None:

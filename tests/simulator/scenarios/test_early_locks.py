@@ -27,7 +27,7 @@ async def write_until(over: asyncio.Event, kv: AsyncClient) -> int:
 def test_read_only_transaction_under_constant_writes_commits() -> None:
     attempts = 0
 
-    async def look(process: Process) -> None:
+    async def program(process: Process) -> None:
         nonlocal attempts
         async with process.client(timeout=30.0) as kv:
             over = asyncio.Event()
@@ -52,7 +52,7 @@ def test_read_only_transaction_under_constant_writes_commits() -> None:
                 "the writers were blocked by unnecessary locks"
             )
 
-    run_processes(look, nodes=3, partitions=3, replicas=3)
+    run_processes(program, nodes=3, partitions=3, replicas=3)
     assert LATE_READS_MAX < attempts <= LATE_READS_MAX + 3
 
 
@@ -83,7 +83,7 @@ def test_writing_transaction_is_not_blocked_by_its_early_locks() -> None:
 
 
 def test_writers_wait_for_early_locks() -> None:
-    async def look(process: Process) -> None:
+    async def program(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             table = await kv._caller.table("test", None)
             group = table.group_of(b"a")
@@ -95,7 +95,7 @@ def test_writers_wait_for_early_locks() -> None:
                 let_go()
                 await writing
 
-    run_processes(look, partitions=3)
+    run_processes(program, partitions=3)
 
 
 def test_early_locks_accept_any_revision() -> None:

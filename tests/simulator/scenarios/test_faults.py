@@ -19,8 +19,8 @@ from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.wal import WriteAheadLog
 from tests.simulator.options import draw_options, without_faults
-from tests.simulator.scenarios.story import CONFIG as STORY_CONFIG
-from tests.simulator.scenarios.story import KEYS, Story
+from tests.simulator.scenarios.scripted_cluster import CONFIG as STORY_CONFIG
+from tests.simulator.scenarios.scripted_cluster import KEYS, ScriptedCluster
 from tests.simulator.world.damage import flip_log, places_below_claim
 from tests.simulator.world.disk import Killed, SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
@@ -120,28 +120,28 @@ def test_log_time_after_restart_continues_from_end_of_log() -> None:
 
 
 def test_a_clogged_link_delivers_nothing_and_then_everything() -> None:
-    story = Story()
-    leader, follower = story.leader, story.follower
-    network = story.cluster.network
+    scripted = ScriptedCluster()
+    leader, follower = scripted.leader, scripted.follower
+    network = scripted.cluster.network
     network.clog(leader.number, follower.number)
-    story.run(100)
-    before = story.applied(follower)
-    story.run(1500)
-    assert story.applied(follower) == before, "a frame passed the clogged link"
-    assert network.on_the_way(leader.number, follower.number) > 5
+    scripted.run(100)
+    before = scripted.applied(follower)
+    scripted.run(1500)
+    assert scripted.applied(follower) == before, "a frame passed the clogged link"
+    assert network.in_flight(leader.number, follower.number) > 5
     network.unclog(leader.number, follower.number)
-    story.run(50)
-    assert story.applied(follower) > before
+    scripted.run(50)
+    assert scripted.applied(follower) > before
     assert network.statistics.clogged > 5
-    story.end()
+    scripted.end()
 
 
 def test_stream_broken_during_handshake_is_redialled() -> None:
     """The acceptor closes the stream before the dialler receives its hello."""
     slow = replace(STORY_CONFIG, tick_ms=200)
-    story = Story(nodes=3, config=slow, delay_min=100 * MILLISECOND, delay_mean=1)
-    one, other = story.nodes[:2]
-    links, network = story.cluster.peer_links, story.cluster.network
+    scripted = ScriptedCluster(nodes=3, config=slow, delay_min=100 * MILLISECOND, delay_mean=1)
+    one, other = scripted.nodes[:2]
+    links, network = scripted.cluster.peer_links, scripted.cluster.network
 
     def half_open() -> bool:
         return any(
@@ -151,38 +151,41 @@ def test_stream_broken_during_handshake_is_redialled() -> None:
             for link in links._links.values()
         )
 
-    for is_so, what in ((lambda: story.told("peer lost"), "broken stream"), (half_open, "hello")):
+    for is_so, what in (
+        (lambda: scripted.has_logged("peer lost"), "broken stream"),
+        (half_open, "hello"),
+    ):
         network.split([one.number], [other.number])
-        story.cluster.links_changed()
-        story.run(30)
+        scripted.cluster.links_changed()
+        scripted.run(30)
         network.heal()
-        story.cluster.links_changed()
-        story.run_until(is_so, what)
+        scripted.cluster.links_changed()
+        scripted.run_until(is_so, what)
     network.split([one.number], [other.number])
-    story.cluster.links_changed()
-    story.run_until(lambda: not half_open(), "end of the acceptor")
+    scripted.cluster.links_changed()
+    scripted.run_until(lambda: not half_open(), "end of the acceptor")
     network.heal()
-    story.run(5000)
+    scripted.run(5000)
     assert all(
         peer.identity in node.core.peers._streams for node, peer in ((one, other), (other, one))
     )
-    story.end()
+    scripted.end()
 
 
 def test_corrupt_bytes_on_wire_only_break_streams() -> None:
-    story = Story(corruption=0.05)
-    story.run(3000)
-    assert story.cluster.faults["streams broken by damaged bytes"] > 20
-    assert story.cluster.faults["damaged frames dropped"] > 5
-    story.end()
+    scripted = ScriptedCluster(corruption=0.05)
+    scripted.run(3000)
+    assert scripted.cluster.faults["streams broken by damaged bytes"] > 20
+    assert scripted.cluster.faults["damaged frames dropped"] > 5
+    scripted.end()
 
 
 def test_outbox_overflow_is_recovered_by_retransmission() -> None:
     config = replace(STORY_CONFIG, peer_outbox_bytes_max=1)
-    story = Story(outbox_frames_max=2, delay_mean=3 * MILLISECOND, config=config)
-    story.run(3000)
-    assert story.cluster.faults["writes that wait"] > 20
-    story.end()
+    scripted = ScriptedCluster(outbox_frames_max=2, delay_mean=3 * MILLISECOND, config=config)
+    scripted.run(3000)
+    assert scripted.cluster.faults["writes that wait"] > 20
+    scripted.end()
 
 
 # --- Disks ---
@@ -192,15 +195,15 @@ def test_outbox_overflow_is_recovered_by_retransmission() -> None:
 def test_disk_error_stops_process_without_losing_acknowledged_data(
     operation: str,
 ) -> None:
-    story = Story()
-    victim = story.leader
+    scripted = ScriptedCluster()
+    victim = scripted.leader
     fail_next(victim, operation, OSError(errno.EIO, "input/output error"))
-    story.run_until(lambda: not victim.alive, "end of the process")
-    assert story.told(f"cannot {operation} the write-ahead log")
-    story.run_until(lambda: story.has_leader, "new leader")
-    story.restart(victim)
-    story.run(500)
-    story.end()
+    scripted.run_until(lambda: not victim.alive, "end of the process")
+    assert scripted.has_logged(f"cannot {operation} the write-ahead log")
+    scripted.run_until(lambda: scripted.has_leader, "new leader")
+    scripted.restart(victim)
+    scripted.run(500)
+    scripted.end()
 
 
 def fail_next(node: Node, operation: str, outcome: OSError | Killed) -> None:
@@ -216,76 +219,76 @@ def fail_next(node: Node, operation: str, outcome: OSError | Killed) -> None:
 
 def test_append_on_full_disk_is_retried() -> None:
     """Creating the next segment fails without side effects, so the write can be retried."""
-    story = Story()
-    victim = story.leader
+    scripted = ScriptedCluster()
+    victim = scripted.leader
     full = NoSpaceLeft(errno.ENOSPC, "no space left")
-    refused: list[str] = []
+    rejected: list[str] = []
 
     def interrupt(name: str) -> None:
-        if name == "create" and len(refused) < 20:
-            refused.append(name)
+        if name == "create" and len(rejected) < 20:
+            rejected.append(name)
             raise full
 
     victim.disk.interrupt = interrupt
-    story.run_until(lambda: len(refused) == 20, "new segment")
+    scripted.run_until(lambda: len(rejected) == 20, "new segment")
     assert victim.alive
-    story.end()
+    scripted.end()
 
 
 def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
     """Heartbeats need no disk, so the followers would never start an election."""
-    story = Story()
-    leader = story.leader
+    scripted = ScriptedCluster()
+    leader = scripted.leader
     leader.stick_disk(60 * SECOND)
-    passed = story.run_until(
-        lambda: leader not in story.leaders() and story.has_leader, "other leader"
+    passed = scripted.run_until(
+        lambda: leader not in scripted.leaders() and scripted.has_leader, "other leader"
     )
-    longest = story.cluster.options.config.election_ticks_max * 15
+    longest = scripted.cluster.options.config.election_ticks_max * 15
     assert passed < 5 * longest
-    assert story.told("its own writes do not become durable")
-    story.run(500)
-    story.end()
+    assert scripted.has_logged("its own writes do not become durable")
+    scripted.run(500)
+    scripted.end()
 
 
 @pytest.mark.parametrize("power_loss", [False, True])
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 5, 8, 13, 21])
 def test_node_recovers_from_crash_within_a_step(steps: int, power_loss: bool) -> None:
-    story = Story()
-    victim = story.leader
+    scripted = ScriptedCluster()
+    victim = scripted.leader
     victim.ambush = Ambush(steps, Killed(power_loss=power_loss))
-    story.run_until(lambda: not victim.alive, "end of the process")
+    scripted.run_until(lambda: not victim.alive, "end of the process")
     # Crash the node again during recovery.
     victim.ambush = Ambush(steps // 2, Killed(power_loss=power_loss))
-    story.restart(victim)
-    story.run(100)
+    scripted.restart(victim)
+    scripted.run(100)
     if not victim.alive:
-        story.restart(victim)
-    story.run(300)
+        scripted.restart(victim)
+    scripted.run(300)
     assert victim.alive
-    story.end()
+    scripted.end()
 
 
 # --- Corruption ---
 
 
 def test_a_bit_that_flips_in_the_log_is_found_at_the_next_start() -> None:
-    story = Story()
-    story.run(1000)
-    victim = story.leader
+    scripted = ScriptedCluster()
+    scripted.run(1000)
+    victim = scripted.leader
     assert flip_log(victim.disk, random.Random(1))
-    assert victim.is_spoiled
-    story.crash(victim)
-    story.restart(victim)
+    assert victim.is_corrupt
+    scripted.crash(victim)
+    scripted.restart(victim)
     assert "write-ahead log damaged" in victim.lost
-    story.run(1000)
-    story.end()
+    scripted.run(1000)
+    scripted.end()
 
 
 def test_bit_flip_anywhere_below_claim_is_detected() -> None:
     """Flip a bit in every 101st claimed byte, covering entries, votes, prefixes and claims."""
-    story = Story(nodes=1, operations_max=60)
-    story.run(1500)
-    node = story.leader
+    scripted = ScriptedCluster(nodes=1, operations_max=60)
+    scripted.run(1500)
+    node = scripted.leader
     for name, used in places_below_claim(node.disk):
         for offset in range(0, used, 101):
             disk = node.disk.copy(random.Random(1))
@@ -293,94 +296,96 @@ def test_bit_flip_anywhere_below_claim_is_detected() -> None:
             assert disk.damaged
             with pytest.raises(WalDamage):
                 WriteAheadLog.open(disk, segment_bytes=8 * 1024, new_identity=lambda: 1)
-    story.end()
+    scripted.end()
 
 
 def test_corrupt_rows_are_detected_on_read_and_rebuilt() -> None:
-    story = Story()
-    story.run(2500)
-    victim = story.follower
+    scripted = ScriptedCluster()
+    scripted.run(2500)
+    victim = scripted.follower
     identity, number = victim.identity, victim.number
-    victim.engine.rot(1000)
-    story.run_until(lambda: not victim.alive, "end of the process")
-    assert story.told("block checksum mismatch")
-    story.restart(victim)
-    story.run_until(lambda: not victim.is_spoiled, "whole state")
+    victim.engine.corrupt_rows(1000)
+    scripted.run_until(lambda: not victim.alive, "end of the process")
+    assert scripted.has_logged("block checksum mismatch")
+    scripted.restart(victim)
+    scripted.run_until(lambda: not victim.is_corrupt, "whole state")
     assert (victim.identity, victim.number, victim.lost) == (identity, number, "")
-    story.end()
+    scripted.end()
 
 
 def test_lost_state_files_are_detected_at_startup() -> None:
-    story = Story()
-    story.run(2500)
-    victim = story.follower
-    story.crash(victim)
+    scripted = ScriptedCluster()
+    scripted.run(2500)
+    victim = scripted.follower
+    scripted.crash(victim)
     victim.state_is_lost = True
     victim.engine.lose()
-    story.restart(victim)
-    assert story.told("but a checkpoint at")
-    story.run_until(lambda: not victim.is_spoiled, "whole state")
-    story.end()
+    scripted.restart(victim)
+    assert scripted.has_logged("but a checkpoint at")
+    scripted.run_until(lambda: not victim.is_corrupt, "whole state")
+    scripted.end()
 
 
 def test_member_with_empty_disk_is_rejected() -> None:
-    story = Story()
-    story.run(500)
-    victim = story.leader
-    story.crash(victim, power_loss=True)
+    scripted = ScriptedCluster()
+    scripted.run(500)
+    victim = scripted.leader
+    scripted.crash(victim, power_loss=True)
     victim.lost = "its disk was lost"
-    newcomer = story.cluster.add_node(victim.name, story.cluster.new_identity())
-    story.restart(newcomer)
-    story.run_until(lambda: bool(newcomer.lost), "refusal")
+    newcomer = scripted.cluster.add_node(victim.name, scripted.cluster.new_identity())
+    scripted.restart(newcomer)
+    scripted.run_until(lambda: bool(newcomer.lost), "refusal")
     assert f"does not know the data directory of {victim.name}" in newcomer.lost
-    story.run(500)
-    story.end()
+    scripted.run(500)
+    scripted.end()
 
 
 @pytest.mark.parametrize("has_restarted", [False, True])
 def test_member_with_outdated_disk_is_rejected(has_restarted: bool) -> None:
     """The peers know either a later boot of the node or only that its log was longer."""
-    story = Story()
-    story.run(500)
-    victim = story.follower
+    scripted = ScriptedCluster()
+    scripted.run(500)
+    victim = scripted.follower
     disk, engine = victim.disk.copy(random.Random(1)), victim.engine.copy(random.Random(1))
-    story.run(2000)
+    scripted.run(2000)
     if has_restarted:
-        story.crash(victim)
-        story.restart(victim)
-        story.run(100)
-    story.crash(victim, power_loss=True)
+        scripted.crash(victim)
+        scripted.restart(victim)
+        scripted.run(100)
+    scripted.crash(victim, power_loss=True)
     victim.lost = "its disk was replaced by an old copy"
-    copy = story.cluster.add_node(victim.name, victim.identity, is_copy=True)
+    copy = scripted.cluster.add_node(victim.name, victim.identity, is_copy=True)
     copy.disk, copy.engine = disk, engine
-    story.restart(copy)
-    story.run(1000)
-    assert story.cluster.faults["hellos rejected"] >= 1
-    assert story.told("old copy" if not has_restarted else "another process runs with the identity")
-    story.end()
+    scripted.restart(copy)
+    scripted.run(1000)
+    assert scripted.cluster.faults["hellos rejected"] >= 1
+    assert scripted.has_logged(
+        "old copy" if not has_restarted else "another process runs with the identity"
+    )
+    scripted.end()
 
 
 # --- Processes ---
 
 
 def test_cluster_tolerates_slow_node_and_clock_jumps() -> None:
-    story = Story()
-    story.leader.slowness = 150.0
-    story.run(1000)
-    for node in story.nodes:
+    scripted = ScriptedCluster()
+    scripted.leader.slowness = 150.0
+    scripted.run(1000)
+    for node in scripted.nodes:
         node.step_clock(5000)
-        story.run(300)
-    assert story.has_leader
-    story.end()
+        scripted.run(300)
+    assert scripted.has_leader
+    scripted.end()
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_quorum_progresses_alone_and_other_nodes_rejoin(nodes: int) -> None:
-    story = Story(nodes=nodes, core_first=True)
-    story.run(500)
-    story.end()
+    scripted = ScriptedCluster(nodes=nodes, core_first=True)
+    scripted.run(500)
+    scripted.end()
     assert sum(
-        count for fault, count in story.cluster.faults.items() if fault.startswith("outside")
+        count for fault, count in scripted.cluster.faults.items() if fault.startswith("outside")
     ) == nodes - (nodes // 2 + 1)
 
 
@@ -388,61 +393,61 @@ def test_quorum_progresses_alone_and_other_nodes_rejoin(nodes: int) -> None:
 
 
 def test_operator_replaces_lost_node() -> None:
-    story = Story(change_every=1000 * SECOND)
-    story.run(1000)
-    victim = story.leader
-    story.crash(victim, power_loss=True)
+    scripted = ScriptedCluster(change_every=1000 * SECOND)
+    scripted.run(1000)
+    victim = scripted.leader
+    scripted.crash(victim, power_loss=True)
     victim.lost = "its machine was destroyed"
-    story.end()
-    names = {node.name for node in story.cluster.holders(KEYS)}
+    scripted.end()
+    names = {node.name for node in scripted.cluster.holders(KEYS)}
     assert names == {"n1", "n2", "n3"}
-    assert victim not in story.cluster.holders(KEYS)
+    assert victim not in scripted.cluster.holders(KEYS)
 
 
 def test_cluster_survives_replacement_of_all_initial_members() -> None:
-    story = Story(change_every=120 * MILLISECOND, operations_max=300)
-    first = set(story.nodes)
-    story.run_until(
-        lambda: not first & set(story.cluster.holders(KEYS)), "end of the first members", 60_000
+    scripted = ScriptedCluster(change_every=120 * MILLISECOND, operations_max=300)
+    first = set(scripted.nodes)
+    scripted.run_until(
+        lambda: not first & set(scripted.cluster.holders(KEYS)), "end of the first members", 60_000
     )
-    story.end()
-    assert story.cluster.faults["operator: replace"] >= 1
+    scripted.end()
+    assert scripted.cluster.faults["operator: replace"] >= 1
 
 
 def test_removed_node_exits_again_after_restart() -> None:
-    story = Story(nodes=4)
-    story.run(300)
-    victim = story.leader
-    operator = story.simulation.nemesis.operator
+    scripted = ScriptedCluster(nodes=4)
+    scripted.run(300)
+    victim = scripted.leader
+    operator = scripted.simulation.nemesis.operator
     command = command_pb2.RemoveMember(name=victim.name)
-    story.run_until(
-        lambda: operator.tell(command_pb2.Submission(remove_member=command)), "catalog leader"
+    scripted.run_until(
+        lambda: operator.send(command_pb2.Submission(remove_member=command)), "catalog leader"
     )
-    story.run_until(lambda: not victim.alive, "end of the removed node")
-    story.run(500)
+    scripted.run_until(lambda: not victim.alive, "end of the removed node")
+    scripted.run(500)
     victim.lost = ""  # Restart the removed node anyway.
-    story.restart(victim)
-    story.run_until(lambda: not victim.alive, "second end")
-    assert story.told("was removed from the cluster") or victim.was_removed
-    story.end()
+    scripted.restart(victim)
+    scripted.run_until(lambda: not victim.alive, "second end")
+    assert scripted.has_logged("was removed from the cluster") or victim.was_removed
+    scripted.end()
 
 
 def test_address_of_member_removed_after_repair_routes_to_another_member() -> None:
-    story = Story(nodes=4)
-    story.run(300)
-    nemesis, endpoints = story.simulation.nemesis, story.cluster._world.endpoints
+    scripted = ScriptedCluster(nodes=4)
+    scripted.run(300)
+    nemesis, endpoints = scripted.simulation.nemesis, scripted.cluster._world.endpoints
     nemesis.stop()
     nemesis.repair()
-    victim = story.leader
+    victim = scripted.leader
     assert endpoints[victim.address] == victim.number
     command = command_pb2.RemoveMember(name=victim.name)
-    story.run_until(
-        lambda: nemesis.operator.tell(command_pb2.Submission(remove_member=command)),
+    scripted.run_until(
+        lambda: nemesis.operator.send(command_pb2.Submission(remove_member=command)),
         "catalog leader",
     )
-    story.run_until(lambda: victim.was_removed, "end of the removed node")
-    assert story.nodes[endpoints[victim.address] - 1] in story.cluster.members
-    story.end()
+    scripted.run_until(lambda: victim.was_removed, "end of the removed node")
+    assert scripted.nodes[endpoints[victim.address] - 1] in scripted.cluster.members
+    scripted.end()
 
 
 def test_without_faults_disables_all_fault_intervals() -> None:

@@ -29,7 +29,7 @@ async def groups_of(kv: AsyncClient) -> Sequence[int]:
 
 
 def test_writers_wait_and_readers_do_not() -> None:
-    async def look(process: Process) -> None:
+    async def program(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             await kv.put_many(dict.fromkeys(KEYS, "before"))
             async with global_read_lock(kv._caller, await groups_of(kv), 5.0):
@@ -40,27 +40,27 @@ def test_writers_wait_and_readers_do_not() -> None:
             await writing
             assert {item.value async for item in kv.scan()} == {b"after"}
 
-    run_processes(look, partitions=3)
+    run_processes(program, partitions=3)
 
 
 def test_global_read_lock_held_too_long_aborts() -> None:
-    async def look(process: Process) -> None:
+    async def program(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             groups = await groups_of(kv)
 
-            async def look_at_everything() -> None:
+            async def hold_lock() -> None:
                 async with global_read_lock(kv._caller, groups, 5.0):
                     await kv.put("key", "written after the lock expired")
 
             with pytest.raises(TransactionAborted):
-                await look_at_everything()
+                await hold_lock()
             assert await kv.get("key") is not None
 
-    run_processes(look, partitions=3)
+    run_processes(program, partitions=3)
 
 
 def test_round_ends_when_a_partition_rejects() -> None:
-    async def ask(process: Process) -> None:
+    async def program(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             first, second, _ = await groups_of(kv)
             keys = {kv._caller.dispatcher.table.group_of(key.encode()): key for key in KEYS}  # type: ignore[union-attr]
@@ -81,7 +81,7 @@ def test_round_ends_when_a_partition_rejects() -> None:
             }
             await kv.put(keys[second], "free again")
 
-    run_processes(ask, partitions=3)
+    run_processes(program, partitions=3)
 
 
 def test_pause_longer_than_cluster_age_leaves_no_transaction_time() -> None:

@@ -15,8 +15,8 @@ from kvorum._transactions.transactions import Protocol, Transaction
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.cancellation import cancel_everywhere
-from tests.simulator.scenarios.deals import PROTOCOLS
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes
+from tests.simulator.scenarios.transaction_tracker import PROTOCOLS
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 pytestmark = pytest.mark.timeout(300)
@@ -66,7 +66,7 @@ def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> N
     """The coordinator crashes one step later in each round, until it finishes."""
     seen: list[int] = []
 
-    async def look(process: Process) -> None:
+    async def reader(process: Process) -> None:
         async with process.client() as kv:
             seen.append(await read(kv))
 
@@ -83,8 +83,8 @@ def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> N
             if victim.has_ended:
                 break
             victim.kill()
-            setup.enter(look).start()
-            setup.say_goodbye()
+            setup.enter(reader).start()
+            setup.finish()
     assert seen == sorted(seen)
     assert seen.count(0) > 5, "most coordinators should crash before the commit"
     assert len({*seen}) > 2, "some coordinators should crash after the commit, before its response"
@@ -96,7 +96,7 @@ def test_coordinator_suspended_past_retention_gets_no_false_abort(
 ) -> None:
     """A false abort would make the client apply the transaction twice."""
     counts = [0]
-    told: list[set[int]] = []
+    possible_counts: list[set[int]] = []
     config = replace(QUIET, transaction_outcome_retention_ms=500)
 
     async def add_one(process: Process) -> None:
@@ -107,13 +107,13 @@ def test_coordinator_suspended_past_retention_gets_no_false_abort(
         async with process.client() as kv:
             try:
                 await kv.run_transaction(add, protocol=protocol, timeout=0.5)
-                told.append({counts[-1] + 1})
+                possible_counts.append({counts[-1] + 1})
             except UnknownOutcome:
-                told.append({counts[-1], counts[-1] + 1})
+                possible_counts.append({counts[-1], counts[-1] + 1})
             except KvorumError:
-                told.append({counts[-1]})
+                possible_counts.append({counts[-1]})
 
-    async def look(process: Process) -> None:
+    async def reader(process: Process) -> None:
         async with process.client() as kv:
             counts.append(await read(kv, KEYS[:2]))
 
@@ -127,14 +127,16 @@ def test_coordinator_suspended_past_retention_gets_no_false_abort(
             process.suspend(is_frozen=is_frozen)
             setup.scheduler.run(until=setup.scheduler.now + 5 * SECOND)
             process.resume()
-            setup.say_goodbye()
-            setup.enter(look).start()
-            setup.say_goodbye()
+            setup.finish()
+            setup.enter(reader).start()
+            setup.finish()
             if is_over:
                 break
-    for count_after, possible in zip(counts[1:], told, strict=True):
-        assert count_after in possible, (counts, told)
-    assert any(len(possible) > 1 for possible in told), "no coordinator had an unknown outcome"
+    for count_after, possible in zip(counts[1:], possible_counts, strict=True):
+        assert count_after in possible, (counts, possible_counts)
+    assert any(len(possible) > 1 for possible in possible_counts), (
+        "no coordinator had an unknown outcome"
+    )
 
 
 def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
@@ -167,7 +169,7 @@ def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
                 break
             victim.kill()
             setup.enter(wait).start()
-            setup.say_goodbye()
+            setup.finish()
     assert 0.5 < max(waits) < 2, (
         "some readers should query the status, and none should wait for the timeout"
     )

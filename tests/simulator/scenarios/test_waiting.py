@@ -98,7 +98,7 @@ def lateness(before: Scene, after: Scene, seed: int) -> float | None:
 
     with quiet_cluster(seed=seed, nodes=3) as setup:
 
-        async def story(process: Process) -> None:
+        async def scripted(process: Process) -> None:
             async def wait() -> None:
                 async with after(waiting):
                     found.append(process.loop.time())
@@ -115,7 +115,7 @@ def lateness(before: Scene, after: Scene, seed: int) -> float | None:
                 setup.cluster.network.heal()
                 found[:] = [found[0] - begin] if is_cut_off else []
 
-        setup.enter(story).start()
+        setup.enter(scripted).start()
     return found[0] if found else None
 
 

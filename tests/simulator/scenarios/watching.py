@@ -1,9 +1,9 @@
 """A scenario of watches and views, which must receive every event once and in order.
 
 All processes write the same few keys, possibly in several partitions. Some watch while they write
-and must receive their own write. They record the events in one diary per partition, and any process
-may later resume from those diaries. Others cache the keys in a view. At the end, diaries and views
-are compared with the committed logs.
+and must receive their own write. They record the events in one watch log per partition, and any
+process may later resume from those watch logs. Others cache the keys in a view. At the end, watch
+logs and views are compared with the committed logs.
 """
 
 import asyncio
@@ -20,10 +20,10 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_server.types import GroupId
 from tests.simulator.checks.checkers import require
-from tests.simulator.checks.judgement import replay_all
-from tests.simulator.checks.telling import check_telling
+from tests.simulator.checks.final_checks import replay_all
+from tests.simulator.checks.watch_delivery import check_watch_delivery
 from tests.simulator.clients.process import Process
-from tests.simulator.clients.watcher import Diary
+from tests.simulator.clients.watcher import WatchLog
 from tests.simulator.scenarios.run import ScenarioRun
 
 PREFIX, PREFIX_END = "watched/", "watched0"
@@ -33,7 +33,7 @@ PAIRS = tuple((f"{PREFIX}{{{letter}}}/one", f"{PREFIX}{{{letter}}}/other") for l
 """Pairs of keys in the same partition, so that one txn can change both."""
 KEYS = tuple(key for pair in PAIRS for key in pair)
 
-Diaries = dict[GroupId, Diary]
+WatchLogs = dict[GroupId, WatchLog]
 """The events that one watch received, by partition."""
 
 
@@ -52,9 +52,9 @@ class Watching:
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._cluster = run.setup.cluster
-        self._diaries: list[Diaries] = []
-        self._left: list[Diaries] = []
-        """The diaries that are not in use, which any process may resume."""
+        self._watch_logs: list[WatchLogs] = []
+        self._left: list[WatchLogs] = []
+        """The watch logs that are not in use, which any process may resume."""
         self._shown: list[Shown] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
@@ -81,9 +81,9 @@ class Watching:
 
     async def _watch(self, kv: AsyncClient, process: Process, table: RoutingTable) -> None:
         """Start or resume a watch, and record events until it reports this task's writes."""
-        diaries = self._take_diaries()
-        wanted = diaries[table.groups[0]].wanted
-        since = {group: diary.since for group, diary in diaries.items()}
+        watch_logs = self._take_watch_logs()
+        wanted = watch_logs[table.groups[0]].wanted
+        since = {group: watch_log.since for group, watch_log in watch_logs.items()}
         watch = kv.watch(
             prefix=PREFIX,
             from_revision=since if all(since.values()) else 0,
@@ -93,31 +93,33 @@ class Watching:
         try:
             async with watch:
                 for group, place in watch.places.items():
-                    diaries[group].begin = diaries[group].begin or place
+                    watch_logs[group].begin = watch_logs[group].begin or place
                 for _ in range(self._generator.randrange(1, WRITES_MAX)):
                     key = self._generator.choice(KEYS).encode()
                     written = await kv.put(key, process.name)
                     async for event in watch:
-                        diaries[table.group_of(event.key)].events.append(message_of(event))
+                        watch_logs[table.group_of(event.key)].events.append(message_of(event))
                         if event.key == key and event.revision >= written.revision:
                             break
                     await asyncio.sleep(self._generator.random() * PAUSE_SECONDS_MAX)
         except Compacted:
-            for diary in diaries.values():
-                diary.is_over = True
+            for watch_log in watch_logs.values():
+                watch_log.is_over = True
         finally:
             for group, place in watch.places.items():
-                diaries[group].since = max(diaries[group].since, place)
-            if not diaries[table.groups[0]].is_over:
-                self._left.append(diaries)
+                watch_logs[group].since = max(watch_logs[group].since, place)
+            if not watch_logs[table.groups[0]].is_over:
+                self._left.append(watch_logs)
 
-    def _take_diaries(self) -> Diaries:
-        """Return new diaries, or unused ones without the events that will be redelivered."""
+    def _take_watch_logs(self) -> WatchLogs:
+        """Return new watch logs, or unused ones without the events that will be redelivered."""
         if self._left and self._generator.random() < 0.7:
-            diaries = self._left.pop(self._generator.randrange(len(self._left)))
-            for diary in diaries.values():
-                diary.events = [one for one in diary.events if one.item.mod_revision < diary.since]
-            return diaries
+            watch_logs = self._left.pop(self._generator.randrange(len(self._left)))
+            for watch_log in watch_logs.values():
+                watch_log.events = [
+                    one for one in watch_log.events if one.item.mod_revision < watch_log.since
+                ]
+            return watch_logs
         wanted = WatchCreate(
             key=PREFIX.encode(),
             range_end=PREFIX_END.encode(),
@@ -125,9 +127,11 @@ class Watching:
             without_deletes=self._generator.random() < 0.3,
         )
         begin = self._generator.choice((0, 0, 1))
-        diaries = {group: Diary(wanted, begin, since=begin) for group in self._cluster.key_groups}
-        self._diaries.append(diaries)
-        return diaries
+        watch_logs = {
+            group: WatchLog(wanted, begin, since=begin) for group in self._cluster.key_groups
+        }
+        self._watch_logs.append(watch_logs)
+        return watch_logs
 
     async def _view(self, kv: AsyncClient, process: Process, table: RoutingTable) -> None:
         """Open a view, wait until it shows this task's write, and record its contents."""
@@ -144,12 +148,12 @@ class Watching:
                 items = {key: item for key, item in view.items() if table.group_of(key) == group}
                 self._shown.append(Shown(group, place - 1, items))
 
-    async def judge(self, kv: AsyncClient) -> None:
-        """Check the diaries and views against the committed logs."""
+    async def check(self, kv: AsyncClient) -> None:
+        """Check the watch logs and views against the committed logs."""
         for group in self._cluster.key_groups:
             replayed = replay_all(self._cluster, group)
-            told = [diaries[group] for diaries in self._diaries]
-            check_telling(told, replayed.events, replayed.model.compacted_revision)
+            received = [watch_logs[group] for watch_logs in self._watch_logs]
+            check_watch_delivery(received, replayed.events, replayed.model.compacted_revision)
             for shown in self._shown:
                 if shown.group == group:
                     check_shown(shown, replayed.events)
@@ -175,7 +179,7 @@ def check_shown(shown: Shown, happened: Sequence[WatchEvent]) -> None:
 
 def message_of(event: Event) -> WatchEvent:
     """Convert a library event to its wire message."""
-    told = WatchEvent(
+    received = WatchEvent(
         item=wire.Item(
             key=event.key,
             value=event.value,
@@ -186,7 +190,7 @@ def message_of(event: Event) -> WatchEvent:
         )
     )
     if event.previous is not None:
-        told.previous.CopyFrom(
+        received.previous.CopyFrom(
             wire.Item(
                 key=event.previous.key,
                 value=event.previous.value,
@@ -196,4 +200,4 @@ def message_of(event: Event) -> WatchEvent:
                 lease=event.previous.lease,
             )
         )
-    return told
+    return received

@@ -12,8 +12,8 @@ from kvorum._errors import KvorumError
 from kvorum._recipes.queue import Job
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.room import Visitor
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.scenarios.shared_resource import Visitor
 
 TTL = 1.0
 NAME = "mill"
@@ -81,7 +81,7 @@ class Working:
         finally:
             inside.remove(visitor)
 
-    async def judge(self, kv: AsyncClient) -> None:
+    async def check(self, kv: AsyncClient) -> None:
         """Check that the remaining jobs are in order and that no job was lost."""
         queue = kv.queue(NAME, ttl=TTL)
         left: dict[int, bytes] = {}

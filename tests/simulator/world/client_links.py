@@ -16,7 +16,7 @@ from kvorum_server.node.node_core import NodeCore
 from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.scheduler import Action, Scheduler
-from tests.simulator.world.streams import Stream, StreamFrame, refuse
+from tests.simulator.world.streams import Stream, StreamFrame, send_reset
 
 UNCONFIRMED_MAX = 3
 """The number of unacknowledged frames to a client above which output waits."""
@@ -65,7 +65,7 @@ class ClientLinks:
             if frame.reset:
                 return
             if frame.number != 1 or frame.accepted_at:
-                refuse(frame, lambda answer: self.send(client, answer))
+                send_reset(frame, lambda response: self.send(client, response))
                 return
             connection = self._accept(place, frame)
         assert connection.transport is not None
@@ -154,4 +154,4 @@ class ClientLinks:
         """Stop all retransmissions and acknowledgements, because the process has exited."""
         for connection in self._connections.values():
             if connection.transport is not None:
-                connection.transport.stands = False
+                connection.transport.is_open = False

@@ -26,7 +26,7 @@ from kvorum_server.types import FEATURE_LEVEL, Configuration, GroupId, NodeId
 from tests.simulator.checks.checkers import Checkers, require
 from tests.simulator.checks.limits import check_limits
 from tests.simulator.checks.linearizability import Call
-from tests.simulator.clients.bare_client import KEY_GROUP, Asker, Client, Surroundings
+from tests.simulator.clients.bare_client import KEY_GROUP, Client, ClientContext, SimulatedClient
 from tests.simulator.clients.library_user import LibraryUser
 from tests.simulator.clients.process import Process
 from tests.simulator.clients.watcher import Watcher
@@ -47,7 +47,7 @@ ROWS_EVERY = 5
 INVARIANTS_EVERY = 8
 """The number of turns between checks of a replica manager's own invariants."""
 
-GHOST = b"\xff ghost"
+UNUSED_KEY = b"\xff ghost"
 """A key that no client uses."""
 
 LIMITS_EVERY = 4
@@ -67,7 +67,7 @@ class Cluster:
         self.checkers = Checkers()
         self.history: list[Call] = []
         self.turns = 0
-        self.rotten: set[tuple[int, GroupId]] = set()
+        self.corrupt: set[tuple[int, GroupId]] = set()
         """The (node, group) pairs with a corrupt row, which are not compared until rebuilt."""
         self.harmed: set[GroupId] = set()
         """The groups that have ever had a corrupt row."""
@@ -86,7 +86,7 @@ class Cluster:
         self._compared: dict[tuple[int, GroupId], tuple[int, int]] = {}
         self._generator = random.Random(f"{seed} cluster")
         self.nodes: list[Node] = []
-        self.clients: list[Asker] = []
+        self.clients: list[SimulatedClient] = []
         self.network: Network[Frame] = Network(
             scheduler,
             random.Random(f"{seed} network"),
@@ -298,10 +298,10 @@ class Cluster:
         newest = max(catalogs, key=lambda one: one.status().applied_index, default=None)
         return None if newest is None else newest.roster
 
-    def bears_the_loss_of(self, victim: Node) -> bool:
+    def tolerates_loss_of(self, victim: Node) -> bool:
         """Return whether the uncorrupted members are a quorum without `victim`."""
         return self.suffices(
-            node for node in self.members if node is not victim and not node.is_spoiled
+            node for node in self.members if node is not victim and not node.is_corrupt
         )
 
     def may_leave(self, identity: NodeId) -> bool:
@@ -312,23 +312,23 @@ class Cluster:
         """Record and allow a promotion if the uncorrupted members remain a quorum."""
         return self._may(self.coming, identity)
 
-    def _may(self, told: set[NodeId], identity: NodeId) -> bool:
-        if identity in told:
+    def _may(self, pending: set[NodeId], identity: NodeId) -> bool:
+        if identity in pending:
             return True
-        told.add(identity)
-        stands = self.suffices(node for node in self.members if not node.is_spoiled)
-        if not stands:
-            told.discard(identity)
-        return stands
+        pending.add(identity)
+        has_quorum = self.suffices(node for node in self.members if not node.is_corrupt)
+        if not has_quorum:
+            pending.discard(identity)
+        return has_quorum
 
-    def _make_clients(self, seed: int) -> list[Asker]:
+    def _make_clients(self, seed: int) -> list[SimulatedClient]:
         """Create the clients, at least half of which use the real library."""
         workload = Workload(
             self.options,
             random.Random(f"{seed} workload"),
             random.Random(f"{seed} leases"),
         )
-        around = Surroundings(
+        around = ClientContext(
             options=self.options,
             scheduler=self.scheduler,
             network=self.network,
@@ -337,12 +337,12 @@ class Cluster:
             history=self.history,
             trace=self.trace,
         )
-        clients: list[Asker] = []
+        clients: list[SimulatedClient] = []
         hostile = self._generator.randrange(self.options.clients // 2 + 1)
         for number in range(self.options.clients):
             endpoint = CLIENT_ENDPOINTS + number
             generator = random.Random(f"{seed} client {number}")
-            client: Asker
+            client: SimulatedClient
             if number < hostile:
                 client = Client(endpoint, around, generator)
             else:
@@ -357,7 +357,7 @@ class Cluster:
         return clients
 
     def _make_process(
-        self, endpoint: int, around: Surroundings, generator: random.Random
+        self, endpoint: int, around: ClientContext, generator: random.Random
     ) -> Process:
         return Process(
             endpoint,
@@ -421,12 +421,12 @@ class Cluster:
             status = replica.consensus.status()
             self._configurations[node.number, group] = status.configuration
             if replica.consensus.rebuilding:
-                self.rotten.discard((node.number, group))
+                self.corrupt.discard((node.number, group))
                 # The replacement state may have a lower applied index.
                 self.checkers.nodes[node.identity].seen.pop(group, None)
                 continue
             machine = replica.machine.status()
-            self.checkers.looked(node.identity, group, status, machine)
+            self.checkers.check_status(node.identity, group, status, machine)
             place = (replica.space, machine.applied_index)
             rows_every = ROWS_EVERY * self.check_interval_factor
             is_due = machine.applied_index and machine.applied_index % rows_every == 0
@@ -437,9 +437,9 @@ class Cluster:
     def compare_rows(self, node: Node, group: GroupId) -> None:
         """Compare a replica's shared rows with those of others at the same applied index."""
         replica = None if node.manager is None else node.manager.replicas.get(group)
-        if replica is None or replica.consensus.rebuilding or node.engine.is_rotten:
+        if replica is None or replica.consensus.rebuilding or node.engine.is_corrupt:
             return
-        if (node.number, group) in self.rotten:
+        if (node.number, group) in self.corrupt:
             return
         digest = blake2b(digest_size=8)
         for key, value in shared_rows(node.engine, replica.space):
@@ -447,13 +447,13 @@ class Cluster:
         applied = replica.machine.status().applied_index
         self.checkers.check_rows(node.identity, group, applied, digest.digest())
 
-    def rot(self, node: Node, group: GroupId) -> None:
+    def corrupt_rows(self, node: Node, group: GroupId) -> None:
         """Corrupt a replica by inserting a row that no client wrote."""
         assert node.manager is not None
         self.trace.note(node.name, f"group {group}: a row was corrupted")
         start = table_prefix(node.manager.replicas[group].space, Table.CURRENT)
-        node.engine.write({start + escape(GHOST): b"rot"})
-        self.rotten.add((node.number, group))
+        node.engine.write({start + escape(UNUSED_KEY): b"rot"})
+        self.corrupt.add((node.number, group))
         self.harmed.add(group)
 
     def synced(self, node: Node, writes: int) -> None:
@@ -481,7 +481,7 @@ class Cluster:
         """Handle a process exit. Only a corrupt log loses the node. See ``Observer``."""
         if error is not None and not isinstance(error, DiskFailure | NoRoom | EngineDamage):
             require(
-                node.is_spoiled, f"{node.name} reported corruption that was not injected: {error}"
+                node.is_corrupt, f"{node.name} reported corruption that was not injected: {error}"
             )
             self.count(f"node exit on {type(error).__name__}")
             node.lost = str(error)
@@ -492,7 +492,7 @@ class Cluster:
     # --- Convergence ---
 
     @property
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether all members are running and in contact with a leader of each group."""
         return all(
             node.manager is not None

@@ -149,7 +149,7 @@ class SimulatedDisk:
         self.generation = 0
         self.syncs = 0
         self.open_files = 0
-        self.interrupt: Interrupt = _let_it_happen
+        self.interrupt: Interrupt = _no_fault
         self._names: dict[str, _Node] = {}
         self._durable_names: dict[str, _Node] = {}
         self._changes: list[_NameChange] = []
@@ -275,7 +275,7 @@ class SimulatedDisk:
         return self._names[name]
 
 
-def _let_it_happen(_: str) -> None:
+def _no_fault(_: str) -> None:
     """Inject no fault."""
 
 

@@ -7,7 +7,7 @@ those cases expose most bugs.
 Writes continue during a flush: ``start_flush`` records its extent, and ``finish_flush`` makes that
 extent durable. ``flush`` does both.
 
-There are two kinds of corruption. *Rotten* rows raise EngineDamage when read and never return a
+There are two kinds of corruption. *Corrupt* rows raise EngineDamage when read and never return a
 wrong value, because the real engine checksums every block. *Lost* files revert the engine to an
 older or empty state, which only the log can reveal as outdated. ``copy`` returns a backup.
 """
@@ -23,29 +23,29 @@ from kvorum_server.storage.memory import MemoryEngine, MemorySnapshot
 Row = tuple[bytes, bytes]
 
 
-class RottenSnapshot(MemorySnapshot):
+class CorruptSnapshot(MemorySnapshot):
     """A snapshot with some corrupt rows."""
 
-    __slots__ = ("_rotten",)
+    __slots__ = ("_corrupt",)
 
     def __init__(
         self,
         rows: dict[bytes, bytes],
         keys: list[bytes],
         readers: "WeakSet[object]",
-        rotten: frozenset[bytes],
+        corrupt: frozenset[bytes],
     ) -> None:
         super().__init__(rows, keys, readers)
-        self._rotten = rotten
+        self._corrupt = corrupt
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row, or raise EngineDamage if it is corrupt."""
-        _check_readable(key, self._rotten)
+        _check_readable(key, self._corrupt)
         return super().get(key)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         """Yield rows in order, and raise EngineDamage at the first corrupt one."""
-        return _readable(super().scan(start, end, reverse=reverse), self._rotten)
+        return _readable(super().scan(start, end, reverse=reverse), self._corrupt)
 
 
 class SimulatedEngine(MemoryEngine):
@@ -59,7 +59,15 @@ class SimulatedEngine(MemoryEngine):
     (b'1', True)
     """
 
-    __slots__ = ("_batches", "_durable", "_flushed", "_old", "_randomness", "_rotten", "was_rotten")
+    __slots__ = (
+        "_batches",
+        "_corrupt",
+        "_durable",
+        "_flushed",
+        "_old",
+        "_randomness",
+        "was_corrupt",
+    )
 
     def __init__(self, randomness: random.Random) -> None:
         super().__init__()
@@ -68,25 +76,25 @@ class SimulatedEngine(MemoryEngine):
         self._batches: list[dict[bytes, bytes | None]] = []
         self._flushed = 0
         self._old: dict[bytes, bytes] = {}
-        self._rotten: frozenset[bytes] = frozenset()
-        self.was_rotten = False
+        self._corrupt: frozenset[bytes] = frozenset()
+        self.was_corrupt = False
         """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row or None, or raise EngineDamage if it is corrupt."""
-        if self._rotten:
-            _check_readable(key, self._rotten)
+        if self._corrupt:
+            _check_readable(key, self._corrupt)
         return super().get(key)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         """Yield rows in order, and raise EngineDamage at the first corrupt one."""
         rows = super().scan(start, end, reverse=reverse)
-        return _readable(rows, self._rotten) if self._rotten else rows
+        return _readable(rows, self._corrupt) if self._corrupt else rows
 
     def snapshot(self) -> MemorySnapshot:
         """Return a view that later writes do not change."""
-        if self._rotten:
-            return RottenSnapshot(self._rows, self._keys, self._readers, self._rotten)
+        if self._corrupt:
+            return CorruptSnapshot(self._rows, self._keys, self._readers, self._corrupt)
         return super().snapshot()
 
     def drop(self, space: int) -> None:
@@ -97,8 +105,8 @@ class SimulatedEngine(MemoryEngine):
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` atomically. They are guaranteed to be durable only after a flush."""
         super().write(rows)
-        if self._rotten:
-            self._rotten -= rows.keys()
+        if self._corrupt:
+            self._corrupt -= rows.keys()
         self._batches.append(dict(rows))
 
     def start_flush(self) -> int:
@@ -128,21 +136,21 @@ class SimulatedEngine(MemoryEngine):
             _apply(self._durable, batch)
         self._flushed += kept
         self._batches.clear()
-        self.was_rotten = self.is_rotten
-        self._come_back(self._durable)
+        self.was_corrupt = self.is_corrupt
+        self._recover(self._durable)
 
     # --- Corruption ---
 
     @property
-    def is_rotten(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether any row is corrupt."""
-        return bool(self._rotten)
+        return bool(self._corrupt)
 
-    def rot(self, rows: int) -> None:
+    def corrupt_rows(self, rows: int) -> None:
         """Corrupt up to `rows` random durable rows."""
         keys = sorted(self._durable)
-        self._rotten |= frozenset(self._randomness.sample(keys, min(rows, len(keys))))
-        self.was_rotten = self.is_rotten
+        self._corrupt |= frozenset(self._randomness.sample(keys, min(rows, len(keys))))
+        self.was_corrupt = self.is_corrupt
 
     def remember(self) -> None:
         """Save the current durable state as the one that ``lose`` may revert to."""
@@ -152,29 +160,29 @@ class SimulatedEngine(MemoryEngine):
         """Revert to the saved state or an empty one. No process may be running."""
         self._batches.clear()
         self._durable = dict(self._randomness.choice((self._old, {})))
-        self._rotten = frozenset()
-        self._come_back(self._durable)
+        self._corrupt = frozenset()
+        self._recover(self._durable)
 
     def copy(self, randomness: random.Random) -> "SimulatedEngine":
         """Return an independent engine with the durable state of this one."""
         twin = SimulatedEngine(randomness)
         twin._durable = dict(self._durable)
-        twin._come_back(twin._durable)
+        twin._recover(twin._durable)
         return twin
 
-    def _come_back(self, rows: Mapping[bytes, bytes]) -> None:
+    def _recover(self, rows: Mapping[bytes, bytes]) -> None:
         super().__init__()
         super().write(rows)
 
 
-def _check_readable(key: bytes, rotten: frozenset[bytes]) -> None:
-    if key in rotten:
+def _check_readable(key: bytes, corrupt: frozenset[bytes]) -> None:
+    if key in corrupt:
         raise EngineDamage("read", "the simulated engine", "Corruption: block checksum mismatch")
 
 
-def _readable(rows: Iterator[Row], rotten: frozenset[bytes]) -> Iterator[Row]:
+def _readable(rows: Iterator[Row], corrupt: frozenset[bytes]) -> Iterator[Row]:
     for row in rows:
-        _check_readable(row[0], rotten)
+        _check_readable(row[0], corrupt)
         yield row
 
 

@@ -24,7 +24,7 @@ Endpoint = int
 Link = tuple[Endpoint, Endpoint]
 """A (source, target) pair."""
 
-CALM_DELAY_MEAN = MILLISECOND
+FAULT_FREE_DELAY_MEAN = MILLISECOND
 
 
 @dataclass(slots=True)
@@ -140,7 +140,7 @@ class Network(Generic[Frame]):
 
         self._scheduler.after(arrival - self._scheduler.now, arrive)
 
-    def on_the_way(self, source: Endpoint, target: Endpoint) -> int:
+    def in_flight(self, source: Endpoint, target: Endpoint) -> int:
         """Return the number of frames in flight from `source` to `target`."""
         return self._on_the_way.get((source, target), 0)
 
@@ -181,7 +181,7 @@ class Network(Generic[Frame]):
                 self.cut(left, right)
                 self.cut(right, left)
 
-    def mend(self, source: Endpoint, target: Endpoint) -> None:
+    def restore(self, source: Endpoint, target: Endpoint) -> None:
         """Restore the link from `source` to `target`."""
         self._cut.discard((source, target))
 
@@ -189,14 +189,14 @@ class Network(Generic[Frame]):
         """Restore all cut links. Clogs, loss, duplication and delays remain."""
         self._cut.clear()
 
-    def mend_among(self, endpoints: Iterable[Endpoint]) -> None:
+    def restore_among(self, endpoints: Iterable[Endpoint]) -> None:
         """Restore and unclog only the links among `endpoints`."""
         chosen = set(endpoints)
         self._cut = {link for link in self._cut if not chosen.issuperset(link)}
         for link in [link for link in self._clogged if chosen.issuperset(link)]:
             self.unclog(*link)
 
-    def calm(self) -> None:
+    def repair_all(self) -> None:
         """Restore all links, disable all faults and shorten the delays.
 
         Liveness tests need short delays, because no protocol makes progress if a round trip exceeds
@@ -205,18 +205,18 @@ class Network(Generic[Frame]):
         self.heal()
         for link in list(self._clogged):
             self.unclog(*link)
-        self.be_good()
+        self.disable_faults()
 
-    def be_good(self) -> None:
+    def disable_faults(self) -> None:
         """Shorten the delays and disable random faults, without changing the links."""
-        self.delay_mean = min(self.delay_mean, CALM_DELAY_MEAN)
+        self.delay_mean = min(self.delay_mean, FAULT_FREE_DELAY_MEAN)
         self.loss = self.duplication = self.reordering = self.corruption = 0.0
 
     @contextmanager
-    def good_for_now(self) -> Iterator[None]:
-        """Apply ``be_good`` for the duration of the block."""
+    def faults_disabled(self) -> Iterator[None]:
+        """Apply ``disable_faults`` for the duration of the block."""
         before = self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption
-        self.be_good()
+        self.disable_faults()
         yield
         self.delay_mean, self.loss, self.duplication, self.reordering, self.corruption = before
 

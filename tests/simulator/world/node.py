@@ -34,7 +34,7 @@ from tests.simulator.world.disk import Killed, SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.scheduler import MILLISECOND, SECOND, Action
-from tests.simulator.world.streams import refuse
+from tests.simulator.world.streams import send_reset
 from tests.simulator.world.world import Ambush, World
 
 TURN_DELAY = 5
@@ -78,7 +78,7 @@ class Node:
         """Whether engine files were lost and the log has not recorded it yet."""
         self._rebuilds = False
         """Whether the last process started with a lost state."""
-        self._condemned = False
+        self._state_is_corrupt = False
         """Whether a process found the state corrupt, so that the next one discards it."""
         self.ambush: Ambush | None = None
         self.slowness = 1.0
@@ -174,7 +174,7 @@ class Node:
         self.recovered = recovered
         self.world.observer.started(self)
         if recovered.bootstrap is None and self.is_initial:
-            self.later(self._delay(20 * MILLISECOND), self._be_born)
+            self.later(self._delay(20 * MILLISECOND), self._bootstrap)
         self.later(self._generator.randrange(self.config.tick_ms * MILLISECOND), self._begin)
 
     def _random_bits(self, bits: int) -> int:
@@ -186,7 +186,7 @@ class Node:
     def _others(self) -> list[str]:
         return [address for address in self.world.endpoints if address != self.address]
 
-    def _be_born(self) -> None:
+    def _bootstrap(self) -> None:
         """Bootstrap the node as if all initial nodes had connected."""
         self.core.post(Bootstrapped(self.world.bootstrap))
 
@@ -200,7 +200,7 @@ class Node:
         """Create a replica manager on the existing state, or on an empty one if it is corrupt."""
         self._rebuilds = any(one.state_lost for one in recovered.replicas.values())
         randomness = random.Random(f"{self.world.seed} host {self.number} life {self.life}")
-        if not self._condemned:
+        if not self._state_is_corrupt:
             try:
                 manager = ReplicaManager(
                     config=self.config,
@@ -211,10 +211,10 @@ class Node:
                 self.state_is_lost = False
                 return manager
             except StorageError as damage:
-                self._condemn(damage)
+                self._discard_state(damage)
         self.world.count("states discarded and rebuilt")
         self.world.trace.note(self.name, "the state is discarded")
-        self._condemned = False
+        self._state_is_corrupt = False
         self.state_is_lost = self._rebuilds = True
         self.engine = SimulatedEngine(random.Random(f"{self.world.seed} {self.name} {self.life}"))
         return ReplicaManager(
@@ -224,14 +224,14 @@ class Node:
             randomness=randomness,
         )
 
-    def _condemn(self, damage: StorageError) -> None:
+    def _discard_state(self, damage: StorageError) -> None:
         if not is_state_damage(damage):
             raise damage
-        known = self.is_spoiled or self.engine.was_rotten
+        known = self.is_corrupt or self.engine.was_corrupt
         require(known, f"{self.name} reported corruption that was not injected: {damage}")
         self.world.trace.note(self.name, str(damage))
         self.world.count(f"{type(damage).__name__} found")
-        self._condemned = True
+        self._state_is_corrupt = True
 
     @property
     def is_initial(self) -> bool:
@@ -239,13 +239,13 @@ class Node:
         return any(member.identity == self.identity for member in self.world.bootstrap.members)
 
     @property
-    def is_spoiled(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether durable data is corrupt or lost, even if that is not detected yet."""
         return (
             self.disk.damaged
-            or self.engine.is_rotten
+            or self.engine.is_corrupt
             or self.state_is_lost
-            or self._condemned
+            or self._state_is_corrupt
             or self.is_rebuilding
         )
 
@@ -290,7 +290,7 @@ class Node:
             self.world.observer.ended(self, None)
         except StorageError as error:
             if is_state_damage(error):
-                self._condemn(error)
+                self._discard_state(error)
             self.world.trace.note(self.name, f"stops: {error}")
             self._end(power_loss=False)
             self.world.observer.ended(self, error)
@@ -398,7 +398,7 @@ class Node:
         """Perform a turn's effects: all frames at one instant, and each other effect at its own."""
         for step in steps:
             self.step(step)
-            if step != "send a frame":
+            if step != "a frame leaves":
                 self.later(1, lambda: self._carry_out(steps))
                 return
 
@@ -429,11 +429,11 @@ class Node:
 
     # --- Disk ---
 
-    def fill_disk(self, room: int) -> None:
-        """Limit the free disk space to `room` bytes."""
-        self.world.trace.note(self.name, f"disk full except for {room} bytes")
+    def fill_disk(self, free_bytes: int) -> None:
+        """Limit the free disk space to `free_bytes` bytes."""
+        self.world.trace.note(self.name, f"disk full except for {free_bytes} bytes")
         used = self.disk.capacity_bytes - self.disk.free_bytes()
-        self.disk.capacity_bytes = used + room
+        self.disk.capacity_bytes = used + free_bytes
 
     def free_disk(self) -> None:
         """Restore the disk's capacity."""
@@ -496,6 +496,8 @@ class Node:
     def receive_from_client(self, client: int, frame: ClientBytes) -> None:
         """Handle a frame from a client. A machine without a process resets streams."""
         if self.clients is None:
-            refuse(frame, lambda answer: self.world.network.send(self.number, client, answer))
+            send_reset(
+                frame, lambda response: self.world.network.send(self.number, client, response)
+            )
         else:
             self.clients.receive(client, frame)

@@ -93,9 +93,9 @@ class PeerLinks:
 
     def dial(self, node: Node, address: str) -> None:
         """Maintain a stream from `node` to `address`."""
-        self._rest(node, Dialling(node.core.peers, address, self.generator.random))
+        self._redial_later(node, Dialling(node.core.peers, address, self.generator.random))
 
-    def _rest(self, node: Node, dialling: Dialling) -> None:
+    def _redial_later(self, node: Node, dialling: Dialling) -> None:
         pause = dialling.pause()
         if pause is not None:
             wait = 1 + int(pause * SECOND)
@@ -103,7 +103,7 @@ class PeerLinks:
 
     def _try(self, node: Node, dialling: Dialling, contact: Contact | None) -> None:
         if contact is None:
-            self._rest(node, dialling)
+            self._redial_later(node, dialling)
             return
         number = self.addresses.get(contact.address)
         peer = None if number is None else self.nodes[number - 1]
@@ -118,7 +118,7 @@ class PeerLinks:
         node.core.peers.failed(contact, status, reason)
         if dialling is not None:
             dialling.ended(0)
-            self._rest(node, dialling)
+            self._redial_later(node, dialling)
 
     def introduce(self, node: Node, peer: Node) -> None:
         """Send a hello from `node` to `peer`, regardless of which should dial."""
@@ -139,31 +139,31 @@ class PeerLinks:
             return
         link = Link(next(self._numbers), End(node, node.life, dialling), End(peer, peer.life))
         self._links[link.number] = link
-        answer = peer.core.peers.answer(verdict)
+        response = peer.core.peers.answer(verdict)
         if verdict.stands:
             self._begin(link, link.acceptor, verdict)
-        node.later(self._delay(), lambda: self._judge(link, contact, answer))
+        node.later(self._delay(), lambda: self._handle_hello_response(link, contact, response))
 
-    def _judge(self, link: Link, contact: Contact, answer: bytes) -> None:
+    def _handle_hello_response(self, link: Link, contact: Contact, response: bytes) -> None:
         """Handle the response to a hello on the dialling node."""
         end, other = link.dialler, link.acceptor
-        if not self._is_whole(link) or other.is_over:
+        if not self._is_up(link) or other.is_over:
             end.is_over = True
-            self._tell(link, other, LOST)
+            self._notify_closed(link, other, LOST)
             self._fail(end.node, end.dialling, contact, "", LOST)
             return
-        verdict = end.node.core.peers.answered(contact, answer, other.node.name)
+        verdict = end.node.core.peers.answered(contact, response, other.node.name)
         self._check(end.node, other.node, verdict)
         if verdict.last_frame and other.stream is not None:
-            self._hear(link, other, verdict.last_frame)
+            self._handle_payload(link, other, verdict.last_frame)
         if verdict.stands and other.stream is not None:
             self._begin(link, end, verdict)
             return
         end.is_over = True
-        self._tell(link, other, verdict.reason)
+        self._notify_closed(link, other, verdict.reason)
         if end.dialling is not None:
             end.dialling.ended(0)
-            self._rest(end.node, end.dialling)
+            self._redial_later(end.node, end.dialling)
 
     def _check(self, node: Node, peer: Node, verdict: StreamDecision) -> None:
         """Check a node's decision about a peer's hello."""
@@ -186,7 +186,7 @@ class PeerLinks:
         stream.wake = lambda: self._write(link, end)
         self._write(link, end)
         for payload in end.early:
-            self._hear(link, end, payload)
+            self._handle_payload(link, end, payload)
 
     def _write(self, link: Link, end: End) -> None:
         """Send as many of the stream's frames as the network accepts."""
@@ -195,13 +195,13 @@ class PeerLinks:
         if end.is_over:
             return
         while stream.is_due:
-            if self.network.on_the_way(source, target) >= self.options.outbox_frames_max:
+            if self.network.in_flight(source, target) >= self.options.outbox_frames_max:
                 self.count("writes that wait")
                 end.node.later(MILLISECOND, lambda: self._write(link, end))
                 return
             for packet in stream.take():
                 if isinstance(packet, bytes):
-                    self._say(link, link.other(end), packet)
+                    self._send_reliably(link, link.other(end), packet)
                     continue
                 payload: Payload = tuple(packet)
                 if self.generator.random() < self.options.encode_frames:
@@ -210,7 +210,7 @@ class PeerLinks:
         if stream.is_closed:
             self._end(link, end, None)
 
-    def _say(self, link: Link, end: End, frame: bytes) -> None:
+    def _send_reliably(self, link: Link, end: End, frame: bytes) -> None:
         """Deliver a frame that is never retransmitted, unless the link breaks first."""
 
         def arrive() -> None:
@@ -218,7 +218,7 @@ class PeerLinks:
                 return
             source, target = link.other(end).node.number, end.node.number
             is_clogged = self.network.is_clogged(source, target)
-            if self._is_whole(link) and not end.node.paused and not is_clogged:
+            if self._is_up(link) and not end.node.paused and not is_clogged:
                 self._receive(link, end, frame)
             else:
                 self.scheduler.after(10 * MILLISECOND, arrive)
@@ -251,9 +251,9 @@ class PeerLinks:
         if end.stream is None:
             end.early.append(payload)
         elif not end.is_over:
-            self._hear(link, end, payload)
+            self._handle_payload(link, end, payload)
 
-    def _hear(self, link: Link, end: End, payload: Payload) -> None:
+    def _handle_payload(self, link: Link, end: End, payload: Payload) -> None:
         assert end.stream is not None
         try:
             end.node.receive(end.stream, payload)
@@ -270,20 +270,20 @@ class PeerLinks:
         end.is_over = True
         node, peers = end.node, end.node.core.peers
         verdict = peers.end(end.stream, error)
-        self._tell(link, link.other(end), verdict.reason)
+        self._notify_closed(link, link.other(end), verdict.reason)
         if end.dialling is not None:
             end.dialling.ended(verdict.peer.identity)
-            self._rest(node, end.dialling)
+            self._redial_later(node, end.dialling)
         elif end is link.acceptor:
             grace = int(peers.grace_seconds(self.generator.random()) * SECOND)
             node.later(grace, lambda: peers.report_lost(verdict.peer.identity))
 
-    def _tell(self, link: Link, other: End, reason: str) -> None:
+    def _notify_closed(self, link: Link, other: End, reason: str) -> None:
         """Notify the other side of a closed stream, if the network allows it."""
         if other.stream is None or other.is_over or not other.is_there:
             self._links.pop(link.number, None)
-        elif self._is_whole(link):
-            error = StreamBroken(reason or "the peer closed the stream")
+        elif self._is_up(link):
+            error = StreamBroken(reason or "it has ended the stream")
             self.scheduler.after(self._delay(), lambda: self._lose(link, other, error))
         else:
             self._notice_later(link, other)
@@ -295,7 +295,7 @@ class PeerLinks:
     def links_changed(self) -> None:
         """Let both sides of each broken link detect the break, some with a delay."""
         for link in list(self._links.values()):
-            if not self._is_whole(link):
+            if not self._is_up(link):
                 for end in (link.dialler, link.acceptor):
                     self._notice_later(link, end)
             if not link.dialler.is_there and not link.acceptor.is_there:
@@ -308,7 +308,7 @@ class PeerLinks:
 
         def notice() -> None:
             end.is_about_to_notice = False
-            if not self._is_whole(link) or link.other(end).is_over:
+            if not self._is_up(link) or link.other(end).is_over:
                 self._lose(link, end, StreamBroken(LOST))
 
         is_late = self.generator.random() < self.options.silence
@@ -320,7 +320,7 @@ class PeerLinks:
     def _connected(self, one: Node, other: Node) -> bool:
         return self.network.connected(one.number, other.number)
 
-    def _is_whole(self, link: Link) -> bool:
+    def _is_up(self, link: Link) -> bool:
         """Return whether both processes are running and frames pass in both directions."""
         one, other = link.dialler, link.acceptor
         return one.is_there and other.is_there and self._connected(one.node, other.node)

@@ -28,18 +28,18 @@ class Scheduler:
     ([('early', 10)], 20)
     """
 
-    __slots__ = ("_asked", "_heap", "now")
+    __slots__ = ("_heap", "_sequence", "now")
 
     def __init__(self) -> None:
         self.now = 0
         self._heap: list[tuple[int, int, Action]] = []
-        self._asked = 0
+        self._sequence = 0
 
     def after(self, delay: int, action: Action) -> None:
         """Run `action` after `delay` microseconds. With 0, it follows the actions due now."""
         assert delay >= 0, f"the delay must not be negative: {delay}"
-        self._asked += 1
-        heapq.heappush(self._heap, (self.now + delay, self._asked, action))
+        self._sequence += 1
+        heapq.heappush(self._heap, (self.now + delay, self._sequence, action))
 
     def run(self, until: int) -> None:
         """Run all actions that are due up to `until`, and advance the clock to `until`."""

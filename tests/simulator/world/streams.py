@@ -54,7 +54,7 @@ class Stream:
     watches: bool = False
     accepted_at: int = 0
     received: int = 0
-    stands: bool = True
+    is_open: bool = True
     _sent: int = 0
     _unconfirmed: dict[int, tuple[int, bytes]] = field(default_factory=dict)
     """The first send time and the data of each unacknowledged frame, by number."""
@@ -68,7 +68,7 @@ class Stream:
 
     def send(self, data: bytes) -> None:
         """Send a frame. An empty frame is a keepalive."""
-        assert self.stands, "cannot send on a broken stream"
+        assert self.is_open, "cannot send on a broken stream"
         self._sent += 1
         self._unconfirmed[self._sent] = (self.scheduler.now, data)
         self._transmit(self._sent, data)
@@ -76,10 +76,10 @@ class Stream:
 
     def receive(self, frame: StreamFrame) -> None:
         """Handle a frame of this stream."""
-        if not self.stands:
+        if not self.is_open:
             return
         if frame.accepted_at and self.accepted_at not in (0, frame.accepted_at):
-            refuse(frame, self.transmit)
+            send_reset(frame, self.transmit)
             return
         self.accepted_at = frame.accepted_at or self.accepted_at
         if frame.reset:
@@ -100,13 +100,13 @@ class Stream:
             arrived.append(self._early.pop(self.received))
         self._transmit(0)
         for data in arrived:
-            if data and self.stands:
+            if data and self.is_open:
                 self.deliver(data)
 
     def close(self) -> None:
         """Close the stream and try to notify the other side."""
-        if self.stands:
-            self.stands = False
+        if self.is_open:
+            self.is_open = False
             self._transmit(0, reset=True)
 
     def _transmit(self, number: int, data: bytes = b"", *, reset: bool = False) -> None:
@@ -117,7 +117,7 @@ class Stream:
         )
 
     def _break(self, reason: str) -> None:
-        self.stands = False
+        self.is_open = False
         self.broken(reason)
 
     def _repeat_later(self) -> None:
@@ -127,7 +127,7 @@ class Stream:
 
     def _repeat(self) -> None:
         self._repeating = False
-        if not self.stands or not self._unconfirmed:
+        if not self.is_open or not self._unconfirmed:
             return
         began, _ = next(iter(self._unconfirmed.values()))
         if self.scheduler.now - began > PATIENCE:
@@ -138,7 +138,7 @@ class Stream:
         self._repeat_later()
 
 
-def refuse(frame: bytes | StreamFrame, answer: Callable[[StreamFrame], None]) -> None:
+def send_reset(frame: bytes | StreamFrame, response: Callable[[StreamFrame], None]) -> None:
     """Respond to a frame of an unknown stream with a reset, unless it is itself a reset."""
     if isinstance(frame, StreamFrame) and not frame.reset:
-        answer(StreamFrame(frame.stream, 0, 0, reset=True, accepted_at=frame.accepted_at))
+        response(StreamFrame(frame.stream, 0, 0, reset=True, accepted_at=frame.accepted_at))

@@ -78,17 +78,17 @@ def test_a_drop_is_lost_or_kept_as_a_whole() -> None:
 # --- Corruption ---
 
 
-def rotten_engine() -> SimulatedEngine:
+def corrupt_engine() -> SimulatedEngine:
     """Return an engine with ten durable rows that are all corrupt."""
     engine = SimulatedEngine(random.Random(1))
     engine.write({b"\0\0\0\1" + bytes([name]): b"value" for name in range(10)})
     engine.flush()
-    engine.rot(10)
+    engine.corrupt_rows(10)
     return engine
 
 
 def test_reading_corrupt_rows_raises() -> None:
-    engine = rotten_engine()
+    engine = corrupt_engine()
     readers = (
         lambda: engine.get(b"\0\0\0\1\5"),
         lambda: list(engine.scan(b"\0", b"\1")),
@@ -102,11 +102,11 @@ def test_reading_corrupt_rows_raises() -> None:
 
 
 def test_corruption_survives_restart_until_rows_are_dropped() -> None:
-    engine = rotten_engine()
+    engine = corrupt_engine()
     engine.crash()
-    assert engine.is_rotten
+    assert engine.is_corrupt
     engine.drop(1)
-    assert not engine.is_rotten
+    assert not engine.is_corrupt
     assert list(engine.scan(b"\0", b"\1")) == []
 
 

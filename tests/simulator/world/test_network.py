@@ -86,7 +86,7 @@ def test_in_flight_frame_is_lost_in_brief_partition() -> None:
     scheduler, network, arrivals = make()
     network.send(1, 2, 12)
     network.cut(1, 2)
-    network.mend(1, 2)
+    network.restore(1, 2)
     scheduler.run(until=SECOND)
     assert arrivals == []
     network.send(1, 2, 13)
@@ -94,7 +94,7 @@ def test_in_flight_frame_is_lost_in_brief_partition() -> None:
     assert arrivals == [(1, 2, 13)]
 
 
-def test_a_split_separates_sides_and_leaves_each_side_whole() -> None:
+def test_a_split_separates_sides_and_keeps_each_side_connected() -> None:
     _, network, _ = make()
     network.split((1, 2), (3,))
     assert network.connected(1, 2)
@@ -112,11 +112,11 @@ def test_clogged_link_delivers_held_frames_when_unclogged() -> None:
     scheduler.run(until=SECOND)
     assert arrivals == [(2, 1, 21)]
     assert network.connected(1, 2)
-    assert network.on_the_way(1, 2) == 100
+    assert network.in_flight(1, 2) == 100
     network.unclog(1, 2)
     scheduler.run(until=SECOND + 1)
     assert frames(arrivals) == [21, *range(100)]
-    assert network.on_the_way(1, 2) == 0
+    assert network.in_flight(1, 2) == 0
 
 
 def test_partition_drops_frames_held_by_clog() -> None:
@@ -125,7 +125,7 @@ def test_partition_drops_frames_held_by_clog() -> None:
     send_hundred(network)
     scheduler.run(until=SECOND)
     network.cut(1, 2)
-    network.calm()
+    network.repair_all()
     scheduler.run(until=2 * SECOND)
     assert arrivals == []
 
@@ -159,23 +159,23 @@ def test_corrupt_frames_go_to_damaged_callback() -> None:
     assert network.statistics.damaged == len(damaged)
 
 
-def test_mend_among_repairs_only_given_endpoints() -> None:
+def test_restore_among_repairs_only_given_endpoints() -> None:
     _, network, _ = make()
     network.split((1,), (2, 3))
     network.clog(2, 3)
-    network.mend_among((1, 2))
+    network.restore_among((1, 2))
     assert network.connected(1, 2)
     assert not network.connected(1, 3)
     assert network.is_clogged(2, 3)
-    network.mend_among((2, 3))
+    network.restore_among((2, 3))
     assert not network.is_clogged(2, 3)
 
 
-def test_calm_removes_all_faults() -> None:
+def test_repair_all_removes_all_faults() -> None:
     scheduler, network, arrivals = make(loss=1.0, duplication=1.0, reordering=1.0)
     network.corruption = 1.0
     network.split((1,), (2,))
-    network.calm()
+    network.repair_all()
     send_hundred(network)
     scheduler.run(until=SECOND)
     assert frames(arrivals) == list(range(100))

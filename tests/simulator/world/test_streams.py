@@ -59,17 +59,17 @@ def test_frames_on_faulty_network_arrive_once_and_in_order() -> None:
 
 
 def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
-    for duration, stands in ((PATIENCE // 2, True), (2 * PATIENCE, False)):
+    for duration, is_open in ((PATIENCE // 2, True), (2 * PATIENCE, False)):
         pair = Pair()
         pair.network.split((LEFT,), (RIGHT,))
         pair.ends[LEFT].send(b"x")
         pair.run(duration)
         pair.network.heal()
         pair.run(SECOND)
-        assert pair.ends[LEFT].stands is stands
-        assert pair.got[RIGHT] == ([b"x"] if stands else [])
+        assert pair.ends[LEFT].is_open is is_open
+        assert pair.got[RIGHT] == ([b"x"] if is_open else [])
         assert pair.reasons[LEFT] == (
-            [] if stands else ["timed out waiting for an acknowledgement"]
+            [] if is_open else ["timed out waiting for an acknowledgement"]
         )
 
 
@@ -84,7 +84,7 @@ def test_an_empty_frame_is_confirmed_and_delivers_nothing() -> None:
     pair = Pair()
     pair.ends[LEFT].send(b"")
     pair.run(2 * PATIENCE)
-    assert pair.ends[LEFT].stands
+    assert pair.ends[LEFT].is_open
     assert pair.got[RIGHT] == []
 
 

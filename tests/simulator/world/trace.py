@@ -30,9 +30,9 @@ class Trace:
         self._hash = blake2b(digest_size=8)
         self.lines: list[str] = []
 
-    def note(self, who: str, what: str) -> None:
+    def note(self, actor: str, text: str) -> None:
         """Add a line to the timeline."""
-        line = f"{self._scheduler.now / MILLISECOND:8.3f} {who:<8} {what}"
+        line = f"{self._scheduler.now / MILLISECOND:8.3f} {actor:<8} {text}"
         self._hash.update(line.encode())
         if len(self.lines) < self._lines_max:
             self.lines.append(line)

@@ -7,8 +7,8 @@ random microseconds later, so processes interleave and a busy task cannot stop t
 
 A loop can be paused, as by SIGSTOP, and handles all accumulated events in its next pass. While the
 machine is suspended, the loop's clock also stops, and only :meth:`VirtualLoop.boot_time` advances.
-In a frozen virtual machine, neither advances. :meth:`VirtualLoop.haunt` lets the code of a killed
-process finish on a separate scheduler.
+In a frozen virtual machine, neither advances. :meth:`VirtualLoop.run_detached` lets the code of a
+killed process finish on a separate scheduler.
 
 *Determinism.* Tasks and futures are hashed by sequence number instead of memory address, so the
 sets that asyncio uses iterate in the same order in every run.
@@ -119,7 +119,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self._suspended_at = None
         self._plan()
 
-    def haunt(self, scheduler: Scheduler) -> None:
+    def run_detached(self, scheduler: Scheduler) -> None:
         """Resume on a separate scheduler and ignore the errors that asyncio reports."""
         self.scheduler = scheduler
         self._wake_at = 0

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto import kv_pb2
 from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
-from tests.simulator.clients.bare_client import Asker
+from tests.simulator.clients.bare_client import SimulatedClient
 from tests.simulator.world.frames import ClientBytes, Frame, PeerFrame
 from tests.simulator.world.node import Node
 from tests.simulator.world.peer_links import PeerLinks
@@ -32,7 +32,7 @@ class Wire:
     trace: Trace
     generator: random.Random
     nodes: Sequence[Node]
-    clients: Sequence[Asker]
+    clients: Sequence[SimulatedClient]
     peer_links: PeerLinks
     count: Callable[[str], None]
 

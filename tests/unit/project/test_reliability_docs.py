@@ -85,7 +85,7 @@ def test_the_lists_of_mutants_are_complete(mark: str) -> None:
     lines = [
         line
         for one in LISTS[mark]
-        for line in wrap(f"- `{one.name}`: {one.mistake}", WIDTH, subsequent_indent="  ")
+        for line in wrap(f"- `{one.name}`: {one.description}", WIDTH, subsequent_indent="  ")
     ]
     expected = text[: found.start(2)] + "\n".join(["", *lines, "", ""]) + text[found.end(2) :]
     if os.environ.get("UPDATE_GOLDEN") == "1":

@@ -1,6 +1,6 @@
 """A simulated cluster for scripted tests, with only the faults that the test injects.
 
-A *story* has the machines, clients and checkers of every simulation. It also ends the same way:
+It has the machines, clients and checkers of every simulation. It also ends the same way:
 everything is repaired, all clients must make progress, and the history is checked.
 """
 
@@ -30,7 +30,7 @@ CONFIG = Config(
 )
 
 
-def options_of_a_story(**changes: Any) -> Options:
+def scripted_options(**changes: Any) -> Options:
     """Return options for three nodes, a few busy clients and no faults."""
     quiet = replace(
         without_faults(draw_options(1)),
@@ -48,11 +48,11 @@ def options_of_a_story(**changes: Any) -> Options:
     return replace(quiet, **changes)
 
 
-class Story:
+class ScriptedCluster:
     """A started cluster that a test controls step by step."""
 
     def __init__(self, **changes: Any) -> None:
-        self.simulation = Simulation(1, options_of_a_story(**changes))
+        self.simulation = Simulation(1, scripted_options(**changes))
         self.cluster: Cluster = self.simulation.cluster
         self.simulation.cluster.start()
         self.simulation.nemesis.start()
@@ -119,7 +119,7 @@ class Story:
         assert node.manager is not None
         return node.manager.replicas[KEYS].machine.status().applied_index
 
-    def told(self, words: str) -> bool:
+    def has_logged(self, words: str) -> bool:
         """Return whether a line of the timeline contains `words`."""
         return any(words in line for line in self.simulation.trace.lines)
 

@@ -1,8 +1,8 @@
 """Execute a fault schedule: choose targets, inject and undo faults, and record the times.
 
-The active network faults are combined into one ``Weather`` value, which is applied again whenever a
-fault begins or ends. If there is no leader, a fault's ``choice`` number selects its target, so
-every scheduled fault is injected. All faults are undone at the end, even after an error.
+The active network faults are combined into one ``NetworkFaults`` value, which is applied again
+whenever a fault begins or ends. If there is no leader, a fault's ``choice`` number selects its
+target, so every scheduled fault is injected. All faults are undone at the end, even after an error.
 """
 
 import asyncio
@@ -16,62 +16,64 @@ from functools import reduce
 from tests.chaos import moves
 from tests.chaos.cluster import Nodes
 from tests.chaos.faults import (
-    BadLines,
+    DegradedLinks,
     FullDisk,
     Kill,
     Partition,
     Pause,
     Replace,
     Restart,
-    Strike,
+    ScheduledFault,
     Swap,
     Victim,
-    weather_of,
+    network_faults_of,
 )
-from tests.chaos.nemesis import is_weather
+from tests.chaos.nemesis import is_network_fault
 from tests.chaos.network import Network
-from tests.chaos.topology import Weather
+from tests.chaos.topology import NetworkFaults
 
 
 @dataclass(frozen=True, slots=True)
-class Blow:
+class InjectedFault:
     """An injected fault, with its targets and its start and end in monotonic nanoseconds."""
 
-    strike: Strike
+    strike: ScheduledFault
     victims: tuple[str, ...]
     begin_ns: int
     end_ns: int
 
     def __str__(self) -> str:
-        everybody = self.strike.victim is Victim.ALL
-        return f"{'all' if everybody else ', '.join(self.victims)} {self.strike.fault}"
+        all_nodes = self.strike.victim is Victim.ALL
+        return f"{'all' if all_nodes else ', '.join(self.victims)} {self.strike.fault}"
 
 
 @dataclass(slots=True)
-class Conductor:
+class FaultInjector:
     """Injects faults into the nodes of one network."""
 
     network: Network
     nodes: Nodes
     clients: Sequence[str]
-    blows: list[Blow] = field(default_factory=list)
-    _weathers: dict[int, Weather] = field(default_factory=dict)
-    _hands: asyncio.Lock = field(default_factory=asyncio.Lock)
+    injected: list[InjectedFault] = field(default_factory=list)
+    _network_faults: dict[int, NetworkFaults] = field(default_factory=dict)
+    _process_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Serializes process and disk faults, which could otherwise overlap after a slow restart."""
 
-    async def carry_out(self, schedule: Sequence[Strike]) -> None:
+    async def carry_out(self, schedule: Sequence[ScheduledFault]) -> None:
         """Execute `schedule`, starting now, and return when all faults are undone."""
         begin = time.monotonic()
         async with asyncio.TaskGroup() as group:
             for number, strike in enumerate(schedule):
                 group.create_task(self._strike(number, strike, begin))
 
-    async def _strike(self, number: int, strike: Strike, begin: float) -> None:
+    async def _strike(self, number: int, strike: ScheduledFault, begin: float) -> None:
         await asyncio.sleep(begin + strike.at_seconds - time.monotonic())
-        async with self._hands if not is_weather(strike.fault) else contextlib.nullcontext():
+        async with (
+            self._process_lock if not is_network_fault(strike.fault) else contextlib.nullcontext()
+        ):
             await self._strike_and_undo(number, strike, begin)
 
-    async def _strike_and_undo(self, number: int, strike: Strike, begin: float) -> None:
+    async def _strike_and_undo(self, number: int, strike: ScheduledFault, begin: float) -> None:
         victims = self._victims(strike)
         struck_ns = time.monotonic_ns()
         try:
@@ -79,9 +81,9 @@ class Conductor:
             await asyncio.sleep(begin + strike.at_seconds + strike.lasts_seconds - time.monotonic())
         finally:
             self._undo(number, strike, victims)
-            self.blows.append(Blow(strike, victims, struck_ns, time.monotonic_ns()))
+            self.injected.append(InjectedFault(strike, victims, struck_ns, time.monotonic_ns()))
 
-    def _victims(self, strike: Strike) -> tuple[str, ...]:
+    def _victims(self, strike: ScheduledFault) -> tuple[str, ...]:
         names = self.nodes.names
         leader = self.nodes.leader() or names[strike.choice % len(names)]
         followers = [name for name in names if name != leader]
@@ -93,7 +95,7 @@ class Conductor:
             case Victim.FOLLOWER:
                 return (followers[strike.choice % len(followers)],)
 
-    async def _do(self, number: int, strike: Strike, victims: Sequence[str]) -> None:
+    async def _do(self, number: int, strike: ScheduledFault, victims: Sequence[str]) -> None:
         for name in victims:
             match strike.fault:
                 case Kill():
@@ -106,20 +108,20 @@ class Conductor:
                     await moves.replace(self.nodes, name)
                 case Swap():
                     await moves.swap(self.nodes, name)
-                case FullDisk(brim) if name in self.nodes.disks:
+                case FullDisk(completely) if name in self.nodes.disks:
                     # This fault fills the disk of a running node, so wait for startup.
                     await self.nodes.served(name)
-                    leave_bytes = 0 if brim else 1 << 20
+                    leave_bytes = 0 if completely else 1 << 20
                     await asyncio.to_thread(self.nodes.disks[name].fill, leave_bytes)
                 case _:
                     continue
-        if isinstance(strike.fault, Partition | BadLines):
+        if isinstance(strike.fault, Partition | DegradedLinks):
             names, clients = self.nodes.names, self.clients
-            weather = weather_of(strike.fault, victims, names, clients, strike.choice)
-            self._weathers[number] = weather
-            self._set_weather()
+            faults = network_faults_of(strike.fault, victims, names, clients, strike.choice)
+            self._network_faults[number] = faults
+            self._apply_network_faults()
 
-    def _undo(self, number: int, strike: Strike, victims: Sequence[str]) -> None:
+    def _undo(self, number: int, strike: ScheduledFault, victims: Sequence[str]) -> None:
         for name in victims:
             match strike.fault:
                 case Kill() | Restart():
@@ -130,9 +132,9 @@ class Conductor:
                     self.nodes.disks[name].free()
                 case _:
                     continue
-        if self._weathers.pop(number, None) is not None:
-            self._set_weather()
+        if self._network_faults.pop(number, None) is not None:
+            self._apply_network_faults()
 
-    def _set_weather(self) -> None:
-        now = reduce(Weather.__or__, self._weathers.values(), Weather())
+    def _apply_network_faults(self) -> None:
+        now = reduce(NetworkFaults.__or__, self._network_faults.values(), NetworkFaults())
         self.network.set(now)

@@ -16,7 +16,7 @@ ROLE = "everything"
 CAPABILITIES = ("members", "backup", "users", "status")
 
 
-def admission_of(user: str) -> tuple[Submission, ...]:
+def create_user_commands(user: str) -> tuple[Submission, ...]:
     """Return the commands that create `user` with all permissions."""
     everything = Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
     role = ChangeRole(name=ROLE, granted=[everything], capabilities_granted=CAPABILITIES)
@@ -27,6 +27,6 @@ def admission_of(user: str) -> tuple[Submission, ...]:
     )
 
 
-def let_rights_count(enabled: bool) -> Submission:
+def set_auth_command(enabled: bool) -> Submission:
     """Return the command that enables or disables auth."""
     return Submission(set_auth=SetAuth(enabled=enabled))

@@ -31,7 +31,7 @@ def check_replicas(cluster: Cluster) -> None:
                 )
 
 
-def missing_to_be_even(cluster: Cluster) -> str:
+def describe_imbalance(cluster: Cluster) -> str:
     """Describe a remaining imbalance, or return an empty string if there is none."""
     roster = cluster.roster()
     if roster is None:

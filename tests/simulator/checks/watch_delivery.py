@@ -9,43 +9,45 @@ from collections.abc import Sequence
 
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from tests.simulator.checks.checkers import require
-from tests.simulator.clients.watcher import Diary
+from tests.simulator.clients.watcher import WatchLog
 
 
-def check_telling(
-    diaries: Sequence[Diary], happened: Sequence[WatchEvent], compacted_revision: int
+def check_watch_delivery(
+    watch_logs: Sequence[WatchLog], happened: Sequence[WatchEvent], compacted_revision: int
 ) -> None:
     """Raise Violation unless every watch received the events in `happened`."""
-    for diary in diaries:
-        gaps = list(diary.gaps)
-        since, told = diary.begin, 0
+    for watch_log in watch_logs:
+        gaps = list(watch_log.gaps)
+        since, received = watch_log.begin, 0
         for event in happened:
-            while gaps and gaps[0][0] == told:
+            while gaps and gaps[0][0] == received:
                 _, oldest = gaps.pop(0)
                 require(
                     oldest <= compacted_revision + 1,
-                    f"{diary.wanted}: compaction was reported up to revision {oldest}, but the "
+                    f"{watch_log.wanted}: compaction was reported up to revision {oldest}, but the "
                     f"compacted revision is {compacted_revision}",
                 )
                 since = max(since, oldest)
-            if event.item.mod_revision < since or not _wants(diary.wanted, event):
+            if event.item.mod_revision < since or not _wants(watch_log.wanted, event):
                 continue
-            if told == len(diary.events):
-                missed = not diary.is_over and event.item.mod_revision < diary.since
-                require(not missed, f"{diary.wanted} never received {event}")
+            if received == len(watch_log.events):
+                missed = not watch_log.is_over and event.item.mod_revision < watch_log.since
+                require(not missed, f"{watch_log.wanted} never received {event}")
                 break
             expected = event
-            if not diary.wanted.previous:
+            if not watch_log.wanted.previous:
                 expected = WatchEvent(item=event.item)
             require(
-                diary.events[told] == expected,
-                f"{diary.wanted}, event {told + 1}: received {diary.events[told]}, expected "
+                watch_log.events[received] == expected,
+                f"{watch_log.wanted}, event {received + 1}: "
+                f"received {watch_log.events[received]}, expected "
                 f"{expected}",
             )
-            told += 1
+            received += 1
         require(
-            told == len(diary.events),
-            f"{diary.wanted} received events that are not in the log: {diary.events[told:]}",
+            received == len(watch_log.events),
+            f"{watch_log.wanted} received events that are not in the log: "
+            f"{watch_log.events[received:]}",
         )
 
 

@@ -19,7 +19,7 @@ TRANSFERS_MAX = 20
 """A transfer may be rejected, for example if the target has not responded recently."""
 
 
-def check_quiet_time(cluster: Cluster) -> None:
+def check_idle_log_time(cluster: Cluster) -> None:
     """Raise Violation if log time goes backwards with a new leader of an idle cluster."""
     before = _leader(cluster)
     if before is None or len(_voters(cluster)) < 2:

@@ -11,17 +11,17 @@ from collections.abc import Callable
 from tests.simulator.world.scheduler import Action, Scheduler
 
 
-class Rhythm:
+class FaultSchedule:
     """Schedules the faults of a nemesis.
 
     >>> scheduler = Scheduler()
-    >>> rhythm = Rhythm(scheduler, random.Random(1))
+    >>> schedule = FaultSchedule(scheduler, random.Random(1))
     >>> struck = []
-    >>> rhythm.every(1000, lambda: struck.append(scheduler.now))
+    >>> schedule.every(1000, lambda: struck.append(scheduler.now))
     >>> scheduler.run(until=10_000)
     >>> 5 < len(struck) < 20
     True
-    >>> rhythm.stop(); before = len(struck)
+    >>> schedule.stop(); before = len(struck)
     >>> scheduler.run(until=20_000)
     >>> len(struck) == before
     True

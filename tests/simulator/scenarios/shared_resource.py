@@ -1,7 +1,7 @@
 """An external resource that several holders may share according to a rule.
 
-A process that a recipe admits *visits* the resource, which raises Violation if its visitors break the
-rule. As in ``resource.py``, a visitor does not count if it is paused or knows that it lost its
+A process that a recipe admits *visits* the resource, which raises Violation if its visitors break
+the rule. As in ``resource.py``, a visitor does not count if it is paused or knows that it lost its
 lock. If clocks drift, the rule is not checked.
 """
 
@@ -30,7 +30,7 @@ class Visitor:
         return f"{self.process.name} to {self.purpose} with token {self.token}"
 
 
-class Room:
+class SharedResource:
     """A shared resource. `allows` decides whether a set of visitors may be inside together."""
 
     def __init__(

@@ -4,19 +4,19 @@
 reproduce the replicas' counters and rows (``replay.py``), and no lease may have expired early
 (``lease_clock.py``). Client responses must match the log in real-time order, with each write
 applied exactly once (``witness.py``), and must not be outdated (``freshness.py``). Watches must
-have received all events (``telling.py``). If the log does not explain the history, the search in
-``linearizability.py`` provides a second, clearer diagnosis.
+have received all events (``watch_delivery.py``). If the log does not explain the history, the
+search in ``linearizability.py`` provides a second, clearer diagnosis.
 """
 
 from kvorum_server.types import GroupId
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.checks.freshness import check_freshness
-from tests.simulator.checks.lease_clock import check_lives, check_pace
+from tests.simulator.checks.lease_clock import check_lease_durations, check_log_time_rate
 from tests.simulator.checks.leases import Expire
 from tests.simulator.checks.linearizability import NEVER, Call, check_history
 from tests.simulator.checks.replay import Replay, replay
-from tests.simulator.checks.telling import check_telling
-from tests.simulator.checks.witness import judge
+from tests.simulator.checks.watch_delivery import check_watch_delivery
+from tests.simulator.checks.witness import check_against_log
 from tests.simulator.clients.bare_client import KEY_GROUP
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.scheduler import MILLISECOND
@@ -36,7 +36,7 @@ def replay_all(cluster: Cluster, group: GroupId = KEY_GROUP) -> Replay:
     return replay(group, cluster.options.config, log, checkers.states.get(group, {}))
 
 
-def judge_run(cluster: Cluster) -> None:
+def check_run(cluster: Cluster) -> None:
     """Raise Violation unless the log, replicas and clients of a converged cluster agree."""
     history = cluster.history
     check_freshness(history, clock_drift=cluster.options.clock_drift)
@@ -45,12 +45,12 @@ def judge_run(cluster: Cluster) -> None:
         "clock_drift": cluster.options.clock_drift,
         "jump": cluster.options.config.election_timeout_ms * MILLISECOND,
     }
-    check_pace(cluster.checkers.log(KEY_GROUP), cluster.times, **clocks)
-    check_lives(replayed.clock.lives, cluster.times, **clocks)
-    diaries = [diary for watcher in cluster.watchers for diary in watcher.diaries]
-    check_telling(diaries, replayed.events, replayed.model.compacted_revision)
+    check_log_time_rate(cluster.checkers.log(KEY_GROUP), cluster.times, **clocks)
+    check_lease_durations(replayed.clock.lives, cluster.times, **clocks)
+    watch_logs = [watch_log for watcher in cluster.watchers for watch_log in watcher.watch_logs]
+    check_watch_delivery(watch_logs, replayed.events, replayed.model.compacted_revision)
     try:
-        judge(history, replayed)
+        check_against_log(history, replayed)
     except Violation as violation:
         opinion = check_history([*history, *_expiries(replayed, cluster)]).explanation
         raise Violation(f"{violation}\n{opinion}" if opinion else str(violation)) from None

@@ -25,14 +25,14 @@ from tests.simulator.scenarios.run import ScenarioRun
 
 PROTOCOLS: tuple[Protocol, ...] = get_args(Protocol)
 Outcome = Literal["committed", "aborted", "unknown"]
-ASK_AGAIN_SECONDS = 0.1
+RETRY_SECONDS = 0.1
 PATIENCE_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.5
 """The longest random pause, which spreads out attempts so that all eventually succeed."""
 
 
 @dataclass(slots=True)
-class Deal:
+class TrackedTransaction:
     """One transaction, with its time interval and outcome as its process observed them."""
 
     process: str
@@ -43,7 +43,7 @@ class Deal:
     receipt: str = ""
 
 
-class Deals:
+class TransactionTracker:
     """The transactions of one scenario run."""
 
     def __init__(self, run: ScenarioRun) -> None:
@@ -51,34 +51,34 @@ class Deals:
         self._endanger = run.endanger
         self._scheduler = run.setup.scheduler
         self._takes_receipts = run.load.forgets
-        self._all: list[Deal] = []
+        self._all: list[TrackedTransaction] = []
 
     async def make(
         self,
         kv: AsyncClient,
         process: Process,
-        act: Callable[[Deal], Awaitable[None]],
+        act: Callable[[TrackedTransaction], Awaitable[None]],
         *,
         insist: bool = False,
-    ) -> Deal:
+    ) -> TrackedTransaction:
         """Run a function in a transaction and commit it, with retries if `insist` is set.
 
         Library errors are propagated.
         """
-        tried: list[Deal] = []
+        tried: list[TrackedTransaction] = []
 
         async def attempt(transaction: Transaction) -> None:
             if tried:
                 tried[-1].outcome = "aborted"
-            deal = Deal(process.name, transaction, self._scheduler.now)
-            tried.append(deal)
-            self._all.append(deal)
+            tracked = TrackedTransaction(process.name, transaction, self._scheduler.now)
+            tried.append(tracked)
+            self._all.append(tracked)
             receipt = f"receipt/{len(self._all)}"
-            await act(deal)
+            await act(tracked)
             if self._takes_receipts and transaction._parts.writes:
-                deal.receipt = receipt
-                transaction.put(deal.receipt, process.name)
-            deal.outcome = "unknown"
+                tracked.receipt = receipt
+                transaction.put(tracked.receipt, process.name)
+            tracked.outcome = "unknown"
             self._endanger(process, counts_time=False)
 
         timeout = None
@@ -102,27 +102,27 @@ class Deals:
 
     async def settle(self, kv: AsyncClient) -> None:
         """Resolve all unknown outcomes by querying the cluster."""
-        for deal in self._all:
-            if deal.receipt:
-                is_there = await kv.get(deal.receipt) is not None
+        for tracked in self._all:
+            if tracked.receipt:
+                is_there = await kv.get(tracked.receipt) is not None
                 found: Outcome = "committed" if is_there else "aborted"
-                told = deal.outcome
+                reported = tracked.outcome
                 require(
-                    told in (found, "unknown"),
-                    f"{deal.process} received the outcome {told}, but the actual outcome is "
+                    reported in (found, "unknown"),
+                    f"{tracked.process} received the outcome {reported}, but the actual outcome is "
                     f"{found}",
                 )
-                deal.outcome = found
-            if deal.outcome != "unknown":
+                tracked.outcome = found
+            if tracked.outcome != "unknown":
                 continue
             try:
-                name = deal.transaction.id
+                name = tracked.transaction.id
             except InvalidRequest:  # It was never sent, or it was empty.
-                deal.outcome = "aborted"
+                tracked.outcome = "aborted"
                 continue
             while (outcome := await kv.transaction_outcome(name)) == "pending":
-                await asyncio.sleep(ASK_AGAIN_SECONDS)
+                await asyncio.sleep(RETRY_SECONDS)
             require(
                 outcome != "unknown", f"the cluster no longer has the outcome of transaction {name}"
             )
-            deal.outcome = outcome
+            tracked.outcome = outcome

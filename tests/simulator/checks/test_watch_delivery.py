@@ -7,8 +7,8 @@ import pytest
 from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from tests.simulator.checks.checkers import Violation
-from tests.simulator.checks.telling import check_telling
-from tests.simulator.clients.watcher import Diary
+from tests.simulator.checks.watch_delivery import check_watch_delivery
+from tests.simulator.clients.watcher import WatchLog
 
 
 def event(revision: int, key: bytes = b"a") -> WatchEvent:
@@ -21,32 +21,32 @@ def event(revision: int, key: bytes = b"a") -> WatchEvent:
 HAPPENED = [event(revision) for revision in range(2, 8)]
 
 
-def diary(*revisions: int) -> Diary:
+def watch_log(*revisions: int) -> WatchLog:
     """Return a watch from revision 2 that received `revisions` and progress up to 7."""
-    one = Diary(WatchCreate(key=b"a", previous=True), begin=2, since=2)
+    one = WatchLog(WatchCreate(key=b"a", previous=True), begin=2, since=2)
     for revision in revisions:
-        one.hear(event(revision))
+        one.record(event(revision))
     one.reach(7)
     return one
 
 
 def test_watch_with_all_events_passes() -> None:
-    check_telling([diary(2, 3, 4, 5, 6, 7)], HAPPENED, compacted_revision=0)
-    gap = diary()
+    check_watch_delivery([watch_log(2, 3, 4, 5, 6, 7)], HAPPENED, compacted_revision=0)
+    gap = watch_log()
     gap.gaps.append((0, 5))
     gap.events += HAPPENED[3:]
-    check_telling([gap], HAPPENED, compacted_revision=4)
+    check_watch_delivery([gap], HAPPENED, compacted_revision=4)
 
 
-def forge(one: Diary) -> None:
+def forge(one: WatchLog) -> None:
     one.events[3].previous.value = b"?"
 
 
-def end_early(one: Diary) -> None:
+def end_early(one: WatchLog) -> None:
     one.events.pop()
 
 
-def claim_a_gap(one: Diary) -> None:
+def claim_a_gap(one: WatchLog) -> None:
     del one.events[:3]
     one.gaps.append((0, 5))
 
@@ -64,21 +64,21 @@ def claim_a_gap(one: Diary) -> None:
     ],
 )
 def test_wrong_watch_delivery_is_detected(
-    revisions: tuple[int, ...], spoil: Callable[[Diary], None] | None, complaint: str
+    revisions: tuple[int, ...], spoil: Callable[[WatchLog], None] | None, complaint: str
 ) -> None:
-    one = diary(*revisions)
+    one = watch_log(*revisions)
     if spoil is not None:
         spoil(one)
     with pytest.raises(Violation, match=complaint):
-        check_telling([one], HAPPENED, compacted_revision=3)
+        check_watch_delivery([one], HAPPENED, compacted_revision=3)
 
 
 def test_redelivered_event_must_match_original() -> None:
-    one = diary(2, 3)
+    one = watch_log(2, 3)
     one.since, one.seen = 3, 1
     assert one.resume(1).from_revision == 3
-    one.hear(event(3))
+    one.record(event(3))
     assert len(one.events) == 2
     one.resume(2)
     with pytest.raises(Violation, match="redelivered as"):
-        one.hear(event(4))
+        one.record(event(4))
