@@ -13,7 +13,6 @@
     python -m bench protocols      Raft, Multi-Paxos and write quorums, also with slow followers
     python -m bench idle           the CPU use of idle nodes, with few and many groups
     python -m bench start          the startup time of a command and a node, relative to imports
-    python -m bench hops           the round-trip time of one frame, by transport
     python -m bench transactions   transactions on 1, 2 and 4 partitions, with both protocols
     python -m bench growth         puts per second on 3, 5 and 7 CPU-limited nodes
     python -m bench rebalancing    put latency while partitions move to a new node
@@ -38,7 +37,6 @@ from bench import (
     growth,
     grpc_serving,
     h2load,
-    hops,
     idle,
     partitions,
     picture,
@@ -56,8 +54,8 @@ from bench.etcd_nodes import EtcdSystem
 from bench.grpc_endpoint import CONNECTIONS
 from bench.load import KEY_COUNT
 from bench.machine import describe
+from bench.redis_server import RedisSystem
 from bench.systems import BY_HAND, IMPATIENT, GuardedSystem, KvorumSystem, SameNodes, Stage, System
-from bench.yardsticks import Ceiling, PySyncObjSystem, RedisSystem
 from kvorum._recipes.counter import CounterMode
 from tests.kit.cluster import Cluster
 from tests.kit.guarded import GuardedCluster
@@ -76,17 +74,15 @@ WHATS = (
     "protocols",
     "idle",
     "start",
-    "hops",
     "transactions",
     "growth",
     "rebalancing",
 )
-OTHERS: dict[str, type[EtcdSystem | RedisSystem | PySyncObjSystem]] = {
+OTHERS: dict[str, type[EtcdSystem | RedisSystem]] = {
     "etcd": EtcdSystem,
     "redis": RedisSystem,
-    "pysyncobj": PySyncObjSystem,
 }
-SYSTEMS = ("kvorum", "ceiling", "etcd", "h2load", "redis", "pysyncobj")
+SYSTEMS = ("kvorum", "etcd", "h2load", "redis")
 TO_COORDINATE = ("kvorum", "etcd")
 WATCHES = (0, 1, 100)
 PARTITIONS = (1, 4, 16, 64)
@@ -175,10 +171,6 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             starts = await start.measure(directory, options.rounds, _log)
             print(*(one.describe() for one in starts), sep="\n")
             return starts
-        case "hops":
-            found_hops = await asyncio.to_thread(hops.measure)
-            report.show_hops(found_hops)
-            return found_hops
     return await _many_partitions(options, directory)
 
 
@@ -245,8 +237,6 @@ def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
             systems.append(KvorumSystem(Cluster(directory)))
         elif name == "guarded":
             systems.append(GuardedSystem(GuardedCluster(directory / name)))
-        elif name == "ceiling":
-            systems.append(Ceiling(directory))
         elif name == "h2load":
             etcd = next((one for one in systems if one.name == "etcd"), None)
             if missing := h2load.missing() or ("" if etcd else "it needs etcd"):

@@ -20,7 +20,7 @@ from bench.load import Connection, Job, Measurement, run
 def connect(system: str, endpoints: str) -> Connection:
     """Return a connection to the named system."""
     match system:
-        case "kvorum" | "ceiling":
+        case "kvorum":
             from bench.kvorum_client import KvorumConnection
 
             return KvorumConnection(endpoints)
@@ -49,10 +49,6 @@ def connect(system: str, endpoints: str) -> Connection:
             from bench.redis_client import RedisConnection
 
             return RedisConnection(endpoints)
-        case "pysyncobj":
-            from bench.pysyncobj_client import PySyncObjConnection
-
-            return PySyncObjConnection(endpoints)
     raise ValueError(f"unknown system: {system}")
 
 

@@ -19,7 +19,8 @@ from functools import partial
 from itertools import cycle, islice
 from typing import Any, TypeAlias
 
-from bench.load import COUNTER, RENEWALS_PER_TTL, Call, Mismatch
+from bench.load import COUNTER, RENEWALS_PER_TTL, Mismatch
+from kvorum_cli.commands.closed_loop import Call
 
 Client: TypeAlias = Any
 """An ``aetcd.Client``."""

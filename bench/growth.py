@@ -5,16 +5,15 @@ same fraction of a core, simulating separate small machines. The client is not l
 ratios between cluster sizes are meaningful.
 """
 
-import asyncio
 import contextlib
 import os
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
 
-from kvorum import AsyncClient
+from bench.kvorum_client import KvorumConnection
+from bench.load import Job, run
 from tests.kit.cluster import Cluster
 
 NODES = (3, 5, 7)
@@ -67,28 +66,17 @@ async def measure(
             cluster.start()
             with limited(cluster):
                 await cluster.ready()
-                growth.per_second.append(await _put(cluster, seconds))
+                growth.per_second.append(await _puts_per_second(cluster, seconds))
             log(f"round {number + 1}: {growth.nodes} nodes, {growth.per_second[-1]:,.0f} puts/s")
     return found
 
 
-async def _put(cluster: Cluster, seconds: float) -> float:
-    """Return the puts per second after a warm-up."""
-    count = 0
-
-    async def put(kv: AsyncClient, number: int) -> None:
-        nonlocal count
-        written = 0
-        while time.monotonic() < end:
-            await kv.put(f"{number}/{written % 1000}", b"v" * 256)
-            written += 1
-            count += time.monotonic() >= begin
-
-    async with cluster.client() as kv:
-        begin = time.monotonic() + seconds / 2
-        end = begin + seconds
-        await asyncio.gather(*(put(kv, number) for number in range(IN_FLIGHT)))
-    return count / seconds
+async def _puts_per_second(cluster: Cluster, seconds: float) -> float:
+    job = Job(operation="put", in_flight=IN_FLIGHT, seconds=seconds, warm_up_seconds=seconds / 2)
+    async with contextlib.AsyncExitStack() as stack:
+        connection = KvorumConnection(cluster.endpoints)
+        stack.push_async_callback(connection.close)
+        return (await run(connection, job)).per_second
 
 
 def table(found: list[Growth]) -> Iterator[str]:

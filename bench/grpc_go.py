@@ -14,7 +14,8 @@ from array import array
 from pathlib import Path
 
 from bench.grpc_endpoint import TIMEOUT_SECONDS, Endpoint
-from bench.load import VALUE_BYTES, Costs, Job, Measurement, Samples, cpu_seconds, measurement_of
+from bench.load import VALUE_BYTES, Costs, Job, Measurement, cpu_seconds, measurement_of
+from kvorum_cli.commands.closed_loop import Samples
 
 SOURCE = Path(__file__).with_suffix(".go")
 LIBRARIES = Path("/usr/share/gocode")

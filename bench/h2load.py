@@ -13,11 +13,13 @@ import re
 import shutil
 import tempfile
 from array import array
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
 from bench.grpc_endpoint import Endpoint, framed, get_request, put_request
-from bench.load import Costs, Job, Measurement, Samples, measurement_of
+from bench.load import Costs, Job, Measurement, measurement_of
+from kvorum_cli.commands.closed_loop import Samples
 
 NAME = "etcd by h2load"
 OPERATIONS = frozenset({"put", "get"})
@@ -35,7 +37,7 @@ def samples_of(log: Iterable[str]) -> Samples:
     """Parse h2load's log lines: start time (Unix us), HTTP status and duration (us).
 
     >>> samples = samples_of(["1000\\t200\\t250", "1100\\t-1\\t9"])
-    >>> samples.began_ns, samples.ended_ns, samples.failures
+    >>> samples.began_ns, samples.ended_ns, samples.failures.total()
     (array('q', [1000000]), array('q', [1250000]), 1)
     """
     lines = [line.split("\t") for line in log]
@@ -47,7 +49,7 @@ def samples_of(log: Iterable[str]) -> Samples:
     return Samples(
         began_ns=array("q", [began for _, began in answered]),
         ended_ns=array("q", [ended for ended, _ in answered]),
-        failures=len(lines) - len(answered),
+        failures=Counter({"HTTP error": len(lines) - len(answered)}),
     )
 
 
@@ -83,7 +85,7 @@ async def run(endpoint: Endpoint, job: Job) -> Measurement:
         costs = Costs.until_now(job.servers) - before
         with log_path.open() as log:
             samples = samples_of(log)
-    samples.failures += failed_calls(summary, len(samples.ended_ns), len(reply))
+    samples.failures["gRPC error"] = failed_calls(summary, len(samples.ended_ns), len(reply))
     # The elapsed time also includes the start and exit of the h2load process.
     return measurement_of(samples, dataclasses.replace(costs, seconds=job.seconds))
 

@@ -11,10 +11,11 @@ from itertools import cycle, islice
 from typing import cast
 
 import kvorum
-from bench.load import COUNTER, Call
+from bench.load import COUNTER
 from kvorum._io.channel import Stream
 from kvorum._io.environment import Environment
 from kvorum._recipes.counter import CounterMode
+from kvorum_cli.commands.closed_loop import Call
 
 PATIENCE_SECONDS = 30
 

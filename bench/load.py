@@ -1,16 +1,8 @@
-"""The load generator of one client process, shared by all systems.
+"""Define the benchmark workloads, run them on a client connection, and compute the results.
 
-A job keeps a number of calls in flight in a closed loop: each worker waits for its response before
-it sends the next request, so latencies are measured at the achieved rate. Keys and values are
-prepared beforehand and calls come from C iterators, so a worker adds only one clock read and two
-array appends per call.
-
-For watch jobs, a sample is the time from sending a put to receiving its event. For lease jobs, a
-sample is one renewal message.
-
-Server and client costs are read at the start and end of the measurement window. The module imports
-only the standard library, so that it runs in interpreters without kvorum. Open-loop load and
-multiple client processes are not supported.
+The workers are those of ``kvorum bench`` (``kvorum_cli.commands.closed_loop``). For watch jobs, a
+sample is the time from sending a put to receiving its event. For lease jobs, a sample is one
+renewal message. CPU time and disk writes are read before and after the measured interval.
 """
 
 import asyncio
@@ -23,20 +15,18 @@ import time
 from array import array
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from heapq import nlargest
 from itertools import cycle, islice, pairwise, repeat
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+from kvorum_cli.commands.closed_loop import VALUES, Call, Samples, prepared_calls, run_workers
+
 KEY_COUNT = 100_000
 VALUE_BYTES = 256
-VALUES = 64
-GET_SHARE = 0.9
-PATTERN_LENGTH = 4099
-"""A prime, so that the pattern of a mixed load does not align with the key cycle."""
-FAILURE_PAUSE_SECONDS = 0.02
+GET_SHARES = {"put": 0.0, "mixed": 0.9, "get": 1.0}
 FILL_BATCH = 1_000
 FILL_BATCHES_IN_FLIGHT = 4
 SILENCES = 10
@@ -47,8 +37,6 @@ WATCHED = b"watched"
 LEASE_TTL_SECONDS = 15
 RENEWALS_PER_TTL = 3
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
-
-Call = Callable[[], Awaitable[object]]
 
 
 class Mismatch(Exception):
@@ -173,15 +161,6 @@ class Measurement:
         return cls(**json.loads(line))
 
 
-@dataclass(slots=True)
-class Samples:
-    """The start and end of each successful call in nanoseconds, and the number of failures."""
-
-    began_ns: "array[int]" = field(default_factory=lambda: array("q"))
-    ended_ns: "array[int]" = field(default_factory=lambda: array("q"))
-    failures: int = 0
-
-
 def key_of(number: int) -> bytes:
     """
     >>> key_of(42), len(key_of(42))
@@ -295,11 +274,11 @@ def measurement_of(samples: Samples, costs: Costs) -> Measurement:
     """Compute the rate, percentiles and per-operation costs."""
     ended = samples.ended_ns
     operations = len(ended)
-    latencies = sorted(map(int.__sub__, ended, samples.began_ns)) or [0]
+    latencies = sorted(samples.latencies_ns()) or [0]
     silences = nlargest(SILENCES, pairwise(ended), key=lambda pair: pair[1] - pair[0])
     return Measurement(
         operations=operations,
-        failures=samples.failures,
+        failures=samples.failures.total(),
         seconds=round(costs.seconds, 3),
         per_second=round(operations / costs.seconds, 1),
         p50_ms=percentile_ms(latencies, 0.5),
@@ -322,55 +301,22 @@ def percentile_ms(ordered_ns: list[int], share: float) -> float:
 
 
 def _calls(connection: Connection, job: Job) -> Iterator[Call]:
-    """Return an endless iterator of prepared calls."""
-    randomness = random.Random(job.first_key + job.keys)
+    if job.operation not in GET_SHARES:
+        raise ValueError(
+            f"unknown operation {job.operation!r}; see the docstring of bench.load.Job"
+        )
     keys = [key_of(job.first_key + number) for number in range(job.keys)]
-    randomness.shuffle(keys)
-    values = cycle([randomness.randbytes(VALUE_BYTES) for _ in range(VALUES)])
-    puts: Iterator[Call] = map(partial, cycle([connection.put]), cycle(keys), values)
-    gets: Iterator[Call] = map(partial, cycle([connection.get]), cycle(keys))
-    match job.operation:
-        case "put":
-            return puts
-        case "get":
-            return gets
-        case "mixed":
-            weights = (GET_SHARE, 1 - GET_SHARE)
-            pattern = randomness.choices((gets, puts), weights, k=PATTERN_LENGTH)
-            return map(next, cycle(pattern))
-    raise ValueError(f"unknown operation: {job.operation}")
+    random.Random(job.first_key + job.keys).shuffle(keys)
+    get_share = GET_SHARES[job.operation]
+    return prepared_calls(connection.put, connection.get, keys, VALUE_BYTES, get_share)
 
 
 async def _load(
     connection: Connection, supplies: Sequence[Iterator[Call]], seconds: float
 ) -> Samples:
-    """Run one worker per iterator until `seconds` have passed or the calls run out."""
     samples = Samples()
-    until = time.monotonic_ns() + int(seconds * 1e9)
-    workers = (_work(connection.passing, calls, until, samples) for calls in supplies)
-    await asyncio.gather(*workers)
+    await run_workers(supplies, seconds, connection.passing, samples)
     return samples
-
-
-async def _work(
-    passing: tuple[type[Exception], ...], calls: Iterator[Call], until: int, samples: Samples
-) -> None:
-    now, clock = time.monotonic_ns(), time.monotonic_ns
-    began, ended = samples.began_ns.append, samples.ended_ns.append
-    for call in calls:
-        started = now
-        try:
-            await call()
-        except passing:
-            samples.failures += 1
-            await asyncio.sleep(FAILURE_PAUSE_SECONDS)
-            now = clock()
-        else:
-            now = clock()
-            began(started)
-            ended(now)
-        if now >= until:
-            return
 
 
 async def _watch(connection: Coordination, job: Job, watches: int, clients: int) -> Measurement:

@@ -34,11 +34,9 @@ STEPS = (1, 2, 5)
 
 SYSTEMS = {
     OUR_NAME: ("#0072b2", "#56b4e9"),
-    "ceiling": ("#8a94a3", "#7d8795"),
     "etcd": ("#c2410c", "#ff8f4d"),
     "etcd by h2load": ("#b98300", "#f2c14e"),
     "redis": ("#a8427f", "#e79cc8"),
-    "pysyncobj": ("#00805c", "#45c9a0"),
 }
 """Each system's colour in the light and the dark scheme."""
 PAPER, INK, PALE, RULE = (

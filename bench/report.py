@@ -15,7 +15,6 @@ from rich.table import Table
 
 from bench.delivery import Delivery
 from bench.failover import Outage
-from bench.hops import Hop
 from bench.idle import Idleness
 from bench.load import Measurement
 from bench.machine import Machine
@@ -211,12 +210,4 @@ def show_idle(clusters: Sequence[Idleness]) -> None:
         console.print(
             f"{cluster.partitions:>3} partitions, without any client: per cent of a core for each "
             f"node: {text}"
-        )
-
-
-def show_hops(hops: Sequence[Hop]) -> None:
-    """Print one line per transport."""
-    for hop in hops:
-        console.print(
-            f"{hop.transport:>6}: {hop.p50_us:.0f} us there and back, p99 {hop.p99_us:.0f}"
         )

@@ -17,8 +17,14 @@ async def measure(
     """Measure both revisions. `baseline` is the directory with the other revision's packages."""
     compiled = any(baseline.glob("kvorum_server/*/*.so"))
     log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
+    # The load generator is part of kvorum_cli, and must be the current one for both revisions.
+    packages = directory / "packages"
+    packages.mkdir()
+    for entry in baseline.iterdir():
+        if entry.name != "kvorum_cli":
+            (packages / entry.name).symlink_to(entry)
     systems = []
-    for name, modules in (("current", None), ("baseline", baseline)):
+    for name, modules in (("current", None), ("baseline", packages)):
         (directory / name).mkdir()
         systems.append(KvorumSystem(Cluster(directory / name), modules))
     comparisons = []

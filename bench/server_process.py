@@ -3,10 +3,14 @@
 Its output goes to a log file next to its data, and it is always stopped by PID.
 """
 
+import asyncio
 import signal
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+
+POLL_SECONDS = 0.002
+START_TIMEOUT_SECONDS = 30
 
 
 class ServerProcess:
@@ -48,3 +52,17 @@ class ServerProcess:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
+
+
+async def until_listening(address: str) -> None:
+    """Wait until `address` accepts connections. Raise TimeoutError if that takes too long."""
+    host, _, port = address.rpartition(":")
+    async with asyncio.timeout(START_TIMEOUT_SECONDS):
+        while True:
+            try:
+                _, writer = await asyncio.open_connection(host, int(port))
+            except OSError:
+                await asyncio.sleep(POLL_SECONDS)
+            else:
+                writer.close()
+                return

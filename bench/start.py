@@ -3,7 +3,6 @@
 The ratios depend little on the machine, because each program runs once in every round.
 """
 
-import asyncio
 import resource
 import subprocess
 import sys
@@ -14,12 +13,12 @@ from pathlib import Path
 from statistics import median
 
 from bench.load import cpu_seconds
+from bench.server_process import until_listening
 from kvorum import AsyncClient
 from tests.kit.cluster import Cluster
 
 GET = "from kvorum_cli.main import main; main()"
 KEY = "greeting"
-POLL_SECONDS = 0.002
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,22 +87,10 @@ async def _start_node(directory: Path) -> tuple[float, float]:
     begun_at = time.perf_counter()
     cluster.start()
     try:
-        await _until_it_listens(cluster.nodes[0].address)
+        await until_listening(cluster.nodes[0].address)
         async with AsyncClient(cluster.endpoints, timeout=30) as client:
             await client.get(KEY)
             elapsed = time.perf_counter() - begun_at
         return 1000 * elapsed, 1000 * cpu_seconds(cluster.nodes[0].pid)
     finally:
         cluster.end()
-
-
-async def _until_it_listens(address: str) -> None:
-    host, _, port = address.rpartition(":")
-    while True:
-        try:
-            _, writer = await asyncio.open_connection(host, int(port))
-        except OSError:
-            await asyncio.sleep(POLL_SECONDS)
-        else:
-            writer.close()
-            return

@@ -1,7 +1,7 @@
 """A common interface to the systems under test, and their client processes.
 
 A system provides endpoints, server PIDs and its supported operations. This module has kvorum and
-the ``Stage`` that runs systems with their clients; ``etcd_nodes`` and ``yardsticks`` have the other
+the ``Stage`` that runs systems with their clients; ``etcd_nodes`` and ``redis_server`` have the other
 systems. The caller removes the data directory. Processes are always stopped by PID.
 """
 

@@ -1,27 +1,20 @@
-"""The load generator of ``kvorum bench``.
-
-N workers share one AsyncClient in a closed loop: each waits for its response before it sends the
-next request, so latencies are measured at the achieved rate. At tens of thousands of operations per
-second, a microsecond of overhead changes the result by several percent. The worker loop therefore
-contains only the call, one clock read and one ``append``. Keys and values are prepared beforehand,
-and percentiles are computed afterwards.
-"""
+"""Run the load of ``kvorum bench``: write the keys, warm up, measure, and delete the keys."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import random
-from array import array
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 from time import perf_counter_ns
 from typing import TypeVar
 
 from kvorum import AsyncClient, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
+from kvorum_cli.commands.closed_loop import Call, Samples, prepared_calls, run_workers
 from kvorum_cli.exits import stop_for
 from kvorum_cli.settings import Settings, open_client
 
@@ -29,15 +22,11 @@ T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
 """Called with the phase, its completed fraction, the operation count and the rate per second."""
-Call = Callable[[], Awaitable[object]]
 
 KEY_PREFIX = b"kvorum-bench/"
-VALUES = 64
-PATTERN_LENGTH = 4099
-"""A prime, so that the pattern of a mixed load does not align with the key cycle."""
+GET_SHARES = {"put": 0.0, "mixed": 0.5, "get": 1.0}
 PROGRESS_SECONDS = 0.25
-FAILURE_PAUSE_SECONDS = 0.05
-PASSING = (Unavailable, DeadlineExceeded, UnknownOutcome)
+COUNTED_ERRORS = (Unavailable, DeadlineExceeded, UnknownOutcome)
 """Errors that are counted, not retried, so that a failing cluster can be measured too."""
 PERCENTILES = (("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999))
 NANOSECONDS = 1_000_000_000
@@ -56,14 +45,6 @@ class Plan:
     keep: bool = False
 
 
-@dataclass(slots=True)
-class Samples:
-    """The results of one phase: the latency of each success, and failure counts by error name."""
-
-    latencies_ns: array[int] = field(default_factory=lambda: array("q"))
-    failures: Counter[str] = field(default_factory=Counter)
-
-
 @dataclass(frozen=True, slots=True)
 class Report:
     """The results of a run. Latencies have a resolution of one microsecond."""
@@ -76,7 +57,7 @@ class Report:
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
         """Aggregate the samples of a phase that lasted `seconds`."""
-        latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns)
+        latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns())
         return cls(plan, seconds, latencies, samples.failures)
 
     @property
@@ -174,15 +155,9 @@ async def _measure(plan: Plan, settings: Settings, progress: Progress | None) ->
 
 
 def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Call]:
-    """Return an endless iterator of prepared calls, built only from C iterators for speed."""
-    values = cycle([os.urandom(plan.value_bytes) for _ in range(VALUES)])
-    puts: Iterator[Call] = map(partial, cycle([client.put]), cycle(keys), values)
-    gets: Iterator[Call] = map(partial, cycle([client.get]), cycle(keys))
-    if plan.operation == "put":
-        return puts
-    if plan.operation == "get":
-        return gets
-    return map(next, cycle(random.choices((gets, puts), k=PATTERN_LENGTH)))
+    """Return an endless iterator of the calls that `plan` measures."""
+    get_share = GET_SHARES[plan.operation]
+    return prepared_calls(client.put, client.get, keys, plan.value_bytes, get_share)
 
 
 async def _fill(
@@ -216,26 +191,10 @@ async def _run_for(
     until = started + int(seconds * NANOSECONDS)
     bar = asyncio.create_task(_report_progress(phase, started, until, samples, progress))
     try:
-        await asyncio.gather(*(_work(calls, until, samples) for _ in range(in_flight)))
+        await run_workers([calls] * in_flight, seconds, COUNTED_ERRORS, samples)
     finally:
         bar.cancel()
     return (perf_counter_ns() - started) / NANOSECONDS, samples
-
-
-async def _work(calls: Iterator[Call], until: int, samples: Samples) -> None:
-    append = samples.latencies_ns.append
-    now = perf_counter_ns()
-    while now < until:
-        started = now
-        try:
-            await next(calls)()
-        except PASSING as error:
-            samples.failures[type(error).__name__] += 1
-            await asyncio.sleep(FAILURE_PAUSE_SECONDS)
-            now = perf_counter_ns()
-        else:
-            now = perf_counter_ns()
-            append(now - started)
 
 
 async def _report_progress(
@@ -243,7 +202,7 @@ async def _report_progress(
 ) -> None:
     while progress is not None:
         now = perf_counter_ns()
-        done = len(samples.latencies_ns)
+        done = len(samples.ended_ns)
         elapsed = max(now - started, 1)
         progress(phase, elapsed / (until - started), done, done / elapsed * NANOSECONDS)
         await asyncio.sleep(PROGRESS_SECONDS)

@@ -14,11 +14,11 @@ from bench.load import (
     Job,
     Measurement,
     Mismatch,
-    Samples,
     key_of,
     measurement_of,
     run,
 )
+from kvorum_cli.commands.closed_loop import Samples
 from kvorum_proto.store_pb2 import PutRequest
 
 KEYS = 20
@@ -112,4 +112,4 @@ def test_h2load_log_is_sorted_by_end_time() -> None:
     samples = h2load.samples_of(["20\t200\t1\n", "10\t200\t30\n", "15\t-1\t4\n"])
     assert samples.began_ns == array("q", [20_000, 10_000])
     assert samples.ended_ns == array("q", [21_000, 40_000])
-    assert samples.failures == 1
+    assert samples.failures.total() == 1

@@ -1,11 +1,13 @@
 """Tests for the alternating comparison of two systems."""
 
 from array import array
+from collections import Counter
 
 import pytest
 
 from bench import ratios
-from bench.load import Costs, Measurement, Samples, measurement_of
+from bench.load import Costs, Measurement, measurement_of
+from kvorum_cli.commands.closed_loop import Samples
 
 
 def side(name: str, rates: list[int], order: list[str], failures: int = 0) -> ratios.Run:
@@ -14,7 +16,9 @@ def side(name: str, rates: list[int], order: list[str], failures: int = 0) -> ra
     async def run() -> Measurement:
         order.append(name)
         times = array("q", range(rates.pop(0)))
-        return measurement_of(Samples(times, times, failures), Costs(1.0, 0.0, 0.0, 0))
+        return measurement_of(
+            Samples(times, times, Counter(Busy=failures)), Costs(1.0, 0.0, 0.0, 0)
+        )
 
     return run
 

@@ -8,7 +8,8 @@ import pytest
 
 from kvorum import AsyncClient
 from kvorum_cli.commands.bench import draw_bar, report_lines
-from kvorum_cli.commands.load import Plan, Report, Samples, calls_of
+from kvorum_cli.commands.closed_loop import Samples
+from kvorum_cli.commands.load import Plan, Report, calls_of
 
 PLAN = Plan(operation="put", in_flight=4, seconds=2, warm_up_seconds=0, value_bytes=16, keys=3)
 KEYS = [b"a", b"b", b"c"]
@@ -47,7 +48,8 @@ def test_mixed_load_reads_and_writes_all_keys_evenly() -> None:
 
 def test_percentiles_use_nearest_rank() -> None:
     samples = Samples()
-    samples.latencies_ns.extend(1_000_000 * number for number in range(1, 1001))
+    samples.began_ns.extend([7] * 1000)
+    samples.ended_ns.extend(7 + 1_000_000 * number for number in range(1, 1001))
     report = Report.of(PLAN, 2.0, samples)
     assert report.latencies_ms() == [("p50", 500), ("p99", 990), ("p99.9", 999), ("max", 1000)]
     assert (report.operations, report.per_second) == (1000, 500)
