@@ -4,7 +4,7 @@
     python -m bench grpc           the gRPC API relative to etcd's; the cost of TLS and transports
     python -m bench revisions      puts and gets relative to another revision (--baseline DIR)
     python -m bench counters       additions per second to one counter in each mode, and in etcd
-    python -m bench coordination   locks, watches, leases and a counter, compared with etcd
+    python -m bench coordination   locks, watches and leases, compared with etcd
     python -m bench failover       the outage after a kill -9 of the leader, compared with etcd
     python -m bench disturbed      puts during checkpoints or a snapshot, or with 10 times the keys
     python -m bench size           memory, restart time and a hot key, with a million keys
@@ -55,12 +55,20 @@ from bench.grpc_endpoint import CONNECTIONS
 from bench.load import KEY_COUNT
 from bench.machine import describe
 from bench.redis_server import RedisSystem
-from bench.systems import BY_HAND, IMPATIENT, GuardedSystem, KvorumSystem, SameNodes, Stage, System
+from bench.systems import (
+    GO_RECIPES,
+    SHORT_TIMEOUT,
+    KvorumSystem,
+    SameNodes,
+    SecuredSystem,
+    System,
+    Testbed,
+)
 from kvorum._recipes.counter import CounterMode
 from tests.kit.cluster import Cluster
 from tests.kit.guarded import GuardedCluster
 
-WHATS = (
+BENCHMARKS = (
     "throughput",
     "grpc",
     "revisions",
@@ -78,12 +86,12 @@ WHATS = (
     "growth",
     "rebalancing",
 )
-OTHERS: dict[str, type[EtcdSystem | RedisSystem]] = {
+OTHER_SYSTEMS: dict[str, type[EtcdSystem | RedisSystem]] = {
     "etcd": EtcdSystem,
     "redis": RedisSystem,
 }
 SYSTEMS = ("kvorum", "etcd", "h2load", "redis")
-TO_COORDINATE = ("kvorum", "etcd")
+KVORUM_AND_ETCD = ("kvorum", "etcd")
 WATCHES = (0, 1, 100)
 PARTITIONS = (1, 4, 16, 64)
 LOADS = {
@@ -107,25 +115,25 @@ def main(arguments: Sequence[str]) -> None:
     """Run a benchmark, print the results, and write the requested files."""
     parser = _parser()
     options = parser.parse_args(arguments)
-    if options.picture is not None and options.what != "throughput":
+    if options.picture is not None and options.benchmark != "throughput":
         parser.error("--picture works only with the throughput benchmark")
-    if options.what == "revisions" and options.baseline is None:
+    if options.benchmark == "revisions" and options.baseline is None:
         parser.error("the revisions benchmark requires --baseline")
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.directory) as name:
         directory = Path(name)
         machine = describe(directory)
-        facts = report.facts_of(machine)
-        print(facts)
+        summary = report.machine_summary(machine)
+        print(summary)
         results = asyncio.run(_measure(options, directory))
     if options.picture is not None:
         cells = [one for one in results if isinstance(one, throughput.Cell)]
-        picture.save(options.picture, cells, facts)
+        picture.save(options.picture, cells, summary)
     if options.json is not None:
         report.write_json(options.json, machine, arguments, results)
 
 
 async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[object]:
-    match options.what:
+    match options.benchmark:
         case "throughput" | "counters":
             cells = await _throughput(options, directory)
             report.show_cells(cells)
@@ -176,7 +184,7 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
 
 async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequence[object]:
     seconds, rounds = options.seconds, options.rounds
-    match options.what:
+    match options.benchmark:
         case "transactions":
             nodes = ["--partitions", str(transactions.PARTITIONS)]
             system = KvorumSystem(Cluster(directory, options=nodes))
@@ -191,12 +199,12 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
             moved = await rebalancing.measure(directory, options.gigabytes, _log)
             print(moved.describe())
             return [moved]
-    raise AssertionError(options.what)
+    raise AssertionError(options.benchmark)
 
 
 async def _ratios(options: argparse.Namespace, directory: Path) -> list[ratios.Comparison]:
     settings = _settings(options)
-    if options.what == "grpc":
+    if options.benchmark == "grpc":
         rows, connections = options.rows, options.connections
         comparisons = await grpc_serving.measure(directory, rows, settings, connections, _log)
     else:
@@ -206,15 +214,15 @@ async def _ratios(options: argparse.Namespace, directory: Path) -> list[ratios.C
 
 
 async def _throughput(options: argparse.Namespace, directory: Path) -> list[throughput.Cell]:
-    async with Stage(_systems(options, directory)) as stage:
-        return await throughput.measure(stage, _settings(options), _log)
+    async with Testbed(_systems(options, directory)) as testbed:
+        return await throughput.measure(testbed, _settings(options), _log)
 
 
 async def _failover(options: argparse.Namespace, directory: Path) -> list[failover.Outage]:
     outages = []
     for system in _systems(options, directory):
-        assert isinstance(system, KvorumSystem | EtcdSystem), f"{system.name} has no leader to kill"
-        client = IMPATIENT if system.name == "etcd" else system.name
+        assert isinstance(system, KvorumSystem | EtcdSystem), "failover needs kvorum or etcd"
+        client = SHORT_TIMEOUT if system.name == "etcd" else system.name
         outages += await failover.measure(system, options.runs, _log, failover.Kill(), client)
     report.show_outages(outages)
     return outages
@@ -222,9 +230,9 @@ async def _failover(options: argparse.Namespace, directory: Path) -> list[failov
 
 async def _coordination(options: argparse.Namespace, directory: Path) -> list[throughput.Cell]:
     systems = _systems(options, directory)
-    systems += [SameNodes(BY_HAND, one) for one in systems if one.name == "etcd"]
-    async with Stage(systems) as stage:
-        cells = await coordination.measure(stage, _settings(options), _log)
+    systems += [SameNodes(GO_RECIPES, one) for one in systems if one.name == "etcd"]
+    async with Testbed(systems) as testbed:
+        cells = await coordination.measure(testbed, _settings(options), _log)
     print(*coordination.tables(cells), sep="\n")
     return cells
 
@@ -232,30 +240,34 @@ async def _coordination(options: argparse.Namespace, directory: Path) -> list[th
 def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
     """Return the requested systems that are installed, and report the others."""
     systems: list[System] = []
-    for name in options.systems or (SYSTEMS if options.what == "throughput" else TO_COORDINATE):
+    for name in options.systems or (
+        SYSTEMS if options.benchmark == "throughput" else KVORUM_AND_ETCD
+    ):
         if name == "kvorum":
             systems.append(KvorumSystem(Cluster(directory)))
-        elif name == "guarded":
-            systems.append(GuardedSystem(GuardedCluster(directory / name)))
+        elif name == "tls":
+            systems.append(SecuredSystem(GuardedCluster(directory / name)))
         elif name == "h2load":
             etcd = next((one for one in systems if one.name == "etcd"), None)
-            if missing := h2load.missing() or ("" if etcd else "it needs etcd"):
-                _log(f"without h2load: {missing}")
+            if missing := h2load.missing() or (
+                "" if etcd else "list etcd before h2load in --systems"
+            ):
+                _log(f"skipping h2load: {missing}")
             elif etcd:
                 systems.append(
                     SameNodes(
                         h2load.NAME, etcd, python=sys.executable, operations=h2load.OPERATIONS
                     )
                 )
-        elif missing := OTHERS[name].missing(options.python):
-            _log(f"without {name}: {missing}")
+        elif missing := OTHER_SYSTEMS[name].missing(options.python):
+            _log(f"skipping {name}: {missing}")
         else:
-            systems.append(OTHERS[name](directory, options.python))
+            systems.append(OTHER_SYSTEMS[name](directory, options.python))
     return systems
 
 
 def _settings(options: argparse.Namespace) -> throughput.Settings:
-    operations, in_flight, keys = LOADS[options.what]
+    operations, in_flight, keys = LOADS[options.benchmark]
     return throughput.Settings(
         operations=_words(options.operations or operations),
         in_flight=tuple(map(int, _words(options.in_flight or in_flight))),
@@ -299,18 +311,18 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("what", nargs="?", choices=WHATS, default="throughput")
+    add("benchmark", nargs="?", choices=BENCHMARKS, default="throughput")
     add("--json", type=Path, metavar="FILE", help="write all measurements to this file")
     add("--picture", type=Path, metavar="DIR", help="write the throughput charts here as SVG")
     add("--directory", type=Path, help="data directory (default: the temporary directory)")
     add("--seconds", type=float, default=5.0, help="duration of a round or idle measurement")
-    add("--rounds", type=int, default=3, help="rounds per cell; the systems alternate")
+    add("--rounds", type=int, default=3, help="rounds per workload; the systems alternate")
     add("--operations", help="put,get,mixed; for counters add/MODE, add/MODE/each")
     add("--in-flight", help="concurrent calls (default: 1,64,256,1024; for counters 64)")
     add(
         "--systems",
         type=_words,
-        help=f"{','.join(SYSTEMS)}; and guarded: kvorum with TLS and users",
+        help=f"{','.join(SYSTEMS)}; and tls: kvorum with TLS and users",
     )
     add("--python", default=sys.executable, help="the interpreter with requirements/bench.txt")
     add(

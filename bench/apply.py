@@ -109,7 +109,7 @@ def main() -> None:
             pstats.Stats(profile).sort_stats("tottime").print_stats(20)
         print(f"engine          {options.engine}, {options.entries * COMMANDS} puts, {KEYS} keys")
         print(f"apply one put   {applied:6.2f} us, with parsing and reading the old row")
-        print(f"write one put   {written:6.2f} us, current, history and its share of the others")
+        print(f"write one put   {written:6.2f} us, including the history and metadata rows")
         print(f"get one key     {measure_gets(machine, 50_000):6.2f} us")
         engine.close()
 

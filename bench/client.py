@@ -28,7 +28,7 @@ def connect(system: str, endpoints: str) -> Connection:
             from bench.kvorum_client import KvorumConnection
 
             return KvorumConnection(endpoints, transport="grpc")
-        case "guarded kvorum":
+        case "kvorum with TLS":
             from bench.kvorum_client import KvorumConnection
 
             endpoints, *files = endpoints.split("#")
@@ -37,19 +37,19 @@ def connect(system: str, endpoints: str) -> Connection:
             from bench.etcd_client import EtcdConnection
 
             return EtcdConnection(endpoints)
-        case "impatient etcd":
-            from bench.etcd_client import IMPATIENCE_SECONDS, EtcdConnection
+        case "etcd, short timeout":
+            from bench.etcd_client import SHORT_TIMEOUT_SECONDS, EtcdConnection
 
-            return EtcdConnection(endpoints, patience_seconds=IMPATIENCE_SECONDS)
-        case "etcd by hand":
-            from bench.etcd_client import ByHandConnection
+            return EtcdConnection(endpoints, timeout_seconds=SHORT_TIMEOUT_SECONDS)
+        case "etcd, Go recipes":
+            from bench.etcd_client import GoRecipesConnection
 
-            return ByHandConnection(endpoints)
+            return GoRecipesConnection(endpoints)
         case "redis":
             from bench.redis_client import RedisConnection
 
             return RedisConnection(endpoints)
-    raise ValueError(f"unknown system: {system}")
+    raise ValueError(f"no client is defined for the system {system!r}")
 
 
 async def serve(system: str, endpoints: str) -> None:
@@ -58,16 +58,16 @@ async def serve(system: str, endpoints: str) -> None:
         from bench import h2load
         from bench.grpc_endpoint import ETCD, Endpoint
 
-        await answer(partial(h2load.run, Endpoint(ETCD, endpoints.split(",")[0])))
+        await run_jobs(partial(h2load.run, Endpoint(ETCD, endpoints.split(",")[0])))
         return
     connection = connect(system, endpoints)
     try:
-        await answer(partial(run, connection))
+        await run_jobs(partial(run, connection))
     finally:
         await connection.close()
 
 
-async def answer(work: Callable[[Job], Awaitable[Measurement]]) -> None:
+async def run_jobs(work: Callable[[Job], Awaitable[Measurement]]) -> None:
     """Run `work` on each input job and write its measurement."""
     while line := await asyncio.to_thread(sys.stdin.readline):
         measurement = await work(Job.of(line))

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import grpc.aio
 
 from bench.load import Job, percentile_ms
-from bench.systems import KvorumSystem, Stage
+from bench.systems import KvorumSystem, Testbed
 from kvorum import AsyncClient
 from kvorum_proto.kv_pb2 import ClientHello, WatchCreate, WatchFrame
 
@@ -31,8 +31,8 @@ class Delivery:
     watches: int
     per_second: float
     servers_cpu_us: float
-    told_megabytes: float
-    answer_p50_ms: float
+    delivered_megabytes: float
+    response_p50_ms: float
     event_p50_ms: float
     event_p99_ms: float
 
@@ -41,8 +41,8 @@ async def measure(
     system: KvorumSystem, counts: Sequence[int], seconds: float, log: Callable[[str], None]
 ) -> list[Delivery]:
     """Measure each number of watches in `counts`, on the same cluster."""
-    async with Stage([system]) as stage:
-        (load,) = stage.clients
+    async with Testbed([system]) as testbed:
+        (load,) = testbed.clients
         await load.run(Job(operation="fill"))
         found = []
         for count in counts:
@@ -54,17 +54,17 @@ async def measure(
                 warm_up_seconds=1.0,
                 servers=system.processes,
             )
-            async with _watched(system.cluster.nodes[0].address, count) as taken:
+            async with _watched(system.cluster.nodes[0].address, count) as frame_sizes:
                 probe = asyncio.create_task(_probe(system.cluster.endpoints, seconds))
                 result = await load.run(job)
-                answers, events = await probe
+                responses, events = await probe
                 found.append(
                     Delivery(
                         watches=count,
                         per_second=result.per_second,
                         servers_cpu_us=result.servers_cpu_us,
-                        told_megabytes=round(sum(taken) / 1e6, 1),
-                        answer_p50_ms=percentile_ms(answers, 0.5),
+                        delivered_megabytes=round(sum(frame_sizes) / 1e6, 1),
+                        response_p50_ms=percentile_ms(responses, 0.5),
                         event_p50_ms=percentile_ms(events, 0.5),
                         event_p99_ms=percentile_ms(events, 0.99),
                     )
@@ -75,7 +75,7 @@ async def measure(
 @asynccontextmanager
 async def _watched(address: str, count: int) -> AsyncIterator[list[int]]:
     """Open `count` watches on all benchmark keys, and provide the list of received frame sizes."""
-    taken: list[int] = []
+    frame_sizes: list[int] = []
     async with grpc.aio.insecure_channel(address) as channel:
         call = channel.stream_stream(WATCH, None, None)(None)
         created = [
@@ -85,13 +85,13 @@ async def _watched(address: str, count: int) -> AsyncIterator[list[int]]:
         frame = WatchFrame(hello=ClientHello(wire_version=1), created=created)
         await call.write(frame.SerializeToString())
 
-        async def take() -> None:
+        async def read_frames() -> None:
             while isinstance(data := await call.read(), bytes):
-                taken.append(len(data))
+                frame_sizes.append(len(data))
 
-        reader = asyncio.create_task(take())
+        reader = asyncio.create_task(read_frames())
         try:
-            yield taken
+            yield frame_sizes
         finally:
             reader.cancel()
             await asyncio.wait([reader])
@@ -99,15 +99,15 @@ async def _watched(address: str, count: int) -> AsyncIterator[list[int]]:
 
 async def _probe(endpoints: str, seconds: float) -> tuple[list[int], list[int]]:
     """Return the sorted nanoseconds from the start of each put to its response and its event."""
-    answers, events = [], []
+    responses, events = [], []
     async with AsyncClient(endpoints, timeout=30) as client, client.watch(PROBE) as watch:
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             began = time.monotonic_ns()
             next_event = asyncio.ensure_future(anext(watch))
             await client.put(PROBE, "")
-            answers.append(time.monotonic_ns() - began)
+            responses.append(time.monotonic_ns() - began)
             await next_event
             events.append(time.monotonic_ns() - began)
             await asyncio.sleep(PROBE_PAUSE_SECONDS)
-    return sorted(answers), sorted(events)
+    return sorted(responses), sorted(events)

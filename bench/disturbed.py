@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.load import Job, Measurement
-from bench.systems import ClientProcess, KvorumSystem, Stage
+from bench.systems import ClientProcess, KvorumSystem, Testbed
 from bench.throughput import Cell, Settings
 from tests.kit.cluster import Cluster, NodeProcess
 
@@ -35,33 +35,33 @@ class Case:
 
 
 CASES = (
-    Case("nothing else", NO_CHECKPOINTS),
-    Case("one checkpoint after the other", MANY_CHECKPOINTS),
-    Case("ten times the keys", NO_CHECKPOINTS, times_keys=10),
+    Case("baseline", NO_CHECKPOINTS),
+    Case("continuous checkpoints", MANY_CHECKPOINTS),
+    Case("ten times as many keys", NO_CHECKPOINTS, times_keys=10),
 )
-SNAPSHOT = "a snapshot for a follower"
+SNAPSHOT = "snapshot transfer to a follower"
 SNAPSHOT_SECONDS = 0.5
 """The duration of each measurement during the snapshot transfer."""
 IN_FLIGHT = 256
 
 
 async def measure(directory: Path, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
-    """Return one cell per case, starting with the baseline."""
+    """Return the measurements of each case, starting with the baseline."""
     systems = [KvorumSystem(_cluster(directory / str(n), case)) for n, case in enumerate(CASES)]
-    async with Stage(systems) as stage:
+    async with Testbed(systems) as testbed:
         jobs: list[Job] = []
-        for case, system, client in zip(CASES, systems, stage.clients, strict=True):
+        for case, system, client in zip(CASES, systems, testbed.clients, strict=True):
             keys = settings.keys * case.times_keys
             log(f"{case.title}: writing {keys:,} keys")
             await client.run(Job(operation="fill", keys=keys))
             jobs.append(_puts(system, keys, settings.seconds, settings.warm_up_seconds))
         rounds: dict[str, list[Measurement]] = {case.title: [] for case in CASES}
         for number in range(1, settings.rounds + 1):
-            for case, client, job in zip(CASES, stage.clients, jobs, strict=True):
+            for case, client, job in zip(CASES, testbed.clients, jobs, strict=True):
                 log(f"{case.title}: round {number}/{settings.rounds}")
                 rounds[case.title].append(await client.run(job))
         log(SNAPSHOT)
-        rounds[SNAPSHOT] = await _during_snapshot(systems[1], stage.clients[1], settings.keys)
+        rounds[SNAPSHOT] = await _during_snapshot(systems[1], testbed.clients[1], settings.keys)
     return [Cell(title, "put", IN_FLIGHT, tuple(found)) for title, found in rounds.items()]
 
 
@@ -106,6 +106,6 @@ async def _during_snapshot(
 async def _log_of(cluster: Cluster, node: NodeProcess) -> tuple[int, int]:
     """Return the first and last index of the node's log for partition 1."""
     status = await cluster.status(node)
-    assert status is not None, f"{node.name} does not answer"
+    assert status is not None, f"{node.name} did not return its status"
     group = next(one for one in status.groups if one.group == 1)
     return group.log_first, group.log_last

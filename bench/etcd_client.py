@@ -1,11 +1,11 @@
-"""Connections to etcd: plain aetcd, and hand-written recipes on top of it.
+"""Connections to etcd: plain aetcd, and the recipes of etcd's Go client built on it.
 
 aetcd's lock grants a lease per attempt and lets it expire. All waiters watch the same key and retry
 together, so it is not fair. aetcd does not renew leases automatically, and each renewal is a
 separate call.
 
-``ByHandConnection`` follows the ``concurrency`` package of etcd's Go client instead: one lease per
-client, one queue key per lock attempt, a watch on the preceding key, and one stream for all
+``GoRecipesConnection`` follows the ``concurrency`` package of etcd's Go client instead: one lease
+per client, one queue key per lock attempt, a watch on the preceding key, and one stream for all
 renewals.
 
 aetcd is untyped and not installed for the tests, so it is imported when a client connects.
@@ -24,8 +24,8 @@ from kvorum_cli.commands.closed_loop import Call
 
 Client: TypeAlias = Any
 """An ``aetcd.Client``."""
-IMPATIENCE_SECONDS = 0.5
-"""The timeout of the impatient client.
+SHORT_TIMEOUT_SECONDS = 0.5
+"""The request timeout of the etcd client in the failover benchmark.
 
 etcd 3.4 holds a put for seven seconds if there is no leader, although an election takes one or two.
 A client must time out and retry to see the shorter outage.
@@ -42,15 +42,15 @@ class EtcdConnection:
     the first address until it fails.
     """
 
-    def __init__(self, endpoints: str, *, patience_seconds: float = 30) -> None:
+    def __init__(self, endpoints: str, *, timeout_seconds: float = 30) -> None:
         self._aetcd = importlib.import_module("aetcd")
         host, _, port = f"ipv4:{endpoints}".rpartition(":")
         self._connect = partial(
-            self._aetcd.Client, host=host, port=int(port), timeout=patience_seconds
+            self._aetcd.Client, host=host, port=int(port), timeout=timeout_seconds
         )
         self._clients: list[Client] = [self._connect()]
         (self._client,) = self._clients
-        self.passing: tuple[type[Exception], ...] = (
+        self.counted_errors: tuple[type[Exception], ...] = (
             self._aetcd.ClientError,
             TimeoutError,
             Mismatch,
@@ -65,7 +65,7 @@ class EtcdConnection:
         """Increment a key with a compare-and-swap loop, because etcd has no increment."""
         while True:
             found = await client.get(key)
-            assert found is not None, "it was written before"
+            assert found is not None, f"the counter {key!r} does not exist"
             if await client.replace(key, found.value, b"%d" % (int(found.value) + 1)):
                 return
 
@@ -81,7 +81,7 @@ class EtcdConnection:
         for client in self._clients:
             await client.close()
 
-    def _first(self, clients: int) -> list[Client]:
+    def _first_clients(self, clients: int) -> list[Client]:
         """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
@@ -89,27 +89,27 @@ class EtcdConnection:
     async def adders(self, mode: str, clients: int, /) -> list[Call]:
         """Return one increment call per client. etcd has no counter modes, so `mode` is ignored."""
         await self.put(COUNTER, b"0")
-        return [partial(self._add, client, COUNTER) for client in self._first(clients)]
+        return [partial(self._add, client, COUNTER) for client in self._first_clients(clients)]
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
-        async def take(client: Client, key: bytes) -> None:
+        async def lock_and_unlock(client: Client, key: bytes) -> None:
             lock = client.lock(key, ttl=LOCK_TTL_SECONDS)
             if not await lock.acquire():
                 raise TimeoutError  # ``async with`` would continue without the lock
             await lock.release()
 
-        pairs = zip(cycle(self._first(clients)), names, strict=False)
-        return [partial(take, client, name.encode()) for client, name in pairs]
+        pairs = zip(cycle(self._first_clients(clients)), names, strict=False)
+        return [partial(lock_and_unlock, client, name.encode()) for client, name in pairs]
 
     @asynccontextmanager
-    async def watched(
+    async def watching(
         self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AsyncIterator[None]:
         async def follow(watch: Any) -> None:
             async for event in watch:
                 on_value(event.kv.value)
 
-        each = islice(cycle(self._first(clients)), watches)
+        each = islice(cycle(self._first_clients(clients)), watches)
         begun = [await client.watch(key) for client in each]
         following = [asyncio.create_task(follow(watch)) for watch in begun]
         try:
@@ -120,7 +120,7 @@ class EtcdConnection:
             await asyncio.wait(following)
 
     @asynccontextmanager
-    async def kept(
+    async def keep_leases(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AsyncIterator[None]:
         gate = asyncio.Semaphore(GRANTS_IN_FLIGHT)
@@ -155,7 +155,7 @@ class EtcdConnection:
         await lease.refresh()
 
 
-class ByHandConnection(EtcdConnection):
+class GoRecipesConnection(EtcdConnection):
     """The recipes of etcd's Go client, implemented on aetcd."""
 
     def __init__(self, endpoints: str) -> None:
@@ -166,14 +166,15 @@ class ByHandConnection(EtcdConnection):
     async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
         calls: list[Call] = []
         sessions = {
-            client: (await client.lease(LOCK_TTL_SECONDS)).id for client in self._first(clients)
+            client: (await client.lease(LOCK_TTL_SECONDS)).id
+            for client in self._first_clients(clients)
         }
         for client, name in zip(cycle(sessions), names, strict=False):
             prefix = b"%s/" % name.encode()
-            calls.append(partial(self._take, client, sessions[client], prefix))
+            calls.append(partial(self._lock_and_unlock, client, sessions[client], prefix))
         return calls
 
-    async def _take(self, client: Client, session: int, prefix: bytes) -> None:
+    async def _lock_and_unlock(self, client: Client, session: int, prefix: bytes) -> None:
         """Acquire and release a lock, like ``Mutex.Lock`` and ``Mutex.Unlock``."""
         rpc = self._aetcd.rpc
         key, end = b"%s%x" % (prefix, session), prefix[:-1] + b"0"
@@ -187,11 +188,11 @@ class ByHandConnection(EtcdConnection):
             ],
         )
         entered = await client.kvstub.Txn(entering)
-        assert entered.succeeded, "one task of a client asks for a lock"
+        assert entered.succeeded, "two tasks of one client requested the same lock"
         _, first = entered.responses
         if first.response_range.kvs[0].key != key:
             await self._wait(client, prefix, end, entered.header.revision - 1)
-            assert await client.get(key) is not None, "the session has not ended meanwhile"
+            assert await client.get(key) is not None, "the lease expired during the wait"
         await client.delete(key)
 
     async def _wait(self, client: Client, prefix: bytes, end: bytes, revision: int) -> None:
@@ -207,7 +208,7 @@ class ByHandConnection(EtcdConnection):
             )
 
     @asynccontextmanager
-    async def kept(
+    async def keep_leases(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AsyncIterator[None]:
         """Keep the leases alive over a single renewal stream."""
@@ -220,7 +221,7 @@ class ByHandConnection(EtcdConnection):
 
         reading = asyncio.create_task(read())
         try:
-            async with super().kept(leases, ttl_seconds, sent, lost):
+            async with super().keep_leases(leases, ttl_seconds, sent, lost):
                 yield
         finally:
             reading.cancel()

@@ -13,8 +13,8 @@ def status_of(address: str) -> dict[str, Any] | None:
 def _request(address: str, method: str, body: dict[str, str]) -> dict[str, Any] | None:
     data = json.dumps(body).encode()
     try:
-        with urllib.request.urlopen(f"http://{address}/v3/{method}", data, timeout=2) as answer:
-            found: dict[str, Any] = json.load(answer)
+        with urllib.request.urlopen(f"http://{address}/v3/{method}", data, timeout=2) as response:
+            found: dict[str, Any] = json.load(response)
     except (OSError, ValueError):
         return None
     return found

@@ -53,32 +53,32 @@ class EtcdSystem:
     async def start(self) -> None:
         for member in self._members.values():
             member.start()
-        await self._leading()
+        await self._leader_address()
 
     async def endpoints(self) -> str:
-        leading = await self._leading()
+        leading = await self._leader_address()
         return ",".join(sorted(self._members, key=lambda address: address != leading))
 
     async def leader(self) -> ServerProcess:
-        return self._members[await self._leading()]
+        return self._members[await self._leader_address()]
 
-    async def whole_again(self) -> None:
+    async def restore(self) -> None:
         await self.start()
-        status = await asyncio.to_thread(status_of, await self._leading())
-        assert status is not None, "a leader answers"
+        status = await asyncio.to_thread(status_of, await self._leader_address())
+        assert status is not None, "the etcd leader did not return its status"
         index = int(status["raftIndex"])
 
         async def caught_up() -> bool:
             found = [await asyncio.to_thread(status_of, address) for address in self._members]
             return all(one and int(one.get("raftAppliedIndex", 0)) >= index for one in found)
 
-        await eventually(caught_up, "the victim has caught up")
+        await eventually(caught_up, "the restarted member has caught up")
 
-    async def _leading(self) -> str:
+    async def _leader_address(self) -> str:
         """Wait for a leader and return its address."""
         found: list[str] = []
 
-        async def one_leads() -> bool:
+        async def has_leader() -> bool:
             for address in self._members:
                 status = await asyncio.to_thread(status_of, address)
                 if status and status["header"]["member_id"] == status.get("leader"):
@@ -86,7 +86,7 @@ class EtcdSystem:
                     return True
             return False
 
-        await eventually(one_leads, "etcd has a leader")
+        await eventually(has_leader, "etcd has a leader")
         return found[0]
 
     def end(self) -> None:

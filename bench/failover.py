@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from bench.load import Job
-from bench.systems import ClientProcess, SameNodes, Stage, System
+from bench.systems import ClientProcess, SameNodes, System, Testbed
 
 IN_FLIGHT = 64
 LOAD_SECONDS = 8.0
-STRIKE_AFTER_SECONDS = (0.7, 1.3)
+FAULT_DELAY_SECONDS = (0.7, 1.3)
 """The range of the random delay before the fault, so that it does not align with ticks."""
 KEYS = 10_000
 
@@ -37,7 +37,7 @@ class Outage:
 
 
 class Victim(Protocol):
-    """A server process."""
+    """The server process into which a fault is injected."""
 
     name: str
 
@@ -52,20 +52,20 @@ class Victim(Protocol):
         """Send SIGKILL and wait for the process to exit."""
 
 
-class Mortal(System, Protocol):
+class FailoverSystem(System, Protocol):
     """A system whose leader can be made to fail."""
 
     async def leader(self) -> Victim:
         """Return the leader's process."""
 
-    async def whole_again(self) -> None:
+    async def restore(self) -> None:
         """Restart stopped nodes and wait until all have caught up."""
 
 
-class Blow(Protocol):
+class InjectedFault(Protocol):
     """A fault that is injected into the leader and undone before the next run."""
 
-    def strike(self, victim: Victim) -> None:
+    def inject(self, victim: Victim) -> None:
         """Inject the fault."""
 
     def undo(self, victim: Victim) -> None:
@@ -73,9 +73,9 @@ class Blow(Protocol):
 
 
 class Kill:
-    """kill -9."""
+    """A fault that kills the leader with SIGKILL."""
 
-    def strike(self, victim: Victim) -> None:
+    def inject(self, victim: Victim) -> None:
         victim.kill()
 
     def undo(self, victim: Victim) -> None:
@@ -83,55 +83,60 @@ class Kill:
 
 
 async def measure(
-    system: Mortal, runs: int, log: Callable[[str], None], blow: Blow, client: str = ""
+    system: FailoverSystem,
+    runs: int,
+    log: Callable[[str], None],
+    fault: InjectedFault,
+    client: str = "",
 ) -> list[Outage]:
-    """Measure `runs` leader failures. `client` selects a non-default client."""
-    witness = SameNodes(client or system.name, system)
+    """Measure `runs` leader failures. `client` names a client other than the default."""
+    client_system = SameNodes(client or system.name, system)
     outages: list[Outage] = []
     randomness = random.Random()
-    async with Stage([system]) as stage:
-        await stage.clients[0].run(Job(operation="fill", keys=KEYS))
+    async with Testbed([system]) as testbed:
+        await testbed.clients[0].run(Job(operation="fill", keys=KEYS))
         for number in range(1, runs + 1):
             log(f"{system.name}: run {number} of {runs}")
-            after_seconds = randomness.uniform(*STRIKE_AFTER_SECONDS)
-            outages.append(await _strike(system, witness, blow, after_seconds))
-            await system.whole_again()
+            after_seconds = randomness.uniform(*FAULT_DELAY_SECONDS)
+            outages.append(await _measure_outage(system, client_system, fault, after_seconds))
+            await system.restore()
     return outages
 
 
-async def _strike(system: Mortal, witness: System, blow: Blow, after_seconds: float) -> Outage:
+async def _measure_outage(
+    system: FailoverSystem, client_system: System, fault: InjectedFault, after_seconds: float
+) -> Outage:
     job = Job(operation="put", in_flight=IN_FLIGHT, seconds=LOAD_SECONDS, keys=KEYS)
     victim = await system.leader()
-    client = ClientProcess(witness)
+    client = ClientProcess(client_system)
     await client.start()
     load = asyncio.create_task(client.run(job))
     try:
         await asyncio.sleep(after_seconds)
-        struck_ns = time.monotonic_ns()
+        injected_ns = time.monotonic_ns()
         try:
-            blow.strike(victim)
+            fault.inject(victim)
             measurement = await load
         finally:
-            blow.undo(victim)
+            fault.undo(victim)
     finally:
         await client.end()
     return Outage(
-        system=witness.name,
-        milliseconds=longest_since(struck_ns, measurement.silences_ns) / 1e6,
+        system=client_system.name,
+        milliseconds=longest_since(injected_ns, measurement.longest_gaps_ns) / 1e6,
         failures=measurement.failures,
         per_second=measurement.per_second,
     )
 
 
-def longest_since(moment: int, silences: Iterable[tuple[int, int]]) -> int:
-    """Return the longest of the `silences`, counting only their parts after `moment`.
+def longest_since(moment: int, gaps: Iterable[tuple[int, int]]) -> int:
+    """Return the longest of the `gaps`, counting only their parts after `moment`.
 
-    In the example, only 5 of the second interval count, and the gap before the third is not a
-    silence.
+    Each gap is a (start, end) pair.
 
     >>> longest_since(100, [(0, 90), (70, 105), (2000, 2030)])
     30
     """
-    lengths = [end - max(begin, moment) for begin, end in silences if end > moment]
-    assert lengths, f"nothing was acknowledged after {moment}: {silences}"
+    lengths = [end - max(begin, moment) for begin, end in gaps if end > moment]
+    assert lengths, f"no put was acknowledged after the fault at {moment} ns; gaps: {gaps}"
     return max(lengths)

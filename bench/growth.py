@@ -20,9 +20,9 @@ NODES = (3, 5, 7)
 PARTITIONS = 32
 IN_FLIGHT = 256
 SHARE = 0.15
-"""Each node's fraction of one core."""
+"""The CPU limit of each node, as a fraction of one core."""
 PERIOD_US = 10_000
-"""Short, so that a throttled node does not miss an election timeout."""
+"""The cgroup scheduling period. It is short so that throttling does not trigger elections."""
 GROUPS = Path("/sys/fs/cgroup/cpu")
 
 
@@ -82,7 +82,7 @@ async def _puts_per_second(cluster: Cluster, seconds: float) -> float:
 def table(found: list[Growth]) -> Iterator[str]:
     """Yield the lines of the table in docs/develop/benchmarks.md."""
     first = median(found[0].per_second)
-    yield "| nodes | puts/s | times the first |"
+    yield "| nodes | puts/s | relative to 3 nodes |"
     yield "|---|---|---|"
     for growth in found:
         rates = growth.per_second

@@ -16,7 +16,7 @@ from bench import grpc_go, h2load, ratios
 from bench.etcd_nodes import EtcdSystem
 from bench.grpc_endpoint import ETCD, STORE, Endpoint, field, put_request
 from bench.load import Job, Measurement
-from bench.systems import ClientProcess, GrpcSystem, GuardedSystem, KvorumSystem, Stage
+from bench.systems import ClientProcess, GrpcSystem, KvorumSystem, SecuredSystem, Testbed
 from bench.throughput import Settings
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from tests.kit.cluster import Cluster
@@ -131,7 +131,7 @@ class _Clusters:
             await system.start()
             await asyncio.to_thread(_fill_etcd, await self._endpoint(name, at_leader=True), keys)
         else:
-            (client,) = (await self._stack.enter_async_context(Stage([system]))).clients
+            (client,) = (await self._stack.enter_async_context(Testbed([system]))).clients
             self._sdk_clients[name] = client
             await client.run(Job(operation="fill", keys=keys))
 
@@ -155,7 +155,7 @@ class _Clusters:
         leader = (await system.leader()).address
         follower = next(node.address for node in system.cluster.nodes if node.address != leader)
         endpoint = Endpoint(STORE, leader if at_leader else follower, self._connections)
-        if not isinstance(system, GuardedSystem):
+        if not isinstance(system, SecuredSystem):
             return endpoint
         endpoint = dataclasses.replace(endpoint, ca=system.cluster.ca)
         login = LoginRequest(user="root", password=PASSWORD).SerializeToString()
@@ -168,7 +168,7 @@ def _system(name: str, directory: Path) -> KvorumSystem | EtcdSystem:
         case "etcd":
             return EtcdSystem(directory)
         case "tls":
-            return GuardedSystem(GuardedCluster(directory))
+            return SecuredSystem(GuardedCluster(directory))
         case "grpc":
             return GrpcSystem(Cluster(directory, options=("--peer-transport", "grpc")))
     return KvorumSystem(Cluster(directory))

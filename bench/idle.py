@@ -14,14 +14,14 @@ SETTLE_SECONDS = 15.0
 
 
 @dataclass(frozen=True, slots=True)
-class Idleness:
+class IdleCpu:
     """The CPU use of each node, as a percentage of one core."""
 
     partitions: int
     shares: tuple[float, ...]
 
 
-async def measure(directory: Path, partitions: int, seconds: float) -> Idleness:
+async def measure(directory: Path, partitions: int, seconds: float) -> IdleCpu:
     """Measure three nodes with `partitions` partitions and no clients for `seconds`."""
     place = directory / str(partitions)
     place.mkdir()
@@ -35,6 +35,6 @@ async def measure(directory: Path, partitions: int, seconds: float) -> Idleness:
         elapsed = time.monotonic() - started
         after = [cpu_seconds(process) for process in system.processes]
         shares = [round((b - a) / elapsed * 100, 2) for a, b in zip(before, after, strict=True)]
-        return Idleness(partitions, tuple(shares))
+        return IdleCpu(partitions, tuple(shares))
     finally:
         system.end()

@@ -17,7 +17,7 @@ from kvorum._io.environment import Environment
 from kvorum._recipes.counter import CounterMode
 from kvorum_cli.commands.closed_loop import Call
 
-PATIENCE_SECONDS = 30
+TIMEOUT_SECONDS = 30
 
 
 class KvorumConnection:
@@ -31,7 +31,7 @@ class KvorumConnection:
         self._tls = kvorum.TLS(*files) if files else None
         self._clients = [self._connect()]
         (self._client,) = self._clients
-        self.passing: tuple[type[Exception], ...] = (
+        self.counted_errors: tuple[type[Exception], ...] = (
             kvorum.Unavailable,
             kvorum.DeadlineExceeded,
             kvorum.UnknownOutcome,
@@ -42,7 +42,7 @@ class KvorumConnection:
 
     def _connect(self) -> kvorum.AsyncClient:
         return kvorum.AsyncClient(
-            self._endpoints, timeout=PATIENCE_SECONDS, tls=self._tls, transport=self._transport
+            self._endpoints, timeout=TIMEOUT_SECONDS, tls=self._tls, transport=self._transport
         )
 
     async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
@@ -55,7 +55,7 @@ class KvorumConnection:
         for client in self._clients:
             await client.close()
 
-    def _first(self, clients: int) -> list[kvorum.AsyncClient]:
+    def _first_clients(self, clients: int) -> list[kvorum.AsyncClient]:
         """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
@@ -64,19 +64,19 @@ class KvorumConnection:
         name = f"{COUNTER.decode()}/{mode}"
         return [
             client.counter(name, mode=cast("CounterMode", mode)).add
-            for client in self._first(clients)
+            for client in self._first_clients(clients)
         ]
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
-        async def take(client: kvorum.AsyncClient, name: str) -> None:
+        async def lock_and_unlock(client: kvorum.AsyncClient, name: str) -> None:
             async with client.lock(name):
                 pass
 
-        pairs = zip(cycle(self._first(clients)), names, strict=False)
-        return [partial(take, client, name) for client, name in pairs]
+        pairs = zip(cycle(self._first_clients(clients)), names, strict=False)
+        return [partial(lock_and_unlock, client, name) for client, name in pairs]
 
     @asynccontextmanager
-    async def watched(
+    async def watching(
         self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AsyncIterator[None]:
         async def follow(watch: kvorum.Watch) -> None:
@@ -85,14 +85,14 @@ class KvorumConnection:
 
         following = []
         async with AsyncExitStack() as stack:
-            for client in islice(cycle(self._first(clients)), watches):
+            for client in islice(cycle(self._first_clients(clients)), watches):
                 watch = await stack.enter_async_context(client.watch(key))
                 following.append(asyncio.create_task(follow(watch)))
             yield
         await asyncio.wait(following)
 
     @asynccontextmanager
-    async def kept(
+    async def keep_leases(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AsyncIterator[None]:
         class CountedStream(Stream):
@@ -103,11 +103,11 @@ class KvorumConnection:
         class CountedClient(kvorum.AsyncClient):
             _environment = Environment(connect=CountedStream)
 
-        async with CountedClient(self._endpoints, timeout=PATIENCE_SECONDS) as client:
-            kept = [client.lease(ttl_seconds) for _ in range(leases)]
-            await asyncio.gather(*(lease.__aenter__() for lease in kept))
+        async with CountedClient(self._endpoints, timeout=TIMEOUT_SECONDS) as client:
+            granted = [client.lease(ttl_seconds) for _ in range(leases)]
+            await asyncio.gather(*(lease.__aenter__() for lease in granted))
             yield
-            for lease in kept:
+            for lease in granted:
                 if lease.lost.is_set():
                     lost()
-            await asyncio.gather(*(lease.revoke() for lease in kept))
+            await asyncio.gather(*(lease.revoke() for lease in granted))

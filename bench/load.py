@@ -29,7 +29,7 @@ VALUE_BYTES = 256
 GET_SHARES = {"put": 0.0, "mixed": 0.9, "get": 1.0}
 FILL_BATCH = 1_000
 FILL_BATCHES_IN_FLIGHT = 4
-SILENCES = 10
+GAPS_REPORTED = 10
 NUMBERS = 4_000
 """The number of keys that ``increment`` uses."""
 COUNTER = b"counter"
@@ -46,7 +46,7 @@ class Mismatch(Exception):
 class Connection(Protocol):
     """The key-value operations that each system's client must provide."""
 
-    passing: tuple[type[Exception], ...]
+    counted_errors: tuple[type[Exception], ...]
     """Errors that are counted as failures without ending the load."""
 
     async def put(self, key: bytes, value: bytes, /) -> object:
@@ -59,7 +59,7 @@ class Connection(Protocol):
         """Add one to the decimal number in `key`."""
 
     async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
-        """Store `new` if the value is `old`; otherwise raise one of ``passing``."""
+        """Store `new` if the value is `old`; otherwise raise one of the `counted_errors`."""
 
     async def put_many(self, items: dict[bytes, bytes], /) -> object:
         """Store many values, each as a separate write."""
@@ -70,20 +70,20 @@ class Connection(Protocol):
 
 @runtime_checkable
 class Coordination(Connection, Protocol):
-    """The additional operations for the coordination benchmarks."""
+    """A connection that also provides counters, locks, watches and leases."""
 
     async def adders(self, mode: str, clients: int, /) -> "list[Call]":
         """Return one call per client that adds one to a shared counter."""
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> "list[Call]":
-        """Return one call per name that acquires and releases that lock, across `clients`."""
+        """Return one call per lock name that acquires and releases it, using `clients` clients."""
 
-    def watched(
+    def watching(
         self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
     ) -> AbstractAsyncContextManager[None]:
         """Open `watches` watches of `key` across `clients` clients; `on_value` gets each value."""
 
-    def kept(
+    def keep_leases(
         self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
     ) -> AbstractAsyncContextManager[None]:
         """Keep `leases` leases alive, renewing each RENEWALS_PER_TTL times per TTL.
@@ -135,7 +135,7 @@ class Measurement:
     """The result of a job.
 
     CPU times and `written_bytes` (to disk) are per operation, summed over all servers.
-    `silences_ns` has the start and end of the longest intervals without a response, on the
+    `longest_gaps_ns` has the start and end of the longest intervals without a response, on the
     machine-wide monotonic clock.
     """
 
@@ -149,7 +149,7 @@ class Measurement:
     servers_cpu_us: float
     client_cpu_us: float
     written_bytes: float
-    silences_ns: tuple[tuple[int, int], ...]
+    longest_gaps_ns: tuple[tuple[int, int], ...]
 
     def line(self) -> bytes:
         """Encode the measurement as a line of JSON."""
@@ -225,15 +225,15 @@ async def run(connection: Connection, job: Job) -> Measurement:
             return await _watch(connection, job, int(count), int(count) if each else 1)
         case ["lease", count]:
             assert isinstance(connection, Coordination), job.operation
-            return await _keep(connection, job, int(count))
-    supplies = await _supplies(connection, job)
+            return await _renew_leases(connection, job, int(count))
+    calls_by_worker = await _calls_by_worker(connection, job)
     if job.warm_up_seconds:
-        await _load(connection, supplies, job.warm_up_seconds)
-    return await _measured(job, partial(_load, connection, supplies, job.seconds))
+        await _load(connection, calls_by_worker, job.warm_up_seconds)
+    return await _measured(job, partial(_load, connection, calls_by_worker, job.seconds))
 
 
-async def _supplies(connection: Connection, job: Job) -> list[Iterator[Call]]:
-    """Return one iterator of calls per worker."""
+async def _calls_by_worker(connection: Connection, job: Job) -> list[Iterator[Call]]:
+    """Prepare the data that `job` needs, and return one iterator of calls per worker."""
     kind, *how = job.operation.split("/")
     clients = job.in_flight if "each" in how else 1
     if kind == "cas":
@@ -275,7 +275,7 @@ def measurement_of(samples: Samples, costs: Costs) -> Measurement:
     ended = samples.ended_ns
     operations = len(ended)
     latencies = sorted(samples.latencies_ns()) or [0]
-    silences = nlargest(SILENCES, pairwise(ended), key=lambda pair: pair[1] - pair[0])
+    gaps = nlargest(GAPS_REPORTED, pairwise(ended), key=lambda pair: pair[1] - pair[0])
     return Measurement(
         operations=operations,
         failures=samples.failures.total(),
@@ -287,7 +287,7 @@ def measurement_of(samples: Samples, costs: Costs) -> Measurement:
         servers_cpu_us=round(costs.servers_seconds / max(operations, 1) * 1e6, 2),
         client_cpu_us=round(costs.client_seconds / max(operations, 1) * 1e6, 2),
         written_bytes=round(costs.written_bytes / max(operations, 1), 1),
-        silences_ns=tuple(silences),
+        longest_gaps_ns=tuple(gaps),
     )
 
 
@@ -303,7 +303,7 @@ def percentile_ms(ordered_ns: list[int], share: float) -> float:
 def _calls(connection: Connection, job: Job) -> Iterator[Call]:
     if job.operation not in GET_SHARES:
         raise ValueError(
-            f"unknown operation {job.operation!r}; see the docstring of bench.load.Job"
+            f"unknown operation {job.operation!r}; bench.load.Job lists the valid ones"
         )
     keys = [key_of(job.first_key + number) for number in range(job.keys)]
     random.Random(job.first_key + job.keys).shuffle(keys)
@@ -312,10 +312,10 @@ def _calls(connection: Connection, job: Job) -> Iterator[Call]:
 
 
 async def _load(
-    connection: Connection, supplies: Sequence[Iterator[Call]], seconds: float
+    connection: Connection, calls_by_worker: Sequence[Iterator[Call]], seconds: float
 ) -> Samples:
     samples = Samples()
-    await run_workers(supplies, seconds, connection.passing, samples)
+    await run_workers(calls_by_worker, seconds, connection.counted_errors, samples)
     return samples
 
 
@@ -333,16 +333,16 @@ async def _watch(connection: Coordination, job: Job, watches: int, clients: int)
     async def work() -> Samples:
         nonlocal events
         events = Samples()
-        events.failures = (await _load(connection, supplies, job.seconds)).failures
+        events.failures = (await _load(connection, calls_by_worker, job.seconds)).failures
         return events
 
-    supplies = [repeat(put)] * job.in_flight
-    async with connection.watched(WATCHED, watches, clients, on_value):
-        await _load(connection, supplies, job.warm_up_seconds)
+    calls_by_worker = [repeat(put)] * job.in_flight
+    async with connection.watching(WATCHED, watches, clients, on_value):
+        await _load(connection, calls_by_worker, job.warm_up_seconds)
         return await _measured(job, work)
 
 
-async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
+async def _renew_leases(connection: Coordination, job: Job, leases: int) -> Measurement:
     """Measure lease renewal over two renewal periods.
 
     One period is not enough, because a single message may renew all leases and fall outside it.
@@ -359,7 +359,7 @@ async def _keep(connection: Coordination, job: Job, leases: int) -> Measurement:
         messages.ended_ns = messages.began_ns[:]
         return messages
 
-    async with connection.kept(leases, LEASE_TTL_SECONDS, sent, partial(lost.append, None)):
+    async with connection.keep_leases(leases, LEASE_TTL_SECONDS, sent, partial(lost.append, None)):
         await asyncio.sleep(job.warm_up_seconds)
         measurement = await _measured(job, work)
     return dataclasses.replace(measurement, failures=len(lost))

@@ -15,7 +15,7 @@ SYNC_BYTES = 4096
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The machine of a measurement. `load` is the load average of the preceding minute."""
+    """The hardware and software of a run. `load` is the one-minute load average before it."""
 
     processor: str
     cores: int

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from bench.load import Job
-from bench.systems import KvorumSystem, Stage
-from bench.throughput import Cell, Settings, take_turns
+from bench.systems import KvorumSystem, Testbed
+from bench.throughput import Cell, Settings, measure_alternately
 from tests.kit.cluster import Cluster
 
 
@@ -21,14 +21,14 @@ async def measure(
     names = [f"{count} partition{'s' if count > 1 else ''}" for count in counts]
     systems = [KvorumSystem(_cluster(directory / str(count), count)) for count in counts]
     cells: list[Cell] = []
-    async with Stage(systems) as stage:
-        for name, client in zip(names, stage.clients, strict=True):
+    async with Testbed(systems) as testbed:
+        for name, client in zip(names, testbed.clients, strict=True):
             log(f"{name}: writing {settings.keys:,} keys")
             await client.run(Job(operation="fill", keys=settings.keys))
-        clients = dict(zip(names, stage.clients, strict=True))
+        clients = dict(zip(names, testbed.clients, strict=True))
         for operation in settings.operations:
             for in_flight in settings.in_flight:
-                cells += await take_turns(clients, settings, operation, in_flight, log)
+                cells += await measure_alternately(clients, settings, operation, in_flight, log)
     return cells
 
 

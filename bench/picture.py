@@ -24,10 +24,10 @@ from bench.throughput import OUR_NAME, Cell
 WIDTH, MARGIN, HEAD_HEIGHT = 960, 28, 86
 PANEL_WIDTH = (WIDTH - 3 * MARGIN) / 2
 TITLE_HEIGHT, PANEL_GAP = 24, 24
-BAR_HEIGHT, BAR_STEP, NAMES_WIDTH, FIGURE_WIDTH = 14, 21, 96, 52
+BAR_HEIGHT, BAR_STEP, NAMES_WIDTH, VALUE_WIDTH = 14, 21, 96, 52
 CHART_HEIGHT, SCALE_WIDTH, LABELS_WIDTH, LABEL_STEP = 220, 38, 88, 13
 USUAL_IN_FLIGHT = 256
-CURVED_MAX = 2
+LATENCY_CHARTS_MAX = 2
 """Only the first operations get latency curves, because the others are similar."""
 STEPS = (1, 2, 5)
 """The ticks of a logarithmic scale within one power of ten."""
@@ -39,7 +39,7 @@ SYSTEMS = {
     "redis": ("#a8427f", "#e79cc8"),
 }
 """Each system's colour in the light and the dark scheme."""
-PAPER, INK, PALE, RULE = (
+BACKGROUND, TEXT, PALE, GRID = (
     ("#ffffff", "#12161c"),
     ("#1f2430", "#e6e9ee"),
     ("#667080", "#98a2b0"),
@@ -47,15 +47,15 @@ PAPER, INK, PALE, RULE = (
 )
 
 
-def save(directory: Path, cells: Sequence[Cell], facts: str) -> None:
-    """Write both charts, with `facts` as their subtitle."""
+def save(directory: Path, cells: Sequence[Cell], subtitle: str) -> None:
+    """Write both charts, with `subtitle` as their subtitle."""
     directory.mkdir(parents=True, exist_ok=True)
-    (directory / "throughput.svg").write_text(draw_bars(cells, facts), encoding="utf-8")
-    (directory / "latencies.svg").write_text(draw_curves(cells, facts), encoding="utf-8")
+    (directory / "throughput.svg").write_text(draw_bars(cells, subtitle), encoding="utf-8")
+    (directory / "latencies.svg").write_text(draw_curves(cells, subtitle), encoding="utf-8")
 
 
-def draw_bars(cells: Sequence[Cell], facts: str) -> str:
-    """Draw the bar panels for one call in flight, and for the usual or the largest number."""
+def draw_bars(cells: Sequence[Cell], subtitle: str) -> str:
+    """Draw throughput bars for 1 call in flight, and for 256 or else the largest number."""
     counts = {cell.in_flight for cell in cells}
     many = USUAL_IN_FLIGHT if USUAL_IN_FLIGHT in counts else max(counts)
     operations = dict.fromkeys(cell.operation for cell in cells)
@@ -66,14 +66,14 @@ def draw_bars(cells: Sequence[Cell], facts: str) -> str:
         column = tops.index(min(tops))
         parts += _bars(f"{operation}, {in_flight} in flight", shown, _left(column), tops[column])
         tops[column] += TITLE_HEIGHT + len(shown) * BAR_STEP + PANEL_GAP
-    return _picture("Operations a second", facts, max(tops), parts)
+    return _picture("Operations per second", subtitle, max(tops), parts)
 
 
-def draw_curves(cells: Sequence[Cell], facts: str) -> str:
+def draw_curves(cells: Sequence[Cell], subtitle: str) -> str:
     """Draw a p50 and a p99 panel for each operation."""
     parts: list[str] = []
     top = float(HEAD_HEIGHT)
-    for operation in islice(dict.fromkeys(cell.operation for cell in cells), CURVED_MAX):
+    for operation in islice(dict.fromkeys(cell.operation for cell in cells), LATENCY_CHARTS_MAX):
         shown = [cell for cell in cells if cell.operation == operation]
         values = [cell.spread(name).median for cell in shown for name in ("p50_ms", "p99_ms")]
         ticks = ticks_of(min(values), max(values))
@@ -82,14 +82,14 @@ def draw_curves(cells: Sequence[Cell], facts: str) -> str:
             parts.append(text(left, top, f"{operation}, {name} in ms", size=13, weight=600))
             parts += _curves(shown, f"{name}_ms", ticks, left, top + TITLE_HEIGHT / 2)
         top += TITLE_HEIGHT + CHART_HEIGHT + 2 * PANEL_GAP
-    return _picture("Time to an answer, over the calls in flight", facts, top, parts)
+    return _picture("Latency by number of calls in flight", subtitle, top, parts)
 
 
 def _left(column: int) -> float:
     return MARGIN + column * (PANEL_WIDTH + MARGIN)
 
 
-def _picture(title: str, facts: str, height: float, parts: Sequence[str]) -> str:
+def _picture(title: str, subtitle: str, height: float, parts: Sequence[str]) -> str:
     size = f'width="{WIDTH}" height="{height:.0f}" viewBox="0 0 {WIDTH} {height:.0f}"'
     return "\n".join(
         (
@@ -98,7 +98,7 @@ def _picture(title: str, facts: str, height: float, parts: Sequence[str]) -> str
             f"<style>{_style(0)}@media (prefers-color-scheme: dark){{{_style(1)}}}</style>",
             f'<rect class="paper" width="{WIDTH}" height="{height:.0f}" rx="8"/>',
             text(MARGIN, 36, title, size=20, weight=700),
-            text(MARGIN, 56, facts, pale=True),
+            text(MARGIN, 56, subtitle, pale=True),
             *parts,
             "</svg>\n",
         )
@@ -108,9 +108,9 @@ def _picture(title: str, facts: str, height: float, parts: Sequence[str]) -> str
 def _style(paper: int) -> str:
     """Return the CSS for the light (0) or dark (1) scheme. ``color`` is for the grid lines."""
     rules = [
-        f"svg{{color:{RULE[paper]}}}.paper{{fill:{PAPER[paper]}}}",
-        f"text{{fill:{INK[paper]};font-size:11px}}.pale{{fill:{PALE[paper]}}}",
-        f".range{{stroke:{INK[paper]};stroke-width:1.2}}",
+        f"svg{{color:{GRID[paper]}}}.paper{{fill:{BACKGROUND[paper]}}}",
+        f"text{{fill:{TEXT[paper]};font-size:11px}}.pale{{fill:{PALE[paper]}}}",
+        f".range{{stroke:{TEXT[paper]};stroke-width:1.2}}",
     ]
     for number, colours in enumerate(SYSTEMS.values()):
         rules.append(f".s{number}{{fill:{colours[paper]};stroke:{colours[paper]}}}")
@@ -127,8 +127,8 @@ def _class(system: str) -> str:
 def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterator[str]:
     yield text(left, top, title, size=13, weight=600)
     rates = [cell.spread("per_second") for cell in cells]
-    bar_space = PANEL_WIDTH - NAMES_WIDTH - FIGURE_WIDTH
-    scale = bar_space / max((rate.most for rate in rates), default=1)
+    bar_space = PANEL_WIDTH - NAMES_WIDTH - VALUE_WIDTH
+    scale = bar_space / max((rate.maximum for rate in rates), default=1)
     start = left + NAMES_WIDTH
     for number, (cell, rate) in enumerate(zip(cells, rates, strict=True)):
         y = top + TITLE_HEIGHT / 2 + number * BAR_STEP
@@ -138,9 +138,9 @@ def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterato
             f'<rect class="{_class(cell.system)}" stroke="none" x="{start:.1f}" y="{y:.1f}" '
             f'width="{max(rate.median * scale, 1):.1f}" height="{BAR_HEIGHT}" rx="2"/>'
         )
-        end = start + rate.most * scale
-        if rate.least < rate.most:
-            begin = start + rate.least * scale
+        end = start + rate.maximum * scale
+        if rate.minimum < rate.maximum:
+            begin = start + rate.minimum * scale
             yield f'<path class="range" d="M{begin:.1f} {middle:.1f}H{end:.1f}"/>'
         yield text(end + 7, middle + 4, f"{rate.median:,.0f}", weight=weight)
 
@@ -148,23 +148,23 @@ def _bars(title: str, cells: Sequence[Cell], left: float, top: float) -> Iterato
 # --- Curves ---
 
 
-def ticks_of(least: float, most: float) -> list[float]:
-    """Return the round tick values that enclose `least` and `most`.
+def ticks_of(minimum: float, maximum: float) -> list[float]:
+    """Return the round tick values that enclose `minimum` and `maximum`.
 
     >>> ticks_of(0.7, 12)
     [0.5, 1.0, 2.0, 5.0, 10.0, 20.0]
     """
-    powers = range(math.floor(math.log10(least)) - 1, math.ceil(math.log10(most)) + 2)
+    powers = range(math.floor(math.log10(minimum)) - 1, math.ceil(math.log10(maximum)) + 2)
     steps = [step * 10.0**power for power in powers for step in STEPS]
-    below = max(step for step in steps if step <= least)
-    above = min(step for step in steps if step >= most and step > below)
+    below = max(step for step in steps if step <= minimum)
+    above = min(step for step in steps if step >= maximum and step > below)
     return [float(f"{step:g}") for step in steps if below <= step <= above]
 
 
-def apart(places: Sequence[float], step: float) -> list[float]:
-    """Increase the positions as needed to keep them `step` apart, preserving their order.
+def spread_labels(places: Sequence[float], step: float) -> list[float]:
+    """Increase the positions as needed to keep them `step` spread_labels, preserving their order.
 
-    >>> apart([10, 0, 12], 5)
+    >>> spread_labels([10, 0, 12], 5)
     [10, 0, 15]
     """
     moved = list(places)
@@ -211,7 +211,7 @@ def _curves(
             for across, down in points
         )
         ends[system] = points[-1][1]
-    for system, place in zip(ends, apart(list(ends.values()), LABEL_STEP), strict=True):
+    for system, place in zip(ends, spread_labels(list(ends.values()), LABEL_STEP), strict=True):
         weight = 600 if system == OUR_NAME else 400
         yield f'<circle class="{_class(system)}" cx="{end + 8:.1f}" cy="{place:.1f}" r="3.5"/>'
         yield text(end + 15, place + 4, system, weight=weight)

@@ -23,17 +23,17 @@ from statistics import median
 
 from bench import failover
 from bench.load import Job
-from bench.systems import ClientProcess, KvorumSystem, Stage
-from bench.throughput import Cell, Settings, take_turns
+from bench.systems import ClientProcess, KvorumSystem, Testbed
+from bench.throughput import Cell, Settings, measure_alternately
 from tests.kit.cluster import Cluster, NodeProcess
 
-STILL_SECONDS, MOVING_SECONDS = 0.020, 0.005
+PAUSED_SECONDS, RUNNING_SECONDS = 0.020, 0.005
 """How long a slow node is stopped, and how long it runs in between."""
 PUT = "put"
 
 
 @dataclass(frozen=True, slots=True)
-class Contender:
+class Configuration:
     """A cluster configuration in which every node holds all data."""
 
     title: str
@@ -43,33 +43,33 @@ class Contender:
 
     def cluster(self, directory: Path) -> Cluster:
         """Return the cluster, not yet started."""
-        place = directory / self.title.replace(" ", "-")
+        place = directory / f"{self.protocol}-{self.nodes}-{self.write_quorum}"
         place.mkdir()
         options = ["--replicas", str(self.nodes), "--consensus", self.protocol]
         options += ["--write-quorum", str(self.write_quorum)]
         return Cluster(place, self.nodes, options=options)
 
 
-CONTENDERS = (
-    Contender("raft of 3", 3, "raft"),
-    Contender("paxos of 3", 3, "paxos"),
-    Contender("paxos of 5", 5, "paxos"),
-    Contender("paxos of 5, 2 keep a write", 5, "paxos", write_quorum=2),
+CONFIGURATIONS = (
+    Configuration("Raft, 3 nodes", 3, "raft"),
+    Configuration("Paxos, 3 nodes", 3, "paxos"),
+    Configuration("Paxos, 5 nodes", 5, "paxos"),
+    Configuration("Paxos, 5 nodes, write quorum 2", 5, "paxos", write_quorum=2),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
-    """A follower speed profile. `spared` maps the follower count to the number of fast ones."""
+class FollowerSpeed:
+    """Which followers run at full speed: `fast_count(followers)` of them; the others are slowed."""
 
     title: str
-    spared: Callable[[int], int]
+    fast_count: Callable[[int], int]
 
 
-PACES = (
-    Pace("all quick", lambda followers: followers),
-    Pace("one slow", lambda followers: followers - 1),
-    Pace("one quick", lambda followers: 1),
+FOLLOWER_SPEEDS = (
+    FollowerSpeed("all fast", lambda followers: followers),
+    FollowerSpeed("one slow", lambda followers: followers - 1),
+    FollowerSpeed("one fast", lambda followers: 1),
 )
 
 
@@ -77,70 +77,71 @@ PACES = (
 class Row:
     """The results of one cluster with one follower speed profile."""
 
-    contender: str
+    configuration: str
     followers: str
-    busy: Cell
-    alone: Cell
+    concurrent: Cell
+    single: Cell
 
 
 async def measure(
     directory: Path, settings: Settings, runs: int, log: Callable[[str], None]
 ) -> list[Row | failover.Outage]:
     """Return one row per cluster and speed profile, followed by the outages."""
-    systems = [KvorumSystem(one.cluster(directory)) for one in CONTENDERS]
+    systems = [KvorumSystem(one.cluster(directory)) for one in CONFIGURATIONS]
     rows: list[Row | failover.Outage] = []
-    async with Stage(systems) as stage:
-        for contender, client in zip(CONTENDERS, stage.clients, strict=True):
-            log(f"{contender.title}: writing {settings.keys:,} keys")
+    async with Testbed(systems) as testbed:
+        for configuration, client in zip(CONFIGURATIONS, testbed.clients, strict=True):
+            log(f"{configuration.title}: writing {settings.keys:,} keys")
             await client.run(Job(operation="fill", keys=settings.keys))
-        for pace in PACES:
-            rows += await _at(pace, systems, stage.clients, settings, log)
-    for contender, system in zip(CONTENDERS, systems, strict=True):
+        for speed in FOLLOWER_SPEEDS:
+            rows += await _measure_speed(speed, systems, testbed.clients, settings, log)
+    for configuration, system in zip(CONFIGURATIONS, systems, strict=True):
         for outage in await failover.measure(system, runs, log, failover.Kill()):
-            rows.append(dataclasses.replace(outage, system=contender.title))
+            rows.append(dataclasses.replace(outage, system=configuration.title))
     return rows
 
 
-async def _at(
-    pace: Pace,
+async def _measure_speed(
+    speed: FollowerSpeed,
     systems: Sequence[KvorumSystem],
     clients: Sequence[ClientProcess],
     settings: Settings,
     log: Callable[[str], None],
 ) -> list[Row]:
     """Measure all clusters with many puts in flight and with one."""
-    log(f"followers: {pace.title}")
-    named = {one.title: client for one, client in zip(CONTENDERS, clients, strict=True)}
+    log(f"followers: {speed.title}")
+    named = {one.title: client for one, client in zip(CONFIGURATIONS, clients, strict=True)}
     async with contextlib.AsyncExitStack() as stack:
         for system in systems:
-            for node in await _slow_ones(system.cluster, pace):
+            for node in await _slow_followers(system.cluster, speed):
                 await stack.enter_async_context(slowed(node))
         many, one = settings.in_flight
-        busy = await take_turns(named, settings, PUT, many, log)
-        alone = await take_turns(named, settings, PUT, one, log)
+        concurrent = await measure_alternately(named, settings, PUT, many, log)
+        single = await measure_alternately(named, settings, PUT, one, log)
     return [
-        Row(title, pace.title, *cells) for title, *cells in zip(named, busy, alone, strict=True)
+        Row(title, speed.title, *cells)
+        for title, *cells in zip(named, concurrent, single, strict=True)
     ]
 
 
-async def _slow_ones(cluster: Cluster, pace: Pace) -> list[NodeProcess]:
+async def _slow_followers(cluster: Cluster, speed: FollowerSpeed) -> list[NodeProcess]:
     leader = await cluster.leader()
     followers = [node for node in cluster.nodes if node is not leader]
-    return followers[pace.spared(len(followers)) :]
+    return followers[speed.fast_count(len(followers)) :]
 
 
 @contextlib.asynccontextmanager
 async def slowed(node: NodeProcess) -> AsyncIterator[None]:
     """Keep `node` stopped most of the time during the block."""
 
-    async def hold_up() -> None:
+    async def pause_repeatedly() -> None:
         while True:
             node.signal(signal.SIGSTOP)
-            await asyncio.sleep(STILL_SECONDS)
+            await asyncio.sleep(PAUSED_SECONDS)
             node.signal(signal.SIGCONT)
-            await asyncio.sleep(MOVING_SECONDS)
+            await asyncio.sleep(RUNNING_SECONDS)
 
-    task = asyncio.create_task(hold_up())
+    task = asyncio.create_task(pause_repeatedly())
     try:
         yield
     finally:
@@ -151,24 +152,26 @@ async def slowed(node: NodeProcess) -> AsyncIterator[None]:
 
 def table(results: Sequence[Row | failover.Outage]) -> Iterator[str]:
     """Yield the lines of the tables in docs/reference/consensus.md."""
-    yield "| cluster | followers | puts/s, 256 in flight | p50 ms of one alone |"
+    yield "| cluster | followers | puts/s, 256 in flight | p50 ms, 1 in flight |"
     yield "|---|---|---|---|"
     for row in results:
         if isinstance(row, Row):
-            rate, alone = row.busy.spread("per_second"), row.alone.spread("p50_ms")
+            rate, single = row.concurrent.spread("per_second"), row.single.spread("p50_ms")
             yield (
-                f"| {row.contender} | {row.followers} "
-                f"| {rate.median:,.0f} ({rate.least:,.0f}..{rate.most:,.0f}) "
-                f"| {alone.median:.2f} ({alone.least:.2f}..{alone.most:.2f}) |"
+                f"| {row.configuration} | {row.followers} "
+                f"| {rate.median:,.0f} ({rate.minimum:,.0f}..{rate.maximum:,.0f}) "
+                f"| {single.median:.2f} ({single.minimum:.2f}..{single.maximum:.2f}) |"
             )
     yield ""
     yield "| cluster | outage after a kill -9 of the leader, ms | worst | runs |"
     yield "|---|---|---|---|"
-    for contender in CONTENDERS:
+    for configuration in CONFIGURATIONS:
         found = [
             one.milliseconds
             for one in results
-            if isinstance(one, failover.Outage) and one.system == contender.title
+            if isinstance(one, failover.Outage) and one.system == configuration.title
         ]
         if found:
-            yield (f"| {contender.title} | {median(found):.0f} | {max(found):.0f} | {len(found)} |")
+            yield (
+                f"| {configuration.title} | {median(found):.0f} | {max(found):.0f} | {len(found)} |"
+            )

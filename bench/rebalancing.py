@@ -20,7 +20,7 @@ PARTITIONS = 16
 VALUE_BYTES = 4096
 PUTS_PER_SECOND = 200
 QUIET_SECONDS = 15.0
-FILL_AT_ONCE = 512
+FILL_BATCH = 512
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Rebalancing:
     def describe(self) -> str:
         """Summarize the result in one line."""
         return (
-            f"{self.stored_gb:.2f} GB on three nodes: the fourth had its share after "
+            f"{self.stored_gb:.2f} GB on three nodes: moving partitions to a fourth took "
             f"{self.seconds:.0f} s and wrote {self.written_gb:.2f} GB; puts took "
             f"{self.moving_p50_ms:.1f} ms, p99 {self.moving_p99_ms:.1f} ms "
             f"(before: {self.quiet_p50_ms:.1f}, p99 {self.quiet_p99_ms:.1f})"
@@ -46,7 +46,7 @@ class Rebalancing:
 
 
 async def measure(directory: Path, gigabytes: float, log: Callable[[str], None]) -> Rebalancing:
-    """Measure one growth from three to four nodes."""
+    """Fill three nodes, add a fourth, and measure puts before and during the rebalancing."""
     cluster = Cluster(directory, 3, options=["--partitions", str(PARTITIONS)])
     cluster.start()
     try:
@@ -71,8 +71,8 @@ async def measure(directory: Path, gigabytes: float, log: Callable[[str], None])
 
 async def _fill(kv: AsyncClient, count: int) -> None:
     value = b"v" * VALUE_BYTES
-    for first in range(0, count, FILL_AT_ONCE):
-        numbers = range(first, min(first + FILL_AT_ONCE, count))
+    for first in range(0, count, FILL_BATCH):
+        numbers = range(first, min(first + FILL_BATCH, count))
         await kv.put_many({f"filling/{number}": value for number in numbers})
 
 
@@ -100,7 +100,7 @@ async def _write(kv: AsyncClient, latencies: list[float], until: "asyncio.Task[N
     puts: set[asyncio.Task[None]] = set()
 
     async def put(number: int, due: float) -> None:
-        await kv.put(f"beside/{number % 10_000}", b"v" * 256)
+        await kv.put(f"load/{number % 10_000}", b"v" * 256)
         latencies.append((time.monotonic() - due) * 1000)
 
     number, due = 0, time.monotonic()

@@ -25,7 +25,7 @@ class RedisConnection:
     def __init__(self, endpoint: str) -> None:
         redis: Any = importlib.import_module("redis.asyncio")
         errors: Any = importlib.import_module("redis.exceptions")
-        self.passing: tuple[type[Exception], ...] = (errors.RedisError, Mismatch)
+        self.counted_errors: tuple[type[Exception], ...] = (errors.RedisError, Mismatch)
         self._client = redis.from_url(f"redis://{endpoint}", max_connections=CONNECTIONS_MAX)
         self._replace = self._client.register_script(REPLACE)
         self.put, self.get = self._client.set, self._client.get

@@ -15,7 +15,7 @@ from rich.table import Table
 
 from bench.delivery import Delivery
 from bench.failover import Outage
-from bench.idle import Idleness
+from bench.idle import IdleCpu
 from bench.load import Measurement
 from bench.machine import Machine
 from bench.size import Read, Size
@@ -37,7 +37,7 @@ def write_json(
 
 
 def read_cells(path: Path) -> tuple[list[Cell], str]:
-    """Return the cells and the machine description from a file written by `write_json`."""
+    """Return the measurements and machine summary from a file written by `write_json`."""
     document = json.loads(path.read_text())
     cells = [
         Cell(
@@ -48,25 +48,25 @@ def read_cells(path: Path) -> tuple[list[Cell], str]:
         )
         for one in document["results"]
     ]
-    return cells, facts_of(Machine(**document["machine"]))
+    return cells, machine_summary(Machine(**document["machine"]))
 
 
 def _plain(value: object) -> object:
     if isinstance(value, Cell):
         names = (field.name for field in dataclasses.fields(value.rounds[0]))
-        spreads = {name: value.spread(name) for name in names if name != "silences_ns"}
+        spreads = {name: value.spread(name) for name in names if name != "longest_gaps_ns"}
         return {**dataclasses.asdict(value), "spreads": spreads}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
-    raise TypeError(f"{type(value).__name__} is not JSON")
+    raise TypeError(f"{type(value).__name__} cannot be encoded as JSON")
 
 
-def facts_of(machine: Machine) -> str:
+def machine_summary(machine: Machine) -> str:
     """Describe the machine in one line, for the head of each table and chart."""
-    turns = "compiled" if machine.is_compiled else "interpreted"
+    build = "compiled" if machine.is_compiled else "interpreted"
     return (
         f"{machine.processor}, {machine.cores} cores, {machine.memory_gigabytes} GB, Linux "
-        f"{machine.kernel}, Python {machine.python}, {turns}; fdatasync of 4 KiB "
+        f"{machine.kernel}, Python {machine.python}, {build}; fdatasync of 4 KiB "
         f"{machine.sync_us:.0f} us; load before {machine.load}"
     )
 
@@ -74,12 +74,11 @@ def facts_of(machine: Machine) -> str:
 def show_cells(cells: Sequence[Cell]) -> None:
     """Print the medians for each operation, concurrency and system."""
     table = Table(
-        title="Medians of the rounds; for each operation microseconds of CPU, and bytes that the "
-        "servers wrote to disk"
+        title="Medians of all rounds. CPU time (us) and the servers' disk writes are per operation"
     )
     for heading in ("operation", "in flight", "system"):
         table.add_column(heading, no_wrap=True)
-    for heading in ("per second", "least..most", "ratio", "p50 ms", "p99 ms", "p99.9 ms"):
+    for heading in ("per second", "min..max", "ratio", "p50 ms", "p99 ms", "p99.9 ms"):
         table.add_column(heading, justify="right", no_wrap=True)
     for heading in ("servers", "client", "bytes", "failed"):
         table.add_column(heading, justify="right")
@@ -91,7 +90,7 @@ def show_cells(cells: Sequence[Cell]) -> None:
             str(cell.in_flight),
             cell.system,
             f"{rate.median:,.0f}",
-            f"{rate.least:,.0f}..{rate.most:,.0f}",
+            f"{rate.minimum:,.0f}..{rate.maximum:,.0f}",
             f"{ratio:.2f}" if ratio else "",
             *(f"{cell.spread(name).median:.2f}" for name in ("p50_ms", "p99_ms", "p999_ms")),
             *(f"{cell.spread(f'{who}_cpu_us').median:.1f}" for who in ("servers", "client")),
@@ -134,21 +133,23 @@ def _show_outages(system: str, outages: Sequence[Outage]) -> None:
 
 def show_disturbed(cells: Sequence[Cell]) -> None:
     """Print one line per kind of background work, relative to the first cell."""
-    table = Table(title=f"Puts, {cells[0].in_flight} in flight, beside other work; medians")
-    table.add_column("the cluster is busy with")
-    for heading in ("per second", "least..most", "of quiet", "p50 ms", "p99 ms", "of quiet"):
+    table = Table(title=f"Puts, {cells[0].in_flight} in flight, during background work; medians")
+    table.add_column("condition")
+    for heading in ("per second", "min..max", "relative", "p50 ms", "p99 ms", "relative"):
         table.add_column(heading, justify="right")
-    quiet_rate, quiet_p99 = (cells[0].spread(name).median for name in ("per_second", "p99_ms"))
+    baseline_rate, baseline_p99 = (
+        cells[0].spread(name).median for name in ("per_second", "p99_ms")
+    )
     for cell in cells:
         rate, p99 = cell.spread("per_second"), cell.spread("p99_ms").median
         table.add_row(
             cell.system,
             f"{rate.median:,.0f}",
-            f"{rate.least:,.0f}..{rate.most:,.0f}",
-            f"{rate.median / quiet_rate:.2f}",
+            f"{rate.minimum:,.0f}..{rate.maximum:,.0f}",
+            f"{rate.median / baseline_rate:.2f}",
             f"{cell.spread('p50_ms').median:.1f}",
             f"{p99:.1f}",
-            f"{p99 / quiet_p99:.2f}",
+            f"{p99 / baseline_p99:.2f}",
         )
     console.print(table)
 
@@ -156,20 +157,20 @@ def show_disturbed(cells: Sequence[Cell]) -> None:
 def show_size(size: Size) -> None:
     """Print one line per measurement."""
     table = Table(title=f"{size.keys:,} keys", show_header=False)
-    table.add_column("figure")
+    table.add_column("measurement")
     table.add_column("value", justify="right")
     load, overwrites = size.keys / size.load_seconds, size.overwrites_per_second
     for name, value in (
-        ("load", f"{size.load_seconds:.1f} s, {load:,.0f} a second"),
-        ("resident, loaded, MB a node", _list(size.resident_megabytes)),
+        ("load", f"{size.load_seconds:.1f} s, {load:,.0f} per second"),
+        ("memory after loading, MB per node", _list(size.resident_megabytes)),
         ("stop after SIGTERM", f"{size.stop_seconds:.2f} s"),
-        ("start to serving", f"{size.restart_seconds:.2f} s"),
-        ("start to serving after kill -9", f"{size.restart_after_kill_seconds:.2f} s"),
-        ("resident, restarted, MB a node", _list(size.resident_after_restart_megabytes)),
-        ("overwrites of one key", f"{size.overwrites:,}, {overwrites:,.0f} a second"),
+        ("restart after SIGTERM", f"{size.restart_seconds:.2f} s"),
+        ("restart after kill -9", f"{size.restart_after_kill_seconds:.2f} s"),
+        ("memory after restart, MB per node", _list(size.resident_after_restart_megabytes)),
+        ("overwrites of one key", f"{size.overwrites:,}, {overwrites:,.0f} per second"),
         ("read of that key", _read(size.read_overwritten)),
         ("read of another key", _read(size.read_other)),
-        ("resident, highest, MB a node", _list(size.resident_peak_megabytes)),
+        ("peak memory, MB per node", _list(size.resident_peak_megabytes)),
     ):
         table.add_row(name, value)
     console.print(table)
@@ -185,29 +186,26 @@ def _read(read: Read) -> str:
 
 def show_deliveries(deliveries: Sequence[Delivery]) -> None:
     """Print one line per number of watches."""
-    table = Table(title="Watches of everything on one node, beside puts")
-    for heading in ("watches", "puts/s", "servers' CPU, us a put", "told, MB"):
+    table = Table(title="Watches of all keys on one node, under put load")
+    for heading in ("watches", "puts/s", "server CPU us per put", "delivered MB"):
         table.add_column(heading, justify="right")
-    for heading in ("answer p50 ms", "event p50 ms", "event p99 ms"):
+    for heading in ("response p50 ms", "event p50 ms", "event p99 ms"):
         table.add_column(heading, justify="right")
     for one in deliveries:
         table.add_row(
             f"{one.watches:,}",
             f"{one.per_second:,.0f}",
             f"{one.servers_cpu_us:.1f}",
-            f"{one.told_megabytes:,.0f}",
-            f"{one.answer_p50_ms:.1f}",
+            f"{one.delivered_megabytes:,.0f}",
+            f"{one.response_p50_ms:.1f}",
             f"{one.event_p50_ms:.1f}",
             f"{one.event_p99_ms:.1f}",
         )
     console.print(table)
 
 
-def show_idle(clusters: Sequence[Idleness]) -> None:
+def show_idle(clusters: Sequence[IdleCpu]) -> None:
     """Print one line per cluster."""
     for cluster in clusters:
         text = "  ".join(f"{share:.1f}" for share in cluster.shares)
-        console.print(
-            f"{cluster.partitions:>3} partitions, without any client: per cent of a core for each "
-            f"node: {text}"
-        )
+        console.print(f"{cluster.partitions:>3} partitions, idle; % of a core per node: {text}")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from bench import ratios
 from bench.load import Job
-from bench.systems import KvorumSystem, Stage
+from bench.systems import KvorumSystem, Testbed
 from bench.throughput import Settings
 from tests.kit.cluster import Cluster
 
@@ -28,14 +28,14 @@ async def measure(
         (directory / name).mkdir()
         systems.append(KvorumSystem(Cluster(directory / name), modules))
     comparisons = []
-    async with Stage(systems) as stage:
-        for client in stage.clients:
+    async with Testbed(systems) as testbed:
+        for client in testbed.clients:
             await client.run(Job(operation="fill", keys=settings.keys))
         for operation in settings.operations:
             for in_flight in settings.in_flight:
                 run, run_baseline = (
                     partial(client.run, settings.job(operation, in_flight, client.system.processes))
-                    for client in stage.clients
+                    for client in testbed.clients
                 )
                 name = f"{operation}, {in_flight} in flight"
                 result = await ratios.compare(name, run, "baseline", run_baseline, settings.rounds)

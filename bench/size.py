@@ -14,7 +14,7 @@ from statistics import median
 
 from bench.load import Job, Measurement, key_of
 from bench.machine import resident_megabytes
-from bench.systems import KvorumSystem, Stage, stop_nodes
+from bench.systems import KvorumSystem, Testbed, stop_nodes
 
 READ_ROUNDS = 3
 READ_SECONDS = 1.0
@@ -31,7 +31,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Size:
-    """The results. Each list has one value per node."""
+    """The results of the size benchmark. Each list has one value per node."""
 
     keys: int
     load_seconds: float
@@ -50,9 +50,9 @@ class Size:
 async def measure(
     system: KvorumSystem, keys: int, overwrites: int, log: Callable[[str], None]
 ) -> Size:
-    """Run all measurements once."""
-    async with Stage([system]) as stage:
-        client = stage.clients[0]
+    """Load `keys` keys, restart the cluster, and overwrite one key `overwrites` times."""
+    async with Testbed([system]) as testbed:
+        client = testbed.clients[0]
         log(f"writing {keys:,} keys")
         loaded = await client.run(Job(operation="fill", keys=keys))
         resident = _resident(system)
@@ -66,7 +66,7 @@ async def measure(
         hot = await client.run(
             Job(operation="put", keys=1, calls_max=overwrites, seconds=3600, in_flight=256)
         )
-        log("reading it")
+        log("reading the overwritten key")
         overwritten: list[Measurement] = []
         other: list[Measurement] = []
         for _ in range(READ_ROUNDS):
@@ -94,7 +94,7 @@ async def _serving_again(system: KvorumSystem, keys: int) -> float:
     system.cluster.start()
     async with system.cluster.client() as client:
         item = await client.get(key_of(keys - 1))
-        assert item is not None, "a key is lost"
+        assert item is not None, "the last key is missing after the restart"
         await client.put(item.key, item.value)
     return time.monotonic() - started
 

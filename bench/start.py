@@ -23,20 +23,20 @@ KEY = "greeting"
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The milliseconds of a program and of its baseline, per round."""
+    """The startup times of a program and of its baseline, in milliseconds per round."""
 
     name: str
-    yardstick: str
+    baseline: str
     times: tuple[float, ...]
-    yardstick_times: tuple[float, ...]
+    baseline_times: tuple[float, ...]
 
     def describe(self) -> str:
         """Describe the ratio of the medians, with its range across rounds."""
-        ratios = [a / b for a, b in zip(self.times, self.yardstick_times, strict=True)]
-        ours, other = median(self.times), median(self.yardstick_times)
+        ratios = [a / b for a, b in zip(self.times, self.baseline_times, strict=True)]
+        ours, other = median(self.times), median(self.baseline_times)
         return (
-            f"{self.name}: {ours / other:.2f} x {self.yardstick} "
-            f"({min(ratios):.2f}..{max(ratios):.2f}), {ours:.0f} ms after {other:.0f} ms"
+            f"{self.name}: {ours / other:.2f} x {self.baseline} "
+            f"({min(ratios):.2f}..{max(ratios):.2f}), {ours:.0f} ms against {other:.0f} ms"
         )
 
 
@@ -51,7 +51,7 @@ async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> l
         gets = [(_cpu_of(*get), _cpu_of("import asyncio")) for _ in range(rounds)]
     finally:
         cluster.end()
-    log("node")
+    log("measuring node startup")
     nodes = []
     for number in range(rounds):
         place = directory / str(number)
@@ -59,9 +59,9 @@ async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> l
         nodes.append((*await _start_node(place), *_import_node()))
     columns = list(zip(*nodes, strict=True))
     return [
-        Start("kvorum get, processor time", "'import asyncio'", *zip(*gets, strict=True)),
-        Start("node until its first answer", "its import", columns[0], columns[2]),
-        Start("the same, processor time", "its import", columns[1], columns[3]),
+        Start("kvorum get, CPU time", "'import asyncio'", *zip(*gets, strict=True)),
+        Start("node start to first response", "importing the node module", columns[0], columns[2]),
+        Start("node start, CPU time", "importing the node module", columns[1], columns[3]),
     ]
 
 

@@ -1,8 +1,8 @@
 """A common interface to the systems under test, and their client processes.
 
-A system provides endpoints, server PIDs and its supported operations. This module has kvorum and
-the ``Stage`` that runs systems with their clients; ``etcd_nodes`` and ``redis_server`` have the other
-systems. The caller removes the data directory. Processes are always stopped by PID.
+A system provides endpoints, server PIDs and its supported operations. This module defines the
+kvorum systems and ``Testbed``, which runs systems with their clients. The other systems are in
+``etcd_nodes`` and ``redis_server``. The caller removes the data directory.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from tests.kit.cluster import Cluster, NodeProcess, eventually, python_path
 from tests.kit.guarded import GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[1]
-BY_HAND, IMPATIENT = "etcd by hand", "impatient etcd"
-"""Alternative etcd clients; see ``etcd_client``."""
-GUARDED = "guarded kvorum"
+GO_RECIPES, SHORT_TIMEOUT = "etcd, Go recipes", "etcd, short timeout"
+"""The names of etcd's alternative clients, which ``etcd_client`` describes."""
+SECURED = "kvorum with TLS"
 EVERYTHING: frozenset[str] = frozenset()
 """The ``operations`` of a system that supports all of them."""
-HEADROOM_BYTES = 1 << 20
-"""The line limit of the pipe from a client process; measurements are much shorter."""
+LINE_BYTES_MAX = 1 << 20
+"""The maximum length of a result line from a client process."""
 
 
 class System(Protocol):
@@ -79,7 +79,7 @@ class KvorumSystem:
     async def leader(self) -> NodeProcess:
         return await self.cluster.leader()
 
-    async def whole_again(self) -> None:
+    async def restore(self) -> None:
         cluster = self.cluster
         cluster.start()
         index = await cluster.applied(await cluster.leader())
@@ -88,16 +88,16 @@ class KvorumSystem:
             applied = [await cluster.applied(node) for node in cluster.nodes]
             return min(applied) >= index
 
-        await eventually(caught_up, "the victim has caught up")
+        await eventually(caught_up, "the restarted node has caught up")
 
     def end(self) -> None:
         self.cluster.end()
 
 
-class GuardedSystem(KvorumSystem):
+class SecuredSystem(KvorumSystem):
     """A kvorum cluster with TLS and auth. The client authenticates with a certificate."""
 
-    name = GUARDED
+    name = SECURED
     cluster: GuardedCluster
 
     async def endpoints(self) -> str:
@@ -112,7 +112,10 @@ class GrpcSystem(KvorumSystem):
 
 
 class SameNodes:
-    """A different client for the servers of another system, which must be started first."""
+    """A system that reuses the servers of `system` with a different client library.
+
+    `system` must be started first.
+    """
 
     def __init__(
         self,
@@ -141,7 +144,7 @@ class SameNodes:
         """Do nothing; the other system stops the servers."""
 
 
-def takes_part(system: System, operation: str) -> bool:
+def supports(system: System, operation: str) -> bool:
     """Return whether `system` supports `operation`."""
     return system.operations == EVERYTHING or operation in system.operations
 
@@ -155,14 +158,14 @@ def missing_modules(python: str, module: str) -> str:
 
 
 class ClientProcess:
-    """The client process of one system."""
+    """A subprocess that generates load for one system (see ``bench.client``)."""
 
     def __init__(self, system: System) -> None:
         self.system = system
         self._process: asyncio.subprocess.Process
 
     async def start(self) -> None:
-        """Start the process; it connects on its first job."""
+        """Start the client process. It connects to the servers when it runs its first job."""
         endpoints = await self.system.endpoints()
         environment = None
         if isinstance(self.system, KvorumSystem):
@@ -173,7 +176,7 @@ class ClientProcess:
             stdout=asyncio.subprocess.PIPE,
             cwd=ROOT,
             env=environment,
-            limit=HEADROOM_BYTES,
+            limit=LINE_BYTES_MAX,
         )
 
     async def run(self, job: Job) -> Measurement:
@@ -196,7 +199,7 @@ class ClientProcess:
             await self._process.wait()
 
 
-class Stage:
+class Testbed:
     """An async context manager that runs systems and their clients, and stops them on exit."""
 
     def __init__(self, systems: Sequence[System]) -> None:
@@ -204,7 +207,7 @@ class Stage:
         self.clients = [ClientProcess(system) for system in systems]
         self._started: list[ClientProcess] = []
 
-    async def __aenter__(self) -> "Stage":
+    async def __aenter__(self) -> "Testbed":
         try:
             for system, client in zip(self.systems, self.clients, strict=True):
                 await system.start()

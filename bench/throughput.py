@@ -1,7 +1,7 @@
 """Measure operations per second, latency and CPU time.
 
-Each cell (operation and concurrency) is measured in rounds. The systems alternate (A B A B ...), so
-that machine noise affects all equally. Results are medians with their minimum and maximum.
+Each combination of operation and concurrency is measured in several rounds. The systems alternate
+so that machine noise affects all equally. Results are medians with their minimum and maximum.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -9,7 +9,7 @@ from dataclasses import dataclass, fields
 from statistics import median
 
 from bench.load import KEY_COUNT, Job, Measurement
-from bench.systems import ClientProcess, Stage, takes_part
+from bench.systems import ClientProcess, Testbed, supports
 
 OUR_NAME = "kvorum"
 
@@ -42,13 +42,13 @@ class Spread:
     """The median, minimum and maximum of a metric across rounds."""
 
     median: float
-    least: float
-    most: float
+    minimum: float
+    maximum: float
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """The rounds of one system at one operation and number of calls in flight."""
+    """The measurements of one system for one operation and concurrency level, by round."""
 
     system: str
     operation: str
@@ -56,7 +56,7 @@ class Cell:
     rounds: tuple[Measurement, ...]
 
     def spread(self, name: str) -> Spread:
-        """Return the spread of the measurement field `name`."""
+        """Return the median, minimum and maximum of the Measurement field `name`."""
         assert name in {field.name for field in fields(Measurement)}, name
         values = [float(getattr(measurement, name)) for measurement in self.rounds]
         return Spread(median(values), min(values), max(values))
@@ -67,17 +67,17 @@ class Cell:
         return sum(measurement.failures for measurement in self.rounds)
 
 
-async def measure(stage: Stage, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
-    """Fill every system, then measure every cell. `log` receives progress messages."""
-    for client in stage.clients:
-        if takes_part(client.system, "fill"):
+async def measure(testbed: Testbed, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
+    """Write the keys to every system, then measure every operation and concurrency level."""
+    for client in testbed.clients:
+        if supports(client.system, "fill"):
             log(f"{client.system.name}: writing {settings.keys:,} keys")
             await client.run(Job(operation="fill", keys=settings.keys))
     return [
         cell
         for operation in settings.operations
         for in_flight in settings.in_flight
-        for cell in await measure_cells(stage.clients, settings, operation, in_flight, log)
+        for cell in await measure_cells(testbed.clients, settings, operation, in_flight, log)
     ]
 
 
@@ -88,19 +88,19 @@ async def measure_cells(
     in_flight: int,
     log: Callable[[str], None],
 ) -> list[Cell]:
-    """Measure one cell for each client whose system supports `operation`."""
-    taking_part = {c.system.name: c for c in clients if takes_part(c.system, operation)}
-    return await take_turns(taking_part, settings, operation, in_flight, log)
+    """Measure `operation` on each client whose system supports it."""
+    supported = {c.system.name: c for c in clients if supports(c.system, operation)}
+    return await measure_alternately(supported, settings, operation, in_flight, log)
 
 
-async def take_turns(
+async def measure_alternately(
     clients: Mapping[str, ClientProcess],
     settings: Settings,
     operation: str,
     in_flight: int,
     log: Callable[[str], None],
 ) -> list[Cell]:
-    """Run the same load on each client in alternation, and return one cell per name."""
+    """Run the same load on each client in alternation, and return each client's results."""
     measured: dict[str, list[Measurement]] = {name: [] for name in clients}
     for number in range(1, settings.rounds + 1):
         for name, client in clients.items():

@@ -34,14 +34,14 @@ class Case:
     """One kind of transaction and its results."""
 
     participants: int
-    """0 means plain puts."""
+    """The number of partitions in each transaction, or 0 for plain puts."""
     protocol: Protocol
     keys: int
     per_second: list[float] = field(default_factory=list)
     latencies_ms: list[float] = field(default_factory=list)
-    """Pooled across rounds, because one round has too few samples for a percentile."""
+    """The latencies of all rounds, because one round has too few samples for a percentile."""
     attempts: list[int] = field(default_factory=list)
-    """Also pooled across rounds."""
+    """The number of attempts of each transaction, from all rounds."""
     servers_cpu_us: list[float] = field(default_factory=list)
     client_cpu_us: list[float] = field(default_factory=list)
 
@@ -71,7 +71,7 @@ async def measure(
                 counted += case.participants * await _round(system, clients, case, seconds)
                 log(f"round {number + 1}: {describe(case)}")
         total = sum([int(item.value) async for item in clients[0].scan(prefix="{")])
-        assert total == counted, f"{counted} keys were written, and they add up to {total}"
+        assert total == counted, f"{counted} increments were committed, but the keys sum to {total}"
         for client in clients:
             await client.close()
     finally:
@@ -88,21 +88,21 @@ async def _round(
     count_before = len(case.latencies_ms)
     end = time.monotonic() + seconds
 
-    async def work(kv: AsyncClient, chance: random.Random) -> None:
-        async def count_on(t: Transaction) -> None:
+    async def work(kv: AsyncClient, randomness: random.Random) -> None:
+        async def increment_keys(t: Transaction) -> None:
             nonlocal attempts
             attempts += 1
             for key in keys:
                 item = await t.get(key)
                 t.put(key, str(1 if item is None else int(item.value) + 1))
 
-        pick, keys = chance.randrange, list[str]()
+        pick, keys = randomness.randrange, list[str]()
         while time.monotonic() < end:
-            groups = chance.sample(table.groups, max(1, case.participants))
+            groups = randomness.sample(table.groups, max(1, case.participants))
             keys[:] = [f"{{{tags[group]}}}{case.keys}/{pick(case.keys)}" for group in groups]
             began, attempts = time.perf_counter(), 0
             if case.participants:
-                await kv.run_transaction(count_on, protocol=case.protocol)
+                await kv.run_transaction(increment_keys, protocol=case.protocol)
             else:
                 await kv.put(f"{keys[0]}/put", "0")
             case.latencies_ms.append((time.perf_counter() - began) * 1000)
@@ -110,8 +110,8 @@ async def _round(
 
     before, own = sum(map(cpu_seconds, system.processes)), cpu_seconds(os.getpid())
     started = time.monotonic()
-    chances = [random.Random(random.random()) for _ in clients]
-    await asyncio.gather(*map(work, clients, chances))
+    generators = [random.Random(random.random()) for _ in clients]
+    await asyncio.gather(*map(work, clients, generators))
     elapsed = time.monotonic() - started
     count = len(case.latencies_ms) - count_before
     case.per_second.append(count / elapsed)
@@ -133,7 +133,7 @@ def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, 
 def describe(case: Case) -> str:
     """Describe the latest round of a case in one line."""
     what = f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
-    return f"{what}, {case.keys:,} keys: {case.per_second[-1]:,.0f} a second"
+    return f"{what}, {case.keys:,} keys: {case.per_second[-1]:,.0f} per second"
 
 
 def _p99(values: Sequence[float]) -> float:
@@ -142,17 +142,18 @@ def _p99(values: Sequence[float]) -> float:
 
 def table(cases: Sequence[Case]) -> Iterator[str]:
     """Yield the lines of the table in docs/develop/benchmarks.md."""
-    times = "p50 ms | p99 ms | slowest ms | attempts, mean / p99 | µs of CPU"
-    yield f"| partitions | protocol | keys each | a second | to puts | {times} |"
+    times = "p50 ms | p99 ms | max ms | attempts, mean / p99 | CPU µs"
+    rates = "per second | relative to puts"
+    yield f"| partitions | protocol | keys per partition | {rates} | {times} |"
     yield "|---" * 10 + "|"
     puts = median(cases[0].per_second)
     for case in cases:
-        least, most = min(case.per_second), max(case.per_second)
+        minimum, maximum = min(case.per_second), max(case.per_second)
         fields = (
             str(case.participants or "plain puts"),
             case.protocol if case.participants > 1 else "",
             f"{case.keys:,}",
-            f"{median(case.per_second):,.0f} ({least:,.0f}..{most:,.0f})",
+            f"{median(case.per_second):,.0f} ({minimum:,.0f}..{maximum:,.0f})",
             f"{median(case.per_second) / puts:.2f}",
             f"{median(case.latencies_ms):.1f}",
             f"{_p99(case.latencies_ms):,.1f}",

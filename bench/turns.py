@@ -1,7 +1,7 @@
 """``python -m bench.turns``: measure each node's CPU time in the core for a put.
 
 Three ``ReplicaManager`` instances run in one process with real engines, but without sockets, log
-files or threads: messages arrive, and writes become durable, in the next turn. The benchmark
+files or threads: messages arrive, and writes become durable, without delay. The benchmark
 measures thread CPU time, which is insensitive to other load. A real node also spends time in its
 I/O shell.
 
@@ -36,7 +36,7 @@ TICKS_FOR_AN_ELECTION = 200
 
 
 class Nodes:
-    """Three replica managers, with the CPU ``seconds`` and ``turns`` of each."""
+    """Three replica managers. `seconds` and `turns` count each one's CPU time and `turn` calls."""
 
     def __init__(self, directory: Path, config: Config) -> None:
         self.now_ms = 1000
@@ -45,7 +45,7 @@ class Nodes:
         self.results: list[bytes] = []
         self._waiting: deque[tuple[NodeId, Event]] = deque()
         self._engines = [RocksEngine(directory / str(node), config) for node in IDENTITIES]
-        self.hosts = {
+        self.managers = {
             node: ReplicaManager(
                 config=config,
                 engine=engine,
@@ -55,7 +55,7 @@ class Nodes:
             for node, engine in zip(IDENTITIES, self._engines, strict=True)
         }
 
-    def found(self) -> NodeId:
+    def bootstrap(self) -> NodeId:
         """Bootstrap the cluster and return its leader."""
         names = {f"n{node}": node for node in IDENTITIES}
         bootstrap_record = make_bootstrap(
@@ -74,17 +74,17 @@ class Nodes:
             self.now_ms += Config().tick_ms
             for node in IDENTITIES:
                 self.post(node, Ticked(FREE_BYTES))
-            self.settle()
+            self.run_until_idle()
         return next(
-            node for node, manager in self.hosts.items() if manager.replicas[GROUP].is_leader
+            node for node, manager in self.managers.items() if manager.replicas[GROUP].is_leader
         )
 
     def post(self, node: NodeId, event: Event) -> None:
         """Queue an event for a node."""
         self._waiting.append((node, event))
 
-    def settle(self) -> None:
-        """Run turns, one per event, until no work is left."""
+    def run_until_idle(self) -> None:
+        """Process the queued events one at a time until no work is left."""
         while self._waiting:
             node, event = self._waiting.popleft()
             events: Sequence[Event] = (event,)
@@ -94,7 +94,7 @@ class Nodes:
 
     def _turn(self, node: NodeId, events: Sequence[Event]) -> bool:
         begun = time.thread_time()
-        effects = self.hosts[node].turn(self.now_ms, events)
+        effects = self.managers[node].turn(self.now_ms, events)
         self.seconds[node] += time.thread_time() - begun
         self.turns[node] += 1
         for target, envelopes in effects.messages.items():
@@ -115,7 +115,7 @@ def measure(nodes: Nodes, leader: NodeId, rounds: int, puts: int, keys: int) -> 
     """Commit `rounds` entries of `puts` puts each, one after another."""
     opening = CommandBatch(submissions=[Submission(session_open=SessionOpen())])
     nodes.post(leader, Proposed(CLIENT, GROUP, (1,), opening.SerializeToString()))
-    nodes.settle()
+    nodes.run_until_idle()
     session = Result.FromString(nodes.results.pop()).session_open.session
     generator = random.Random(1)
     sequence = 1
@@ -131,8 +131,8 @@ def measure(nodes: Nodes, leader: NodeId, rounds: int, puts: int, keys: int) -> 
             sequence += 1
         ids = tuple(range(puts))
         nodes.post(leader, Proposed(CLIENT, GROUP, ids, batch.SerializeToString()))
-        nodes.settle()
-        assert len(nodes.results) == puts, "every put is answered"
+        nodes.run_until_idle()
+        assert len(nodes.results) == puts, f"only {len(nodes.results)} of {puts} puts got a result"
         nodes.results.clear()
 
 
@@ -146,7 +146,7 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         nodes = Nodes(Path(directory), Config())
-        leader = nodes.found()
+        leader = nodes.bootstrap()
         profile = cProfile.Profile()
         if options.profile:
             profile.enable()
@@ -158,7 +158,7 @@ def main() -> None:
             role = "leader" if node == leader else "follower"
             turns = nodes.turns[node] / options.rounds
             each = nodes.seconds[node] / options.rounds / options.puts * 1e6
-            print(f"{role:8} {turns:4.1f} turns an entry, {each:7.1f} us a put")
+            print(f"{role:8} {turns:4.1f} turns per entry, {each:7.1f} us per put")
         nodes.close()
 
 

@@ -24,19 +24,19 @@ from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry
 
-PLENTY = 1 << 40
+UNLIMITED_BYTES = 1 << 40
 EVERYTHING = (b"\x01", b"\x00")
 
 
 def cases() -> Iterator[tuple[str, list[tuple[int, bytes, bytes, bool]]]]:
     """Yield each case's name and watches: connection, range, and the `previous` flag."""
-    yield "nobody", []
-    yield "1 watch of everything", [(1, *EVERYTHING, False)]
+    yield "no watches", []
+    yield "1 watch on all keys", [(1, *EVERYTHING, False)]
     yield "1, with previous values", [(1, *EVERYTHING, True)]
     yield "100 on one stream", [(1, *EVERYTHING, False)] * 100
     yield "100 on 100 streams", [(number, *EVERYTHING, False) for number in range(100)]
     yield (
-        "10,000 of single keys",
+        "10,000 on single keys",
         [(1, b"key/%09d" % number, b"", False) for number in range(0, KEYS, KEYS // 10_000)],
     )
 
@@ -48,8 +48,8 @@ def watch(number: int, wanted: tuple[int, bytes, bytes, bool], revision: int) ->
 
 
 def deliver(watches: GroupWatches, machine: KvMachine) -> int:
-    """Build the watch frames, as at the end of a turn, and return their total size."""
-    watches.advance(machine.changes, PLENTY)
+    """Build the frames for all pending watch events, and return their total size."""
+    watches.advance(machine.changes, UNLIMITED_BYTES)
     streams: dict[int, Watched] = {}
     for one, events in watches.take_told():
         watched = streams.setdefault(one.connection, Watched(one.connection))
@@ -107,7 +107,7 @@ def main() -> None:
         measure(machine, overlay, entries[: options.entries + 1], [])
         entries = entries[options.entries + 1 :]
         profile = cProfile.Profile()
-        print(f"{'':26}   apply    tell   us for a put")
+        print(f"{'':26}   apply deliver   us per put")
         for number, (name, wanted) in enumerate(cases()):
             part = entries[number * options.entries : (number + 1) * options.entries]
             if options.profile:
@@ -122,7 +122,7 @@ def main() -> None:
         started = time.thread_time()
         deliver(watches, machine)
         each = (time.thread_time() - started) / (machine.changes.next_position[0] - 2) * 1e6
-        print(f"{'the history, for an event':26} {'':7} {each:7.2f}")
+        print(f"{'whole history, per event':26} {'':7} {each:7.2f}")
         if options.profile:
             pstats.Stats(profile).sort_stats("tottime").print_stats(25)
         engine.close()

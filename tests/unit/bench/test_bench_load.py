@@ -27,7 +27,7 @@ KEYS = 20
 class Items:
     """A benchmark connection backed by a dictionary."""
 
-    passing: tuple[type[Exception], ...] = (Mismatch,)
+    counted_errors: tuple[type[Exception], ...] = (Mismatch,)
 
     def __init__(self) -> None:
         self.items: dict[bytes, bytes] = {}
@@ -100,7 +100,7 @@ def test_costs_are_reported_per_operation() -> None:
     assert measurement.per_second == 4
     assert (measurement.servers_cpu_us, measurement.client_cpu_us) == (100_000, 50_000)
     assert measurement.written_bytes == 500
-    assert measurement.silences_ns == ((2_000_000, 4_000_000),)
+    assert measurement.longest_gaps_ns == ((2_000_000, 4_000_000),)
 
 
 def test_encoded_grpc_put_is_a_valid_request() -> None:

@@ -27,7 +27,7 @@ def cell(system: str, operation: str, in_flight: int, per_second: float) -> Cell
             servers_cpu_us=20,
             client_cpu_us=10,
             written_bytes=900,
-            silences_ns=(),
+            longest_gaps_ns=(),
         )
         for factor in (0.9, 1, 1.2)
     )
@@ -62,7 +62,7 @@ def test_latency_curves_cover_put_and_get() -> None:
 
 
 def test_labels_do_not_overlap() -> None:
-    places = picture.apart([50, 50, 40, 51, 90], 13)
+    places = picture.spread_labels([50, 50, 40, 51, 90], 13)
     assert places == [53, 66, 40, 79, 92]
 
 
@@ -76,9 +76,9 @@ def test_charts_can_be_drawn_from_single_cell(in_flight: int, tmp_path: Path) ->
 def test_saved_results_produce_same_chart(tmp_path: Path) -> None:
     machine = Machine("a processor", 2, 8.0, "6.18", "3.11", True, 130.0, 0.2)
     report.write_json(tmp_path / "figures.json", machine, ["--rounds", "3"], CELLS)
-    cells, facts = report.read_cells(tmp_path / "figures.json")
-    assert facts == report.facts_of(machine)
-    assert picture.draw_bars(cells, facts) == picture.draw_bars(CELLS, facts)
+    cells, subtitle = report.read_cells(tmp_path / "figures.json")
+    assert subtitle == report.machine_summary(machine)
+    assert picture.draw_bars(cells, subtitle) == picture.draw_bars(CELLS, subtitle)
 
 
 def test_table_shows_ratio_to_kvorum() -> None:
