@@ -21,7 +21,7 @@ TIMEOUT_SECONDS = 30
 
 
 class KvorumConnection:
-    """A client with sessions enabled, plus more clients for jobs that need one per call."""
+    """A kvorum client. Jobs that need one client per worker open additional clients."""
 
     def __init__(
         self, endpoints: str, files: Sequence[str] = (), transport: kvorum.Transport = "frames"

@@ -162,7 +162,8 @@ class Measurement:
 
 
 def key_of(number: int) -> bytes:
-    """
+    """Return the 16-byte benchmark key with the given `number`.
+
     >>> key_of(42), len(key_of(42))
     (b'key/000000000042', 16)
     """
@@ -198,7 +199,7 @@ class Costs:
 
     @classmethod
     def until_now(cls, servers: Sequence[int]) -> "Costs":
-        """Return the current counters. Only the difference between two readings is meaningful."""
+        """Read the clock and the CPU and disk counters. Subtract two readings to get a cost."""
         return cls(
             time.perf_counter(),
             sum(map(cpu_seconds, servers)),

@@ -17,7 +17,7 @@ from tests.kit.cluster import Cluster
 async def measure(
     directory: Path, counts: Sequence[int], settings: Settings, log: Callable[[str], None]
 ) -> list[Cell]:
-    """Return the cells for each partition count."""
+    """Measure one cluster for each partition count in `counts`."""
     names = [f"{count} partition{'s' if count > 1 else ''}" for count in counts]
     systems = [KvorumSystem(_cluster(directory / str(count), count)) for count in counts]
     cells: list[Cell] = []

@@ -162,7 +162,7 @@ def ticks_of(minimum: float, maximum: float) -> list[float]:
 
 
 def spread_labels(places: Sequence[float], step: float) -> list[float]:
-    """Increase the positions as needed to keep them `step` spread_labels, preserving their order.
+    """Move label positions down as needed to keep them `step` apart, preserving their order.
 
     >>> spread_labels([10, 0, 12], 5)
     [10, 0, 15]

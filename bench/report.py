@@ -102,7 +102,7 @@ def show_cells(cells: Sequence[Cell]) -> None:
 
 
 def _with_ratios(cells: Sequence[Cell]) -> Iterator[tuple[Cell, float]]:
-    """Yield each cell with the ratio of kvorum's rate to its own, or 0 for kvorum itself."""
+    """Yield each result with kvorum's rate divided by that result's rate (0 for kvorum)."""
     ours = {
         (cell.operation, cell.in_flight): cell.spread("per_second").median
         for cell in cells
@@ -132,7 +132,7 @@ def _show_outages(system: str, outages: Sequence[Outage]) -> None:
 
 
 def show_disturbed(cells: Sequence[Cell]) -> None:
-    """Print one line per kind of background work, relative to the first cell."""
+    """Print one line per kind of background work, relative to the baseline in ``cells[0]``."""
     table = Table(title=f"Puts, {cells[0].in_flight} in flight, during background work; medians")
     table.add_column("condition")
     for heading in ("per second", "min..max", "relative", "p50 ms", "p99 ms", "relative"):

@@ -89,6 +89,8 @@ async def _round(
     end = time.monotonic() + seconds
 
     async def work(kv: AsyncClient, randomness: random.Random) -> None:
+        attempts = 0
+
         async def increment_keys(t: Transaction) -> None:
             nonlocal attempts
             attempts += 1
@@ -121,7 +123,7 @@ async def _round(
 
 
 def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, str]:
-    """Return a key tag that maps to each group."""
+    """Return, for each partition's group, a ``{tag}`` that places a key in that partition."""
     tags: dict[int, str] = {}
     number = 0
     while len(tags) < len(groups):
