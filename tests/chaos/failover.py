@@ -11,7 +11,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from bench.failover import Blow, Kill, Outage, Victim, measure
+from bench.failover import InjectedFault, Kill, Outage, Victim, measure
 from bench.systems import KvorumSystem
 from tests.chaos.cluster import Settings, node_names
 from tests.chaos.network import Network
@@ -24,7 +24,7 @@ KINDS = ("kill", "stop", "partition")
 class Stop:
     """Pauses a node with SIGSTOP and resumes it with SIGCONT."""
 
-    def strike(self, victim: Victim) -> None:
+    def inject(self, victim: Victim) -> None:
         victim.signal(signal.SIGSTOP)
 
     def undo(self, victim: Victim) -> None:
@@ -37,7 +37,7 @@ class CutOff:
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def strike(self, victim: Victim) -> None:
+    def inject(self, victim: Victim) -> None:
         others = set(self._network.topology.hosts) - {victim.name}
         self._network.set(NetworkFaults(cuts=apart([victim.name], others)))
 
@@ -46,7 +46,7 @@ class CutOff:
         self._network.set(NetworkFaults())
 
 
-def failure_of(kind: str, network: Network) -> Blow:
+def failure_of(kind: str, network: Network) -> InjectedFault:
     """Return the fault for a ``--kind`` value."""
     match kind:
         case "kill":
