@@ -37,7 +37,7 @@ class Electing:
             token = leadership.token
             with self._throne.hold(process, token, leadership.lost.is_set):
                 for number in range(self._generator.randrange(3)):
-                    value = f"{process.name} value {number}"
+                    value = f"{process.name} says {number}"
                     await leadership.proclaim(value)
                     leader = await election.leader()
                     process.require(
