@@ -4,7 +4,7 @@ The CLI reaches a cluster only through the SDK and starts nodes as subprocesses;
 the server. Start reading at ``exits`` (exit codes), ``settings`` (global options) and
 ``views.output`` (formatting), then ``commands``. ``main`` is the entry point.
 
-Two rules apply throughout. A user error or an unreachable cluster produces one line on standard
-error and a documented exit code, never a traceback. Slow imports (asyncio, rich) are done inside
-the functions that need them, so that help and shell completion start quickly.
+A user error or an unreachable cluster produces one line on standard error and a documented exit
+code, never a traceback. Each subcommand's module is imported on first use. ``certificates`` and
+``local.credentials`` need the server extra, so they are imported inside functions.
 """

@@ -7,11 +7,20 @@ raises :class:`Stop`. :func:`stop_for` is the only place that maps SDK errors to
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from kvorum import KvorumError
-
+from kvorum import (
+    Conflict,
+    DeadlineExceeded,
+    KeyNotFound,
+    KvorumError,
+    LeaseLost,
+    LeaseNotFound,
+    Locked,
+    TransactionAborted,
+    Unauthenticated,
+    Unavailable,
+    UnknownOutcome,
+)
 
 DIED_BY_SIGNAL = 128
 """Added to a signal number to form the exit code, as in a shell."""
@@ -30,7 +39,7 @@ class Exit(IntEnum):
     LOST = 7
     UNDECIDED = 8
     INCOMPLETE = 9
-    UNWELL = 10
+    UNHEALTHY = 10
     BUG = 70
     INPUT_OUTPUT = 74
     CANNOT_RUN = 126
@@ -65,26 +74,13 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
     `endpoints_given` is false, probably no cluster is running, so the message suggests starting
     one.
     """
-    from kvorum import (
-        Conflict,
-        DeadlineExceeded,
-        KeyNotFound,
-        LeaseLost,
-        LeaseNotFound,
-        Locked,
-        TransactionAborted,
-        Unauthenticated,
-        Unavailable,
-        UnknownOutcome,
-    )
-
     line = str(error) or type(error).__name__
     match error:
         case Unavailable() | DeadlineExceeded():
-            was_there = (
+            was_reached = (
                 " TLS" in line or "certificate" in line
             )  # a node responded; the error has the remedy
-            if type(error) is Unavailable and not endpoints_given and not was_there:
+            if type(error) is Unavailable and not endpoints_given and not was_reached:
                 line += "; 'kvorum up' starts a cluster, --endpoints names another one"
             return Stop(Exit.UNAVAILABLE, line)
         case Unauthenticated() if "give a user" in line:

@@ -22,7 +22,7 @@ try:
     import click
 
     from kvorum_cli.exits import Exit, OutputClosed, Stop
-    from kvorum_cli.settings import Verbs, VerbsOnDemand, show_help_without_verb
+    from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
     from kvorum_cli.views.output import discard, write_note
     from kvorum_proto.shorten import shorten
 except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clean up
@@ -34,7 +34,7 @@ except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clea
 PROGRAM = "kvorum"
 GARBAGE_AFTER_OBJECTS = 100_000
 """The net number of allocations that triggers a garbage collection."""
-VERBS = {
+COMMANDS = {
     "up": "kvorum_cli.commands.up",
     "down": "kvorum_cli.commands.up",
     "grow": "kvorum_cli.commands.grow",
@@ -72,8 +72,8 @@ VERBS = {
 
 
 @click.group(
-    cls=Verbs,
-    commands=VerbsOnDemand(VERBS),
+    cls=CommandGroup,
+    commands=LazyCommands(COMMANDS),
     context_settings={"help_option_names": ["--help", "-h"]},
 )
 @click.pass_context
@@ -83,7 +83,7 @@ def cli(context: click.Context) -> None:
     'kvorum up' starts three nodes on this machine. In a second shell, try 'kvorum put greeting
     hello' and 'kvorum get greeting'. Run 'kvorum COMMAND --help' for help on a command.
     """
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 def main() -> None:
@@ -137,10 +137,10 @@ def usage_line(error: click.UsageError) -> str:
         message += hint_for(error)
     message = re.sub(r"'\. (\()?Did you mean (.+\?)(?(1)\))$", r"'; did you mean \2", message)
     path = error.ctx.command_path if error.ctx else PROGRAM
-    verb = path.removeprefix(PROGRAM).strip()
+    command = path.removeprefix(PROGRAM).strip()
     message = message[:1].lower() + message[1:]
     see = " See" if message.endswith("?") else "; see"
-    return f"{verb + ': ' if verb else ''}{message}{see} '{path} --help'"
+    return f"{command + ': ' if command else ''}{message}{see} '{path} --help'"
 
 
 def hint_for(error: click.NoSuchOption) -> str:

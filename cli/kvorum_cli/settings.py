@@ -5,13 +5,15 @@ the options of :func:`_global_options`, and each option replaces one field of th
 in the root context, so the last one wins. Commands read them with :func:`settings` and reach the
 cluster through :func:`call`.
 
-:class:`Verb` and :class:`Verbs` extend click's Command and Group with a help section for the global
-options, examples, and suggestions for mistyped commands.
+:class:`Command` and :class:`CommandGroup` extend click's Command and Group with a help section for
+the global options, examples, and suggestions for mistyped commands.
 """
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
+import difflib
 import functools
 import math
 import os
@@ -20,10 +22,19 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args
 
 import click
 
+from kvorum import (
+    DEFAULT_ENDPOINTS,
+    TLS,
+    AsyncClient,
+    Balancing,
+    KvorumError,
+    Transport,
+    __version__,
+)
 from kvorum_cli.exits import OutputClosed, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
@@ -31,8 +42,6 @@ from kvorum_proto.net.endpoints import parse_endpoint
 from kvorum_proto.user_files import expand_home
 
 if TYPE_CHECKING:
-    from kvorum import TLS, AsyncClient, Balancing, Transport
-
     _IntegerType = click.ParamType[int]
     _FloatType = click.ParamType[float]
 else:
@@ -50,10 +59,10 @@ DAYS_DEFAULT = 365
 """The default validity of CAs (above) and of other certificates."""
 ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 BALANCING_VARIABLE = "KVORUM_BALANCING"
-BALANCING = ("sticky", "round_robin", "least_loaded")
+BALANCING: tuple[str, ...] = get_args(Balancing)
 """The SDK's balancing policies; the first is the default."""
 TRANSPORT_VARIABLE = "KVORUM_TRANSPORT"
-TRANSPORTS = ("frames", "grpc")
+TRANSPORTS: tuple[str, ...] = get_args(Transport)
 """The SDK's transports; the first is the default."""
 TLS_VARIABLES = {
     "tls_ca": "KVORUM_TLS_CA",
@@ -67,8 +76,6 @@ PASSWORD_FILE_VARIABLE = "KVORUM_PASSWORD_FILE"
 TOKEN_VARIABLE = "KVORUM_TOKEN"
 NAMESPACE_VARIABLE = "KVORUM_NAMESPACE"
 TIMEOUT_DEFAULT_SECONDS = 5.0
-DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
-"""The endpoints of ``kvorum up``. Duplicated, because importing the SDK imports asyncio."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,10 +160,6 @@ def call(
     `about` names the command's argument in error messages. `endpoints` and `tls` override the
     global options.
     """
-    import asyncio
-
-    from kvorum import KvorumError
-
     chosen = settings()
 
     async def run() -> T:
@@ -166,8 +169,8 @@ def call(
     try:
         return asyncio.run(run())
     except KvorumError as error:
-        verb = click.get_current_context().command_path.partition(" ")[2]
-        subject = f"{verb} {about}".strip()
+        command = click.get_current_context().command_path.partition(" ")[2]
+        subject = f"{command} {about}".strip()
         raise stop_for(
             error, subject, endpoints_given=bool(endpoints) or chosen.endpoints_given
         ) from None
@@ -177,8 +180,6 @@ def open_client(
     chosen: Settings, endpoints: str = "", tls: TLS | bool | None = None
 ) -> AsyncClient:
     """Return a client for the configured cluster, or for `endpoints` if given."""
-    from kvorum import TLS, AsyncClient
-
     user, password, password_file = login_of(chosen)
     if tls is None:
         paths = tls_paths(chosen)
@@ -258,15 +259,8 @@ def check_endpoints(context: click.Context, parameter: click.Parameter, value: s
 
 def _show_version(context: click.Context, _parameter: click.Parameter, value: bool) -> None:
     if value and not context.resilient_parsing:
-        click.echo(f"kvorum {version()}")
+        click.echo(f"kvorum {__version__}")
         context.exit()
-
-
-def version() -> str:
-    """Return the version of the installed distribution."""
-    from importlib import metadata
-
-    return metadata.version("kvorum")
 
 
 @functools.cache
@@ -448,7 +442,7 @@ class Seconds(_FloatType):
         return seconds
 
 
-class Verb(click.Command):
+class Command(click.Command):
     """A command with global options and examples."""
 
     def __init__(self, *args: Any, examples: str = "", **kwargs: Any) -> None:
@@ -469,20 +463,20 @@ class Verb(click.Command):
                     formatter.write(f"{'':{formatter.current_indent}}{line.strip()}\n")
 
 
-class VerbsOnDemand(UserDict[str, Any]):
+class LazyCommands(UserDict[str, Any]):
     """A mapping of commands that imports each one on first access.
 
     Each initial value is the name of the module that defines the command.
     """
 
     def __getitem__(self, name: str) -> click.Command:
-        verb = super().__getitem__(name)
-        if isinstance(verb, str):
-            verb = self.data[name] = getattr(import_module(verb), name)
-        return cast("click.Command", verb)
+        command = super().__getitem__(name)
+        if isinstance(command, str):
+            command = self.data[name] = getattr(import_module(command), name)
+        return cast("click.Command", command)
 
 
-class Verbs(click.Group):
+class CommandGroup(click.Group):
     """A command group with global options and suggestions for mistyped commands."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -521,14 +515,12 @@ class Verbs(click.Group):
         word = args[0]
         if word in self.commands or word.startswith("-") or context.resilient_parsing:
             return super().resolve_command(context, args)
-        import difflib
-
         near = difflib.get_close_matches(word, self.commands, n=2, cutoff=0.5)
         suggestion = f"; did you mean {' or '.join(map(repr, near))}?" if near else ""
         raise click.UsageError(f"unknown command {word!r}{suggestion}", context)
 
 
-def show_help_without_verb(context: click.Context) -> None:
+def show_help_without_subcommand(context: click.Context) -> None:
     """Print the group's help if no subcommand was given."""
     if context.invoked_subcommand is None:
         click.echo(context.get_help())

@@ -6,9 +6,12 @@
 This module is the entire public API. Names that start with an underscore may change.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
+from kvorum._blocking import BlockingEvent
+from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
+from kvorum._cluster.problems import problems_of
+from kvorum._cluster.risks import risks_of
+from kvorum._core.balancing import Balancing
 from kvorum._core.endpoints import DEFAULT_ENDPOINTS
 from kvorum._errors import (
     Busy,
@@ -43,6 +46,10 @@ from kvorum._errors import (
     WrongGroup,
     WrongLoop,
 )
+from kvorum._io.channel import Transport
+from kvorum._io.connector import TLS
+from kvorum._kv.lease import BlockingLease, Lease
+from kvorum._kv.watch import BlockingWatch, Watch
 from kvorum._operations import (
     Compare,
     Delete,
@@ -55,6 +62,23 @@ from kvorum._operations import (
     Scan,
     Txn,
 )
+from kvorum._recipes.barrier import (
+    Barrier,
+    BlockingBarrier,
+    BlockingDoubleBarrier,
+    DoubleBarrier,
+)
+from kvorum._recipes.counter import BlockingCounter, Counter
+from kvorum._recipes.election import BlockingElection, BlockingLeadership, Election, Leadership
+from kvorum._recipes.fencing import FencedResource
+from kvorum._recipes.lock import BlockingLock, Lock
+from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
+from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
+from kvorum._recipes.queue import BlockingJob, BlockingQueue, Job, Queue
+from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
+from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
+from kvorum._recipes.view import BlockingView, View
+from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._types import (
     Accounts,
     Activity,
@@ -89,35 +113,6 @@ from kvorum._types import (
     User,
 )
 from kvorum._version import __version__
-
-if TYPE_CHECKING:
-    from kvorum._blocking import BlockingEvent
-    from kvorum._blocking_client import Client
-    from kvorum._client import AsyncClient
-    from kvorum._cluster.problems import problems_of
-    from kvorum._cluster.risks import risks_of
-    from kvorum._core.balancing import Balancing
-    from kvorum._io.channel import Transport
-    from kvorum._io.connector import TLS
-    from kvorum._kv.lease import BlockingLease, Lease
-    from kvorum._kv.watch import BlockingWatch, Watch
-    from kvorum._recipes.barrier import (
-        Barrier,
-        BlockingBarrier,
-        BlockingDoubleBarrier,
-        DoubleBarrier,
-    )
-    from kvorum._recipes.counter import BlockingCounter, Counter
-    from kvorum._recipes.election import BlockingElection, BlockingLeadership, Election, Leadership
-    from kvorum._recipes.fencing import FencedResource
-    from kvorum._recipes.lock import BlockingLock, Lock
-    from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
-    from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
-    from kvorum._recipes.queue import BlockingJob, BlockingQueue, Job, Queue
-    from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
-    from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
-    from kvorum._recipes.view import BlockingView, View
-    from kvorum._transactions.transactions import BlockingTransaction, Transaction
 
 __all__ = [
     "DEFAULT_ENDPOINTS",
@@ -239,66 +234,8 @@ __all__ = [
     "risks_of",
 ]
 
-_LAZY_IMPORTS = {
-    "TLS": "kvorum._io.connector",
-    "AsyncClient": "kvorum._client",
-    "Balancing": "kvorum._core.balancing",
-    "Barrier": "kvorum._recipes.barrier",
-    "BlockingBarrier": "kvorum._recipes.barrier",
-    "BlockingCounter": "kvorum._recipes.counter",
-    "BlockingDoubleBarrier": "kvorum._recipes.barrier",
-    "BlockingElection": "kvorum._recipes.election",
-    "BlockingEvent": "kvorum._blocking",
-    "BlockingJob": "kvorum._recipes.queue",
-    "BlockingLeadership": "kvorum._recipes.election",
-    "BlockingLease": "kvorum._kv.lease",
-    "BlockingLock": "kvorum._recipes.lock",
-    "BlockingOptimistic": "kvorum._recipes.optimistic",
-    "BlockingParty": "kvorum._recipes.party",
-    "BlockingPresence": "kvorum._recipes.party",
-    "BlockingQueue": "kvorum._recipes.queue",
-    "BlockingReadWriteLock": "kvorum._recipes.read_write_lock",
-    "BlockingSemaphore": "kvorum._recipes.semaphore",
-    "BlockingTransaction": "kvorum._transactions.transactions",
-    "BlockingView": "kvorum._recipes.view",
-    "BlockingWatch": "kvorum._kv.watch",
-    "Client": "kvorum._blocking_client",
-    "Counter": "kvorum._recipes.counter",
-    "DoubleBarrier": "kvorum._recipes.barrier",
-    "Election": "kvorum._recipes.election",
-    "FencedResource": "kvorum._recipes.fencing",
-    "Job": "kvorum._recipes.queue",
-    "Leadership": "kvorum._recipes.election",
-    "Lease": "kvorum._kv.lease",
-    "Lock": "kvorum._recipes.lock",
-    "Optimistic": "kvorum._recipes.optimistic",
-    "Party": "kvorum._recipes.party",
-    "Presence": "kvorum._recipes.party",
-    "Queue": "kvorum._recipes.queue",
-    "ReadWriteLock": "kvorum._recipes.read_write_lock",
-    "Semaphore": "kvorum._recipes.semaphore",
-    "Transaction": "kvorum._transactions.transactions",
-    "Transport": "kvorum._io.channel",
-    "View": "kvorum._recipes.view",
-    "Watch": "kvorum._kv.watch",
-    "problems_of": "kvorum._cluster.problems",
-    "risks_of": "kvorum._cluster.risks",
-}
-"""The module of each lazily imported name. This keeps `import kvorum` from loading asyncio."""
-
-for _name in set(__all__) - {*_LAZY_IMPORTS, "DEFAULT_ENDPOINTS", "Operation", "OperationResult"}:
-    if _name != "__version__":
-        globals()[_name].__module__ = "kvorum"  # lazily imported classes set this themselves
+# Tracebacks, reprs and pickles then show `kvorum.Client` instead of a private module.
+for _name in __all__:
+    if isinstance(globals()[_name], type):
+        globals()[_name].__module__ = __name__
 del _name
-
-if not TYPE_CHECKING:  # type checkers would accept any attribute name
-
-    def __getattr__(name: str) -> Any:
-        if name not in _LAZY_IMPORTS:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = globals()[name] = getattr(import_module(_LAZY_IMPORTS[name]), name)
-        return value
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

@@ -97,23 +97,23 @@ def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> 
     return _derived(method, run)
 
 
-def taking(
+def acquiring(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
-    give_back: Callable[[A], Coroutine[Any, Any, object]],
+    release: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
     """Wrap a method that acquires something unless it returns False.
 
-    If the thread is interrupted after the acquisition, `give_back` releases it.
+    If the thread is interrupted after the acquisition, `release` releases it.
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
-        return self._thread.run(call, functools.partial(give_back, self._original))
+        return self._thread.run(call, functools.partial(release, self._original))
 
     derived: Method[A, P, T] = _derived(method, run)
     return derived
 
 
-def giving(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
+def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
     """Wrap a method that releases something.
 
     The first interrupt waits for the release instead of cancelling it; a second one does not wait.
@@ -238,7 +238,7 @@ async def _leave_without_with(
     return await original.__aexit__(*error)
 
 
-_exit, _exit_without_with = giving(_leave), giving(_leave_without_with)
+_exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
 
 
 class _Exit:
@@ -299,8 +299,6 @@ class BlockingEvent(Blocking[asyncio.Event]):
     Returned by the `lost` property of blocking locks, leases and jobs; do not construct it
     directly.
     """
-
-    __module__ = "kvorum"
 
     def is_set(self) -> bool:
         """Check the event without blocking.

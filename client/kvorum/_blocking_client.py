@@ -48,8 +48,6 @@ class Client(Blocking[AsyncClient]):
         assert kv.get("greeting").value == b"hello"
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self,
         endpoints: str | Sequence[str] = DEFAULT_ENDPOINTS,

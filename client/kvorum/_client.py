@@ -95,8 +95,6 @@ class AsyncClient(
         assert item.mod_revision == done.revision
     """
 
-    __module__ = "kvorum"
-
     _environment = Environment()
     _variables: Mapping[str, str] = os.environ
 

@@ -13,7 +13,7 @@ from tests.kit.shell import Shell
 
 def test_doctor_reports_a_missing_backup_until_one_is_saved(kvorum: Shell, tmp_path: Path) -> None:
     def problems() -> list[str]:
-        found = kvorum.json("doctor", "--data", str(tmp_path), code=Exit.UNWELL)["problems"]
+        found = kvorum.json("doctor", "--data", str(tmp_path), code=Exit.UNHEALTHY)["problems"]
         assert isinstance(found, list)
         severities = [SEVERITIES.index(problem["severity"]) for problem in found]
         assert severities == sorted(severities), "the most severe problem comes first"
@@ -33,7 +33,7 @@ async def test_a_cluster_without_a_quorum_is_critical(
             node.kill()
         kvorum = Shell(cluster.endpoints, capsysbinary)
         arguments = ("--timeout", "6", "doctor", "--data", str(tmp_path))
-        found = await asyncio.to_thread(kvorum.json, *arguments, code=Exit.UNWELL)
+        found = await asyncio.to_thread(kvorum.json, *arguments, code=Exit.UNHEALTHY)
     problems = found["problems"]
     assert isinstance(problems, list)
     assert problems[0]["severity"] == "critical"
@@ -44,5 +44,5 @@ def test_doctor_reports_an_unreachable_cluster(
     tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     kvorum = Shell(UNREACHABLE, capsysbinary)
-    found = kvorum.json("doctor", "--data", str(tmp_path / "none yet"), code=Exit.UNWELL)
+    found = kvorum.json("doctor", "--data", str(tmp_path / "none yet"), code=Exit.UNHEALTHY)
     assert "no node answers" in str(found)

@@ -168,7 +168,7 @@ def test_lease_revoke_requires_some_write_permission(typed: Typed) -> None:
 @pytest.mark.parametrize(("user", "line"), OF_CAPABILITIES)
 def test_capability_is_necessary_and_sufficient(typed: Typed, user: str, line: str) -> None:
     code, output = typed("nothing", line)
-    assert code in (Exit.REFUSED, Exit.UNWELL), output
+    assert code in (Exit.REFUSED, Exit.UNHEALTHY), output
     assert "none of your roles" in output
     output = typed(user, line)[1]
     assert "none of your roles" not in output

@@ -9,7 +9,7 @@ import pytest
 from kvorum import AsyncClient, DeadlineExceeded, Locked
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import contend, participant
-from kvorum._recipes.mirror import look, mirrored, until_deleted
+from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_timeout import wait_timeout
 from tests.kit.cluster import Cluster, reusable_cluster
@@ -40,7 +40,7 @@ async def test_mirror_shows_every_contender_change(client: RecipeClient) -> None
         assert mirror == {first.key: b"one", second.key: b"two"}
         assert mirror.revision == second.token
         assert participant(second.key, b"two").token == second.token
-        assert await look(client, prefix, limit=1) == {first.key: b"one"}
+        assert await read_state(client, prefix, limit=1) == {first.key: b"one"}
         await first.leave()
         assert await anext(states) == {second.key: b"two"}
         assert await until_deleted(client, first.key, second.key, second.token)

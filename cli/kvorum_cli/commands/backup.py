@@ -13,28 +13,42 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
+from rich.console import Console
+from rich.progress import (
+    BarColumn,
+    DownloadColumn,
+    Progress,
+    TextColumn,
+    TimeRemainingColumn,
+    TransferSpeedColumn,
+)
 
+from kvorum import BackupSummary
+from kvorum_cli.commands.restore import Options, Show, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
+    Command,
+    CommandGroup,
     Number,
     UserPath,
-    Verb,
-    Verbs,
     call,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
 )
 from kvorum_cli.views.output import as_typed, write_json, write_line
+from kvorum_cli.views.table import human_size
 from kvorum_proto.user_files import private_opener
-
-if TYPE_CHECKING:
-    from kvorum import BackupSummary
-    from kvorum_cli.commands.restore import Show
-    from kvorum_proto.wire.backup_file import BackupContents, BackupReader
+from kvorum_proto.wire.backup_file import (
+    FORMAT,
+    BackupContents,
+    BackupError,
+    BackupReader,
+    verify_backup,
+)
 
 NODES_MAX = 15
 REVISION_BUMP_MAX = 1 << 48
@@ -42,11 +56,11 @@ REVISION_MIN_MAX = 1 << 52
 BACKUP_FILE = UserPath(exists=True, dir_okay=False, path_type=Path)
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def backup(context: click.Context) -> None:
     """Save, inspect and restore backups."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 # --- Save ---
@@ -54,7 +68,7 @@ def backup(context: click.Context) -> None:
 
 @backup.command(
     "save",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum backup save nightly.kvb
     kvorum backup save nightly.kvb --from n3 --force
@@ -103,8 +117,6 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
             }
         )
         return
-    from kvorum_cli.views.table import human_size
-
     write_line(
         f"saved {_count(summary.items)} at {_revisions(dict(summary.revisions))} to {file}, "
         f"{human_size(summary.size_bytes)}"
@@ -141,7 +153,7 @@ def _sync_directory(path: Path) -> None:
 
 @backup.command(
     "inspect",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum backup inspect nightly.kvb
     kvorum backup inspect nightly.kvb --output json
@@ -164,8 +176,6 @@ def inspect(file: Path) -> None:
 
 def _read(file: Path) -> BackupContents:
     """Verify the whole file and return its summary. Raise Stop on failure."""
-    from kvorum_proto.wire.backup_file import BackupError, verify_backup
-
     try:
         with file.open("rb") as opened, _progress_bar("reading") as show:
 
@@ -180,8 +190,6 @@ def _read(file: Path) -> BackupContents:
 
 
 def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
-    from kvorum_proto.wire.backup_file import FORMAT
-
     header = contents.header
     return {
         "file": str(file),
@@ -212,11 +220,6 @@ def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
 
 
 def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
-    from datetime import UTC, datetime
-
-    from kvorum_cli.views.table import human_size
-    from kvorum_proto.wire.backup_file import FORMAT
-
     header = contents.header
     created = datetime.fromtimestamp(header.created_ms / 1000, UTC)
     partitions = "1 partition" if header.partitions == 1 else f"{header.partitions} partitions"
@@ -242,7 +245,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
 
 @backup.command(
     "restore",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
     kvorum backup restore nightly.kvb --data ./new --nodes 3
@@ -319,8 +322,6 @@ def restore(
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected.
     """
-    from kvorum_cli.commands.restore import Options, restore_here, restore_one
-
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):
         raise click.UsageError("--name, --initial-cluster and --token must be given together")
@@ -382,16 +383,6 @@ def _progress_bar(activity: str) -> Iterator[Show]:
     if not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None
         return
-    from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        DownloadColumn,
-        Progress,
-        TextColumn,
-        TimeRemainingColumn,
-        TransferSpeedColumn,
-    )
-
     progress = Progress(
         TextColumn("{task.description}"),
         BarColumn(),

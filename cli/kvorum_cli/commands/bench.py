@@ -7,22 +7,19 @@ block the event loop for milliseconds and distort the percentiles.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
-from kvorum_cli.settings import Number, Seconds, Verb, settings
+from kvorum_cli.commands.load import Plan, Report, measure
+from kvorum_cli.settings import Command, Number, Seconds, settings
 from kvorum_cli.views.output import write_json, write_line
-
-if TYPE_CHECKING:
-    from kvorum_cli.commands.load import Report
 
 SECONDS_MAX = 600
 BAR_WIDTH = 24
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum bench put --in-flight 256 --seconds 10
     kvorum bench get --in-flight 1
@@ -85,8 +82,6 @@ def bench(
     Runs puts, linearizable gets, or an equal mix from one client with sessions enabled. Uses keys
     under kvorum-bench/, writes them first if they are to be read, and deletes them at the end.
     """
-    from kvorum_cli.commands.load import Plan, measure
-
     plan = Plan(
         operation=operation,
         in_flight=in_flight,

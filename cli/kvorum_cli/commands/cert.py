@@ -19,13 +19,13 @@ from kvorum_cli.settings import (
     CA_DAYS_DEFAULT,
     CERTIFICATES_DEFAULT,
     DAYS_DEFAULT,
+    Command,
+    CommandGroup,
     Number,
     UserPath,
-    Verb,
-    Verbs,
     call,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
     tls_paths,
 )
 from kvorum_cli.views.output import (
@@ -36,6 +36,7 @@ from kvorum_cli.views.output import (
     write_note,
     write_stderr,
 )
+from kvorum_proto.net.certificate_names import parse_serial
 
 if TYPE_CHECKING:
     from kvorum_cli.certificates import Certificate, Made
@@ -45,14 +46,14 @@ DAYS_MAX = 36_500
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def cert(context: click.Context) -> None:
     """Create and revoke TLS certificates.
 
     Create the cluster's CA first, then a certificate for each node and each user.
     """
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 def _options(days: int) -> Decorator:
@@ -83,7 +84,7 @@ def _options(days: int) -> Decorator:
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert ca
     kvorum cert ca --directory ~/kvorum-certs
@@ -112,7 +113,7 @@ def ca(directory: Path, days: int, force: bool) -> None:
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert node n1 --host db1.example.org --host 10.0.0.7
     kvorum cert node n1 --force             # a new one for the same hosts, before it expires
@@ -151,7 +152,7 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert client ann
     kvorum cert client backup --days 90
@@ -179,7 +180,7 @@ def client(name: str, browser: bool, directory: Path, days: int, force: bool) ->
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert show kvorum-certs/n1.pem
     kvorum cert show /etc/kvorum/ca.pem --output json
@@ -203,7 +204,7 @@ def show(file: Path) -> None:
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert revoke kvorum-certs/dan.pem
     kvorum cert revoke --serial 4F1C09A2
@@ -232,8 +233,6 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
     """Return the serial number and the name of the certificate that the arguments select."""
-    from kvorum_proto.net.certificate_names import parse_serial
-
     if file is None and serial is not None:
         try:
             return parse_serial(serial), ""
@@ -265,7 +264,7 @@ def _check_not_own(serial: str) -> None:
 
 
 @cert.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cert revoked
     kvorum cert revoked --output json

@@ -7,30 +7,30 @@ are ordinary requests.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import dataclasses
 import sys
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING
 
 import click
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
 
+from kvorum import AsyncClient, Compacted, Membership, NodeStatus, PeerStatus, Unavailable
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
+    Command,
+    CommandGroup,
     Number,
     Settings,
-    Verb,
-    Verbs,
     call,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
 )
+from kvorum_cli.views.groups import group_table, known_groups, move_table, moves, write_quorum_line
 from kvorum_cli.views.output import write_json, write_line
-
-if TYPE_CHECKING:
-    from rich.console import Console, RenderableType
-
-    from kvorum import AsyncClient, Membership, NodeStatus, PeerStatus, Unavailable
-    from kvorum_cli.views.table import NodeView
+from kvorum_cli.views.table import NodeView, console, headline, node_table, print_renderables
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0
@@ -38,7 +38,7 @@ STATUS_SECONDS_MAX = 2.0
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum status
     kvorum status --watch
@@ -56,15 +56,15 @@ def status(watch: bool) -> None:
         call(_watch)
         return
     chosen = settings()
-    views = call(lambda client: ask_nodes(client, chosen))
+    views = call(lambda client: query_nodes(client, chosen))
     _show(chosen, views)
     if all(view.status is None for view in views):
         hint = "" if chosen.endpoints_given else "; 'kvorum up' starts a cluster"
         raise Stop(Exit.UNAVAILABLE, f"no node answers at {chosen.endpoints_or_default}{hint}")
-    check_whole([view.status for view in views if view.status is not None])
+    check_all_partitions_reachable([view.status for view in views if view.status is not None])
 
 
-async def ask_nodes(
+async def query_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
     """Return one view per node, for the given endpoints and all members that they report.
@@ -73,10 +73,6 @@ async def ask_nodes(
     marked, because old nodes may still be running after a recovery. The `earlier` members are
     queried if no endpoint reports any members.
     """
-    import asyncio
-
-    from kvorum import NodeStatus, Unavailable
-
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
 
     async def ask(endpoint: str) -> NodeStatus | Unavailable:
@@ -114,9 +110,6 @@ async def ask_nodes(
 
 def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
     """Build one view per node from the responses and names, both keyed by address."""
-    from kvorum import NodeStatus
-    from kvorum_cli.views.table import NodeView
-
     views: dict[int | str, NodeView] = {}
     statuses = [answer for answer in asked.values() if isinstance(answer, NodeStatus)]
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
@@ -138,7 +131,7 @@ def missing_partitions(statuses: Sequence[NodeStatus]) -> list[int]:
     return sorted(known - {replica.group for status in statuses for replica in status.groups})
 
 
-def check_whole(statuses: Sequence[NodeStatus]) -> None:
+def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
     """Raise Stop if a partition has no replica on any responding node."""
     if missing := missing_partitions(statuses):
         raise Stop(
@@ -158,22 +151,11 @@ def _show(chosen: Settings, views: list[NodeView]) -> None:
     if chosen.json:
         write_json(json_status(views))
         return
-    from kvorum_cli.views.table import console, print_renderables
-
     target = console(chosen.color)
     print_renderables(target, *_parts(target, views))
 
 
 def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
-    from kvorum_cli.views.groups import (
-        group_table,
-        known_groups,
-        move_table,
-        moves,
-        write_quorum_line,
-    )
-    from kvorum_cli.views.table import headline, node_table
-
     statuses = [view.status for view in views if view.status is not None]
     parts: list[RenderableType] = [headline(statuses[0])] if statuses else []
     parts.append(node_table(views))
@@ -188,28 +170,21 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
     """Yield the node views periodically, even after all given endpoints have left the cluster."""
-    import asyncio
-
     members: list[PeerStatus] = []
     while True:
-        views = await ask_nodes(client, chosen, members)
+        views = await query_nodes(client, chosen, members)
         members = [one for view in views if view.status for one in view.status.members] or members
         yield views
         await asyncio.sleep(WATCH_SECONDS)
 
 
 async def _watch(client: AsyncClient) -> None:
-    from kvorum_cli.views.table import console
-
     chosen = settings()
     target = console(chosen.color)
     if chosen.json or not target.is_terminal:
         async for views in _rounds(client, chosen):
             _show(chosen, views)
             sys.stdout.flush()
-    from rich.console import Group
-    from rich.live import Live
-
     with Live(console=target, auto_refresh=False) as live:
         async for views in _rounds(client, chosen):
             live.update(Group(*_parts(target, views)), refresh=True)
@@ -228,15 +203,13 @@ def json_status(views: list[NodeView]) -> dict[str, object]:
 
 
 def _json_node(address: str, node: NodeStatus) -> dict[str, object]:
-    import dataclasses
-
     fields = dataclasses.asdict(node)
     del fields["endpoint"]
     return {**fields, "address": address, "cluster_id": node.cluster_id.hex()}
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum compact 1200
     kvorum compact --keep 1000
@@ -272,8 +245,6 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
     """Keep the last `keep` revisions; return the oldest one of each group that had more."""
-    from kvorum import Compacted
-
     compacted = {}
     for group in groups:
         oldest = await client.current_revision(group=group) - keep + 1
@@ -296,16 +267,16 @@ def _print_compacted(oldest: dict[int, int]) -> None:
         write_line(f"compacted {len(oldest)} partitions")
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def cluster(context: click.Context) -> None:
     """Manage cluster-wide settings."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 @cluster.command(
     "level",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cluster level
     kvorum cluster level 5

@@ -1,7 +1,6 @@
 """``kvorum completion``: print click's shell completion script.
 
-The script runs ``kvorum`` for every completion, so startup must be fast: nothing on this path
-imports asyncio.
+The script runs ``kvorum`` for every completion.
 """
 
 from __future__ import annotations
@@ -9,14 +8,14 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from kvorum_cli.settings import Verb
+from kvorum_cli.settings import Command
 
 COMPLETION_VARIABLE = "_KVORUM_COMPLETE"
 SHELLS = ("bash", "zsh", "fish")
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     eval "$(kvorum completion bash)"                            # in ~/.bashrc
     eval "$(kvorum completion zsh)"                             # in ~/.zshrc

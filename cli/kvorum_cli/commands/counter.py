@@ -6,34 +6,30 @@ stored across several keys, so that several nodes can process additions.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
+from kvorum import AsyncClient, Counter, DeadlineExceeded, Unavailable
 from kvorum_cli.commands.kv import INT64
-from kvorum_cli.settings import Verb, Verbs, call, settings, show_help_without_verb
+from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
 from kvorum_cli.views.output import name_of, write_json, write_line, write_note
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, Counter
 
 striped_option = click.option(
     "--striped", is_flag=True, help="Use a striped counter (several keys)."
 )
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def counter(context: click.Context) -> None:
     """Read, change and set counters."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 def _counter(client: AsyncClient, name: str, striped: bool) -> Counter:
     return client.counter(name_of(name), mode="striped" if striped else "atomic")
 
 
-@counter.command(cls=Verb, examples="kvorum counter get orders")
+@counter.command(cls=Command, examples="kvorum counter get orders")
 @click.argument("name")
 @striped_option
 def get(name: str, striped: bool) -> None:
@@ -42,7 +38,7 @@ def get(name: str, striped: bool) -> None:
 
 
 @counter.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum counter add orders
     kvorum counter add orders 12
@@ -59,8 +55,6 @@ def add(name: str, number: int, striped: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> int | None:
-        from kvorum import DeadlineExceeded, Unavailable
-
         if not striped:
             return await client.increment(name_of(name), number)
         chosen = _counter(client, name, striped)
@@ -78,7 +72,7 @@ def add(name: str, number: int, striped: bool) -> None:
         _print(total)
 
 
-@counter.command("set", cls=Verb, examples="kvorum counter set orders 0")
+@counter.command("set", cls=Command, examples="kvorum counter set orders 0")
 @click.argument("name")
 @click.argument("number", type=INT64)
 @striped_option

@@ -6,17 +6,24 @@ import dataclasses
 import importlib.util
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import (
+    AsyncClient,
+    ClusterStatus,
+    KvorumError,
+    Malformed,
+    Problem,
+    Unavailable,
+    problems_of,
+    risks_of,
+)
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import DATA_DEFAULT, Verb, call, settings, tls_paths
+from kvorum_cli.local.machine import findings
+from kvorum_cli.settings import DATA_DEFAULT, Command, call, settings, tls_paths
 from kvorum_cli.views.output import as_typed, write_json, write_line
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, ClusterStatus, Problem
 
 SEVERITIES = ("critical", "warning", "note")
 LOCKS_SECONDS_MAX = 60.0
@@ -24,7 +31,7 @@ LOCKS_SECONDS_MAX = 60.0
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum doctor
     kvorum doctor --data /var/lib/kvorum
@@ -45,7 +52,7 @@ def doctor(data: Path | None) -> None:
     """
     problems = [*_machine_problems(_existing(data)), *_cluster_problems()]
     if path := tls_paths(settings())["tls_certificate"]:
-        problems += of_own_certificate(Path(path), time.time())
+        problems += own_certificate_problems(Path(path), time.time())
     problems.sort(key=lambda problem: SEVERITIES.index(problem.severity))
     if settings().json:
         write_json({"problems": [dataclasses.asdict(problem) for problem in problems]})
@@ -57,7 +64,7 @@ def doctor(data: Path | None) -> None:
         if not problems:
             write_line("no problems found")
     if any(problem.severity != "note" for problem in problems):
-        raise Stop(Exit.UNWELL)
+        raise Stop(Exit.UNHEALTHY)
 
 
 def _existing(data: Path | None) -> Path:
@@ -69,19 +76,14 @@ def _existing(data: Path | None) -> Path:
 
 
 def _machine_problems(directory: Path) -> list[Problem]:
-    from kvorum import Problem
-    from kvorum_cli.local.machine import findings
-
     return [
         Problem(severity, text, remedy)  # type: ignore[arg-type]
         for severity, text, remedy in findings(directory)
     ]
 
 
-def of_own_certificate(path: Path, now: float) -> list[Problem]:
+def own_certificate_problems(path: Path, now: float) -> list[Problem]:
     """Check the caller's certificate; the cluster reports only on node certificates."""
-    from kvorum import Problem
-
     if importlib.util.find_spec("cryptography") is None:
         return []
     from kvorum_cli.certificates import Certificate, read_certificates
@@ -105,8 +107,6 @@ def of_own_certificate(path: Path, now: float) -> list[Problem]:
 
 
 def _cluster_problems() -> list[Problem]:
-    from kvorum import Problem
-
     try:
         status, in_doubt = call(_query_cluster)
     except Stop as stop:
@@ -115,8 +115,6 @@ def _cluster_problems() -> list[Problem]:
 
 
 async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
-    from kvorum import KvorumError, Problem, Unavailable
-
     status = await client.cluster_status(activity=True)
     if not status.nodes:
         reasons = "; ".join(reason for _, reason in status.unreachable)
@@ -138,8 +136,6 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
 
 async def _may_list_transactions(client: AsyncClient) -> bool:
     """Check the capability first, because a rejected request is written to the audit log."""
-    from kvorum import Malformed
-
     try:
         identity = await client.whoami()
     except Malformed:  # nodes of release 0.2 cannot report it
@@ -149,6 +145,4 @@ async def _may_list_transactions(client: AsyncClient) -> bool:
 
 def status_problems(status: ClusterStatus) -> list[Problem]:
     """Return the problems and risks that the SDK finds in the cluster status."""
-    from kvorum import problems_of, risks_of
-
     return [*problems_of(status), *risks_of(status, time.time())]

@@ -9,23 +9,21 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import AsyncClient, Participant
 from kvorum_cli.commands.lock import command_argument, environment, taken, ttl_option, whoami
 from kvorum_cli.commands.watch import ending_with_reader
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Verb, call, settings
+from kvorum_cli.guarded.endpoints import ClusterEndpoints
+from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import escape, json_field, name_of, write_json, write_line
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, Participant
-    from kvorum_cli.guarded.whereabouts import Whereabouts
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum elect scheduler -- ./scheduler
     kvorum elect scheduler --value 10.0.0.1:80 --again -- ./scheduler
@@ -56,9 +54,7 @@ def elect(
         return Exit.OK
     if not command:
         raise click.UsageError("the command is missing: kvorum elect NAME -- COMMAND")
-    from kvorum_cli.guarded.whereabouts import Whereabouts
-
-    where = Whereabouts(settings())
+    where = ClusterEndpoints(settings())
     candidate = whoami().encode() if value is None else os.fsencode(value)
     retried_codes: set[int] = set()
 
@@ -84,10 +80,8 @@ async def _lead(
     ttl: float,
     value: bytes,
     *,
-    where: Whereabouts,
+    where: ClusterEndpoints,
 ) -> int:
-    from kvorum_cli.guarded.held_command import run_while_held
-
     title = f"the leadership of {name!r}"
     election = client.election(name_of(name), ttl=ttl, timeout=settings().timeout)
     return await run_while_held(

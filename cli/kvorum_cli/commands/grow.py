@@ -13,23 +13,22 @@ import dataclasses
 import os
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import click
 
-from kvorum_cli.commands.member import await_change, missing_to_settle
+from kvorum import TLS, AsyncClient, Membership
+from kvorum_cli.commands.member import await_change, remaining_to_converge
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import DATA_DEFAULT, Number, UserPath, Verb, call, settings, tls_paths
+from kvorum_cli.local.cluster import LocalCluster, LocalNode
+from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, call, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_note
-
-if TYPE_CHECKING:
-    from kvorum import TLS, AsyncClient, Membership
-    from kvorum_cli.local.cluster import LocalCluster, LocalNode
+from kvorum_cli.views.table import CATALOG_GROUP
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum grow 5
     kvorum grow 7 --data /var/tmp/five
@@ -49,8 +48,6 @@ def grow(nodes: int, data: Path) -> None:
     Adds nodes until there are NODES, while the cluster keeps serving. Returns when the new nodes
     have their share of the data. If interrupted, run it again to resume.
     """
-    from kvorum_cli.local.cluster import LocalCluster
-
     if settings().endpoints is not None:
         raise click.UsageError("grow uses the cluster in --data: omit --endpoints")
     cluster = LocalCluster.find(data)
@@ -97,8 +94,8 @@ async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[
     members = {member.name for member in known.members}
     expected = {one.name for one in known.expected}
     for node in cluster.manifest.nodes:
-        was_there = (cluster.directory / node.name).exists()
-        if was_there and node.name not in members | expected:
+        was_reached = (cluster.directory / node.name).exists()
+        if was_reached and node.name not in members | expected:
             cluster.forget(node)
     newcomers = [
         node
@@ -114,7 +111,7 @@ async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[
 
     def missing(membership: Membership) -> str:
         _check_alive(cluster, newcomers)
-        return missing_to_spread(membership, stopped=_stopped(cluster))
+        return remaining_to_rebalance(membership, stopped=_stopped(cluster))
 
     await await_change(client, missing, done)
     for name in _stopped(cluster):
@@ -142,17 +139,15 @@ def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
             )
 
 
-def missing_to_spread(membership: Membership, stopped: Collection[str] = ()) -> str:
+def remaining_to_rebalance(membership: Membership, stopped: Collection[str] = ()) -> str:
     """Describe what remains until all nodes have joined and are balanced; "" if nothing.
 
     The `stopped` nodes keep their replicas and are ignored when checking the balance.
     """
-    from kvorum_cli.views.table import CATALOG_GROUP
-
     if membership.expected:
         return f"{' and '.join(one.name for one in membership.expected)} to join"
     if not membership.settled:
-        return missing_to_settle(membership)
+        return remaining_to_converge(membership)
     voters = (member.name for member in membership.members if not member.learner)
     held = {name: 0 for name in voters if name not in stopped}
     for group in membership.groups:

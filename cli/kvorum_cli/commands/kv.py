@@ -7,15 +7,17 @@ including a trailing newline.
 
 from __future__ import annotations
 
+import json
 import os
 import sys
+from collections.abc import Callable
 from io import UnsupportedOperation
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import AsyncClient, Conflict, Item, PutResult
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Number, Seconds, Verb, call, settings
+from kvorum_cli.settings import Command, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
     json_item,
@@ -25,11 +27,6 @@ from kvorum_cli.views.output import (
     write_value,
 )
 from kvorum_proto.user_files import expand_home
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvorum import AsyncClient, Item, PutResult
 
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
@@ -45,7 +42,7 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum put greeting hello
     kvorum put picture --file ./picture.png
@@ -77,7 +74,7 @@ def put(
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum get greeting
     kvorum get picture --raw > copy.png
@@ -111,7 +108,7 @@ def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum delete greeting
     kvorum delete --prefix user/
@@ -162,7 +159,7 @@ def _delete_one(key: str) -> None:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum scan --prefix user/ --limit 10
     kvorum scan --from a --to c --output json
@@ -251,8 +248,6 @@ class _JsonItems:
         sys.stdout.write('{"items": [')
 
     def add(self, item: Item) -> None:
-        import json
-
         separator = ",\n" if self._count else "\n"
         fields = json_item(item, keys_only=self._keys_only)
         sys.stdout.write(separator + json.dumps(fields, ensure_ascii=False))
@@ -268,7 +263,7 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum cas greeting --expect hello --set bye
     kvorum cas job/17 --expect-absent --set taken
@@ -310,8 +305,6 @@ def cas(
 async def _compare_and_set(
     client: AsyncClient, key: bytes, value: bytes, expected: bytes | None
 ) -> PutResult:
-    from kvorum import Conflict
-
     try:
         return await client.compare_and_set(key, value, expected=expected)
     except Conflict as conflict:
@@ -327,7 +320,7 @@ async def _compare_and_set(
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum incr visits
     kvorum incr stock --by -3 --min 0

@@ -7,35 +7,41 @@ put --ttl`` is simpler.
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import (
+    AsyncClient,
+    DeadlineExceeded,
+    LeaseInfo,
+    LeaseNotFound,
+    Unavailable,
+    UnknownOutcome,
+)
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
+    Command,
+    CommandGroup,
     Number,
     Seconds,
-    Verb,
-    Verbs,
     call,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
 )
 from kvorum_cli.views.output import escape, json_field, write_json, write_line
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, LeaseInfo
+from kvorum_cli.views.table import console, print_renderables, table_of
 
 RENEWALS_PER_TTL = 3
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def lease(context: click.Context) -> None:
     """Manage leases, which delete their keys on expiry."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -43,7 +49,7 @@ def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 
 
 @lease.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum lease grant 60
     lease=$(kvorum lease grant 60); kvorum put service/web 10.0.0.1:80 --lease $lease
@@ -64,7 +70,7 @@ def grant(ttl: float) -> None:
 
 @lease.command(
     "keep-alive",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum lease keep-alive 4711
     kvorum lease keep-alive 4711 --once
@@ -80,10 +86,6 @@ def keep_alive(lease: int, once: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> None:
-        import asyncio
-
-        from kvorum import DeadlineExceeded, LeaseNotFound, Unavailable, UnknownOutcome
-
         ttl = await client.keep_alive(lease)
         _print_renewal(lease, ttl)
         while not once:
@@ -109,7 +111,7 @@ def _print_renewal(lease: int, ttl: float) -> None:
     sys.stdout.flush()
 
 
-@lease.command(cls=Verb, examples="kvorum lease revoke 4711")
+@lease.command(cls=Command, examples="kvorum lease revoke 4711")
 @_lease_argument()
 def revoke(lease: int) -> None:
     """Revoke LEASE and delete its keys."""
@@ -121,7 +123,7 @@ def revoke(lease: int) -> None:
 
 
 @lease.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum lease info 4711
     kvorum lease info 4711 --output json
@@ -144,7 +146,7 @@ def info(lease: int) -> None:
 
 @lease.command(
     "list",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum lease list
     kvorum lease list --output json
@@ -156,8 +158,6 @@ def list_leases() -> None:
     Includes the leases of locks and elections, and those that 'kvorum put --ttl' created for a
     single key.
     """
-    from kvorum_cli.views.table import console, print_renderables, table_of
-
     found = call(lambda client: client.leases())
     if settings().json:
         write_json({"leases": [_json_lease(one) for one in found]})

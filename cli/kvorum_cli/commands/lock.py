@@ -6,22 +6,22 @@ The user and host names are stored with the lock to identify the holder.
 
 from __future__ import annotations
 
+import asyncio
+import getpass
 import os
+import socket
 import sys
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import AsyncClient, Job, Lock, Locked
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Seconds, Verb, call, settings
+from kvorum_cli.guarded.endpoints import ClusterEndpoints
+from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.views.output import escape, name_of, write_note
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from kvorum import AsyncClient, Job, Lock
-    from kvorum_cli.guarded.whereabouts import Whereabouts
 
 TOKEN_VARIABLE = "KVORUM_FENCING_TOKEN"
 QUIET_SECONDS = 1.0
@@ -41,7 +41,7 @@ ttl_option = click.option(
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum lock nightly -- ./job.sh
     kvorum lock nightly --ttl 30 --timeout 60 -- make deploy
@@ -71,13 +71,11 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
     """
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
-    from kvorum_cli.guarded.held_command import run_while_held
-    from kvorum_cli.guarded.whereabouts import Whereabouts
 
     async def run(client: AsyncClient) -> int:
         timeout, title = settings().timeout, f"the lock {name!r}"
         wanted = client.lock(name_of(name), ttl=ttl, timeout=timeout, owner=whoami())
-        where = Whereabouts(settings())
+        where = ClusterEndpoints(settings())
         return await run_while_held(
             where.after(client, taken(wanted, title, wait=not no_wait)),
             command,
@@ -96,9 +94,6 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
     While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
     or if it is held and `wait` is false.
     """
-    import asyncio
-
-    from kvorum import Locked
 
     async def report_holder() -> None:
         await asyncio.sleep(QUIET_SECONDS)
@@ -126,16 +121,13 @@ async def _holder(lock: Lock) -> str:
     return escape(holder.value) if holder is not None and holder.value else "another client"
 
 
-def environment(held: Lock | Job, where: Whereabouts) -> dict[str, str]:
+def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
     """Return the environment variables for a command that runs under a lock or job."""
     return {TOKEN_VARIABLE: str(held.token), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:
     """Describe this process, or `process`, as ``user@host, process PID``."""
-    import getpass
-    import socket
-
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # in a container, the UID may have no user name

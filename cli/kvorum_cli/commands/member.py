@@ -9,28 +9,34 @@ Unknown member names are rejected here, with a suggestion. All other errors come
 
 from __future__ import annotations
 
+import asyncio
 import difflib
 import sys
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import click
 
+from kvorum import AsyncClient, ClusterStatus, Member, Membership
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
+    Command,
+    CommandGroup,
     Number,
-    Verb,
-    Verbs,
     call,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
     tls_paths,
 )
 from kvorum_cli.views.output import as_typed, write_json, write_line, write_stderr
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, ClusterStatus, Member, Membership
-    from kvorum_cli.views.table import MemberView
+from kvorum_cli.views.table import (
+    CATALOG_GROUP,
+    MemberView,
+    console,
+    member_table,
+    member_views,
+    print_renderables,
+)
 
 T = TypeVar("T")
 
@@ -49,11 +55,11 @@ start_option = click.option(
 )
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def member(context: click.Context) -> None:
     """Show and change the members of the cluster."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 # --- list ---
@@ -61,7 +67,7 @@ def member(context: click.Context) -> None:
 
 @member.command(
     "list",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum member list
     kvorum member list --output json
@@ -77,8 +83,6 @@ def list_members() -> None:
         membership = await client.membership()
         timeout = min(settings().timeout_seconds, STATUS_SECONDS_MAX)
         return membership, await client.cluster_status(timeout=timeout)
-
-    from kvorum_cli.views.table import console, member_table, member_views, print_renderables
 
     membership, status = call(run)
     views = member_views(membership, status)
@@ -122,7 +126,7 @@ def _json_members(membership: Membership, views: list[MemberView]) -> dict[str, 
 
 
 @member.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum member add n4 10.0.0.4:7400
     kvorum member add n5 10.0.0.5:7400 --learner
@@ -149,11 +153,11 @@ def add(name: str, address: str, learner: bool, wait: bool) -> None:
     membership = call(run, name)
     _print_start_command(name, address, membership, {"added": name})
     if wait:
-        _wait_for(lambda now: missing_to_join(now, name), f"{name} is a member")
+        _wait_for(lambda now: remaining_to_join(now, name), f"{name} is a member")
 
 
 @member.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum member replace n2 n5 10.0.0.5:7400
     kvorum member replace n2
@@ -185,10 +189,10 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
     target, membership = call(run, name)
     _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
     if wait:
-        _wait_for(lambda now: missing_to_join(now, newcomer), f"{newcomer} has replaced {name}")
+        _wait_for(lambda now: remaining_to_join(now, newcomer), f"{newcomer} has replaced {name}")
 
 
-@member.command(cls=Verb, examples="kvorum member promote n5")
+@member.command(cls=Command, examples="kvorum member promote n5")
 @click.argument("name")
 @wait_option
 def promote(name: str, wait: bool) -> None:
@@ -201,10 +205,10 @@ def promote(name: str, wait: bool) -> None:
     call(run, name)
     _print_result({"promoted": name}, f"{name} will become a voter")
     if wait:
-        _wait_for(lambda now: missing_to_join(now, name), f"{name} votes")
+        _wait_for(lambda now: remaining_to_join(now, name), f"{name} votes")
 
 
-@member.command(cls=Verb, examples="kvorum member remove n2")
+@member.command(cls=Command, examples="kvorum member remove n2")
 @click.argument("name")
 @wait_option
 def remove(name: str, wait: bool) -> None:
@@ -235,11 +239,11 @@ def remove(name: str, wait: bool) -> None:
         return
     _print_result({"removed": name}, f"{name} will be removed")
     if wait:
-        _wait_for(missing_to_settle, f"{name} is no member any more")
+        _wait_for(remaining_to_converge, f"{name} is no member any more")
 
 
 @member.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum member drain n4
     kvorum member drain n4 --undo
@@ -265,11 +269,11 @@ def drain(name: str, undo: bool, wait: bool) -> None:
         return
     _print_result({"drained": name}, f"{name} will be drained")
     if wait:
-        _wait_for(lambda now: missing_to_drain(now, name), f"{name} holds no partition")
+        _wait_for(lambda now: remaining_to_drain(now, name), f"{name} holds no partition")
 
 
 @member.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum member transfer n2
     kvorum member transfer n2 --group 1
@@ -302,7 +306,7 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
         call(lambda client: _await_leader(client, name, wanted), name)
 
 
-@member.command(cls=Verb, examples="kvorum member move n2 10.0.1.2:7400")
+@member.command(cls=Command, examples="kvorum member move n2 10.0.1.2:7400")
 @click.argument("name")
 @click.argument("address", metavar="HOST:PORT")
 def move(name: str, address: str) -> None:
@@ -326,8 +330,6 @@ def move(name: str, address: str) -> None:
 
 async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Member:
     """Return the member called `name`. Raise Stop with the closest names if there is none."""
-    from kvorum import Member
-
     membership = await client.membership()
     present = {one.name: one for one in membership.members}
     if name in present:
@@ -387,14 +389,14 @@ def _print_start_command(
 # --- Waiting ---
 
 
-def missing_to_join(membership: Membership, name: str) -> str:
+def remaining_to_join(membership: Membership, name: str) -> str:
     """Describe what remains until the node is a member of all its groups; "" if nothing."""
     if any(one.name == name for one in membership.expected):
         return f"{name} to be started"
-    return missing_to_settle(membership)
+    return remaining_to_converge(membership)
 
 
-def missing_to_settle(membership: Membership) -> str:
+def remaining_to_converge(membership: Membership) -> str:
     """Describe what remains until every group has its target members; "" if nothing."""
     unsettled = sum(not group.settled for group in membership.groups)
     if unsettled:
@@ -403,10 +405,8 @@ def missing_to_settle(membership: Membership) -> str:
     return f"{_list(leaving)} to leave" if leaving else ""
 
 
-def missing_to_drain(membership: Membership, name: str) -> str:
+def remaining_to_drain(membership: Membership, name: str) -> str:
     """Describe what remains until the member holds no partition; "" if nothing."""
-    from kvorum_cli.views.table import CATALOG_GROUP
-
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     held = sum(name in group.voters or not group.settled for group in partitions)
     return f"{held} of {len(partitions)} partitions to move" if held else ""
@@ -420,8 +420,6 @@ async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
     """Show progress until `missing` returns an empty string, then print `done`."""
-    import asyncio
-
     line = ProgressLine()
     while what := missing(await client.membership()):
         reasons = await _reasons(client)
@@ -444,8 +442,6 @@ async def _reasons(client: AsyncClient) -> str:
 
 async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> None:
     """Wait until the node leads all `groups`, retrying the transfers until the timeout."""
-    import asyncio
-
     line = ProgressLine()
     loop = asyncio.get_running_loop()
     deadline = loop.time() + settings().timeout_seconds

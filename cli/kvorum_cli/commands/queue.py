@@ -10,29 +10,28 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import AsyncClient, DeadlineExceeded, Job
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Verb, Verbs, call, settings, show_help_without_verb
+from kvorum_cli.guarded.endpoints import ClusterEndpoints
+from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
 from kvorum_cli.views.output import json_field, name_of, write_json, write_line, write_value
 
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, Job
 
-
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def queue(context: click.Context) -> None:
     """Add jobs to queues and process them."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 @queue.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum queue push mail 'to: ada'
     kvorum queue push pictures --file ./picture.png
@@ -57,7 +56,7 @@ def push(name: str, value: str | None, file: str | None) -> None:
 
 
 @queue.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum queue pop mail -- ./send.sh
     kvorum queue pop mail --timeout 1
@@ -79,8 +78,6 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
     """
 
     async def run(client: AsyncClient) -> int:
-        from kvorum import DeadlineExceeded
-
         job = client.queue(name_of(name), ttl=ttl).take(timeout=settings().timeout)
         try:
             if command:
@@ -98,10 +95,7 @@ async def _work(
     client: AsyncClient, job: Job, name: str, command: tuple[str, ...], ttl: float
 ) -> int:
     """Run `command` with the job's value on its standard input."""
-    from kvorum_cli.guarded.held_command import run_while_held
-    from kvorum_cli.guarded.whereabouts import Whereabouts
-
-    where = Whereabouts(settings())
+    where = ClusterEndpoints(settings())
     with tempfile.TemporaryFile() as stdin:
 
         def variables(taken: Job) -> dict[str, str]:
@@ -133,7 +127,7 @@ def _print(job: Job) -> None:
     sys.stdout.flush()  # deliver the job before it is marked as done
 
 
-@queue.command(cls=Verb, examples="kvorum queue size mail")
+@queue.command(cls=Command, examples="kvorum queue size mail")
 @click.argument("name")
 def size(name: str) -> None:
     """Print the number of unfinished jobs in a queue."""

@@ -5,28 +5,27 @@ Like ``status``, it queries the nodes directly and needs no quorum.
 
 from __future__ import annotations
 
+import dataclasses
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
+from rich.console import Console, RenderableType
 
-from kvorum_cli.commands.cluster import ask_nodes
+from kvorum import AsyncClient
+from kvorum_cli.commands.cluster import query_nodes
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import UserPath, Verb, call, settings
+from kvorum_cli.settings import Command, UserPath, call, settings
 from kvorum_cli.views.output import name_of, write_json, write_line
-
-if TYPE_CHECKING:
-    from rich.console import Console, RenderableType
-
-    from kvorum import AsyncClient
-    from kvorum_cli.views.ring_view import PartitionView, RingView
+from kvorum_cli.views.ring_picture import draw
+from kvorum_cli.views.ring_view import PartitionView, RingView
+from kvorum_cli.views.table import console, print_renderables, side_by_side
 
 NODE_COLUMNS = ("NODE", ">REPLICAS", ">LEADERS", ">KEYS")
 PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum ring
     kvorum ring user/42
@@ -53,24 +52,18 @@ def ring(key: str | None, svg: Path | None) -> None:
         return
     view = call(_fetch_ring)
     if svg is not None:
-        from kvorum_cli.views.ring_picture import draw
-
         svg.write_text(draw(view), encoding="utf-8")
     if settings().json:
         write_json(json_ring(view))
     elif svg is not None:
         write_line(f"drawn into {svg}")
     else:
-        from kvorum_cli.views.table import console, print_renderables
-
         target = console(settings().color)
         print_renderables(target, *ring_parts(target, view))
 
 
 async def _fetch_ring(client: AsyncClient) -> RingView:
-    from kvorum_cli.views.ring_view import RingView
-
-    views = await ask_nodes(client, settings())
+    views = await query_nodes(client, settings())
     statuses = [view.status for view in views if view.status is not None]
     if not statuses:
         raise Stop(Exit.UNAVAILABLE, f"no node answers at {settings().endpoints_or_default}")
@@ -93,8 +86,6 @@ def _show_key(key: str) -> None:
 
 def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
     """Return the summary line, the node table and the partition table."""
-    from kvorum_cli.views.table import side_by_side
-
     has_zones = any(node.zone for node in view.nodes)
     has_weights = any(node.weight != 1 for node in view.nodes)
     columns = [*NODE_COLUMNS, *(["ZONE"] * has_zones), *([">WEIGHT"] * has_weights)]
@@ -123,8 +114,6 @@ def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
 
 def json_ring(view: RingView) -> dict[str, object]:
     """Return the JSON form of the nodes and partitions."""
-    import dataclasses
-
     return {
         "nodes": [dataclasses.asdict(node) for node in view.nodes],
         "partitions": list(map(json_partition, view.partitions)),

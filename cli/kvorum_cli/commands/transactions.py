@@ -12,31 +12,29 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
 import click
 
+from kvorum import AsyncClient, TransactionInfo
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Verb, Verbs, call, settings, show_help_without_verb
+from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
 from kvorum_cli.views.output import write_json, write_line
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, TransactionInfo
+from kvorum_cli.views.table import console, print_renderables, table_of
 
 SHOWN_ID_LENGTH = 12
 """The length of the displayed ID prefix, which the commands also accept."""
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def transactions(context: click.Context) -> None:
     """Inspect unfinished transactions and their locks."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 @transactions.command(
     "list",
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum transactions list
     kvorum transactions list --output json
@@ -47,8 +45,6 @@ def list_transactions() -> None:
 
     In a healthy cluster, they are rarely older than a few milliseconds.
     """
-    from kvorum_cli.views.table import console, print_renderables, table_of
-
     found = call(lambda client: client.transactions())
     if settings().json:
         write_json({"transactions": [asdict(one) for one in found]})
@@ -80,7 +76,7 @@ def next_step(info: TransactionInfo) -> str:
             return f"its time is over: {groups} will ask and unlock"
 
 
-@transactions.command(cls=Verb, examples="kvorum transactions show 3f2a9c")
+@transactions.command(cls=Command, examples="kvorum transactions show 3f2a9c")
 @click.argument("transaction", metavar="ID")
 def show(transaction: str) -> None:
     """Show an unfinished transaction.
@@ -104,7 +100,7 @@ def show(transaction: str) -> None:
 
 
 @transactions.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum transactions resolve 3f2a9c
     kvorum transactions resolve 3f2a9c0d7e1b4a5f8c6d2e9b0a1f3c5d-3-1765975200000

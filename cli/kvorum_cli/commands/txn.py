@@ -7,13 +7,36 @@ with the conflict code so that scripts can detect it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Sequence
 
 import click
 
+from kvorum import (
+    AsyncClient,
+    Delete,
+    DeleteRange,
+    DeleteRangeResult,
+    DeleteResult,
+    Get,
+    Increment,
+    Item,
+    LimitExceeded,
+    Operation,
+    OperationResult,
+    Put,
+    PutResult,
+    Scan,
+    ScanResult,
+    SeveralPartitions,
+    Txn,
+    TxnResult,
+)
+from kvorum import TxnResult as Result
 from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
+from kvorum_cli.commands.txn_across import SPREAD, run_across
+from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Verb, call, settings
+from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import (
     escape,
     json_field,
@@ -24,17 +47,12 @@ from kvorum_cli.views.output import (
 )
 from kvorum_proto.user_files import decode_text
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from kvorum import AsyncClient, Operation, OperationResult, Txn, TxnResult
-
 TEXT_BYTES_MAX = 8 << 20
 """Large enough for a maximum-size value in which every byte is a four-character escape."""
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum txn --file transfer.txn
     printf 'when\\n absent a\\nthen\\n put a 1\\n' | kvorum txn
@@ -71,8 +89,6 @@ def txn(file: str) -> None:
     ttl or a nested txn.
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
-    from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
-
     name = "standard input" if file == STANDARD_INPUT else file
     try:
         program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name))
@@ -102,9 +118,6 @@ def text_of(data: bytes, name: str) -> str:
 
 async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
     """Apply a txn, falling back to a transaction if it spans partitions or exceeds a limit."""
-    from kvorum import LimitExceeded, SeveralPartitions
-    from kvorum_cli.commands.txn_across import SPREAD, run_across
-
     try:
         return await client.txn(when=program.when, then=program.then, otherwise=program.otherwise)
     except SeveralPartitions:
@@ -128,14 +141,11 @@ def result_lines(program: Txn, result: TxnResult) -> Iterator[str]:
     branch = "then" if result.succeeded else "else"
     yield f"{branch}, {f'revision {result.revision}' if result.revision else 'as a transaction'}"
     for operation, answer in zip(operations_that_ran(program, result), result.results, strict=True):
-        for line in _answer_lines(operation, answer):
+        for line in _operation_lines(operation, answer):
             yield f"  {line}"
 
 
-def _answer_lines(operation: Operation, answer: OperationResult) -> Iterator[str]:
-    from kvorum import DeleteRangeResult, DeleteResult, Item, PutResult, Scan, ScanResult, Txn
-    from kvorum import TxnResult as Result
-
+def _operation_lines(operation: Operation, answer: OperationResult) -> Iterator[str]:
     title = describe(operation)
     match answer:
         case PutResult():
@@ -164,8 +174,6 @@ def _answer_lines(operation: Operation, answer: OperationResult) -> Iterator[str
 
 def describe(operation: Operation) -> str:
     """Describe an operation in txn syntax."""
-    from kvorum import Delete, DeleteRange, Get, Increment, Put, Scan
-
     match operation:
         case Put(key=key):
             return f"put {_shown(key)}"
@@ -176,12 +184,12 @@ def describe(operation: Operation) -> str:
         case Increment(key=key):
             return f"incr {_shown(key)}"
         case DeleteRange() | Scan():
-            verb = "scan" if isinstance(operation, Scan) else "delete"
+            command = "scan" if isinstance(operation, Scan) else "delete"
             if operation.prefix is not None:
-                return f"{verb} prefix {_shown(operation.prefix)}"
+                return f"{command} prefix {_shown(operation.prefix)}"
             start = f" from {_shown(operation.start)}" if operation.start is not None else ""
             end = f" to {_shown(operation.end)}" if operation.end is not None else ""
-            return f"{verb}{start}{end}"
+            return f"{command}{start}{end}"
         case _:
             return "txn"
 
@@ -196,7 +204,10 @@ def json_result(program: Txn, result: TxnResult) -> dict[str, object]:
         "succeeded": result.succeeded,
         "revision": result.revision,
         "results": [
-            {"operation": describe(operation).partition(" ")[0], **_json_answer(operation, answer)}
+            {
+                "operation": describe(operation).partition(" ")[0],
+                **_json_operation_result(operation, answer),
+            }
             for operation, answer in zip(
                 operations_that_ran(program, result), result.results, strict=True
             )
@@ -204,10 +215,7 @@ def json_result(program: Txn, result: TxnResult) -> dict[str, object]:
     }
 
 
-def _json_answer(operation: Operation, answer: OperationResult) -> dict[str, object]:
-    from kvorum import DeleteRangeResult, DeleteResult, Item, PutResult, Scan, ScanResult, Txn
-    from kvorum import TxnResult as Result
-
+def _json_operation_result(operation: Operation, answer: OperationResult) -> dict[str, object]:
     match answer:
         case PutResult():
             return {"revision": answer.revision}

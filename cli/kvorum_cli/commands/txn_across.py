@@ -12,9 +12,9 @@ because each partition has its own.
 from __future__ import annotations
 
 import operator
-from typing import TYPE_CHECKING
 
 from kvorum import (
+    AsyncClient,
     Compare,
     Delete,
     DeleteRange,
@@ -29,12 +29,11 @@ from kvorum import (
     PutResult,
     Scan,
     ScanResult,
+    Transaction,
+    Txn,
     TxnResult,
 )
 from kvorum_cli.exits import Exit, Stop
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, Transaction, Txn
 
 NO_REVISION = 0
 SPREAD = "the keys lie in several partitions"

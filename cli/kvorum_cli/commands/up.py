@@ -10,24 +10,23 @@ A crashed node is shown with its last log line, and ``up --detach`` in a second 
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import DATA_DEFAULT, Number, UserPath, Verb, settings
+from kvorum_cli.local.cluster import LocalCluster, LocalNode, Wanted, lock_directory
+from kvorum_cli.local.supervisor import run_detached, run_in_foreground
+from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, settings
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.agreement import PROTOCOLS
-
-if TYPE_CHECKING:
-    from kvorum_cli.local.cluster import LocalCluster, LocalNode
 
 NODES_MAX = 15
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum up
     kvorum up --nodes 5 --base-port 7500 --data /var/tmp/five
@@ -93,11 +92,6 @@ def up(
     If --data already contains a cluster, it restarts with its original settings. Node options are
     read from the environment: KVORUM_LOG_LEVEL=debug kvorum up.
     """
-    import asyncio
-
-    from kvorum_cli.local.cluster import LocalCluster, Wanted, lock_directory
-    from kvorum_cli.local.supervisor import run_detached, run_in_front
-
     if settings().endpoints is not None:
         raise click.UsageError("up starts its own cluster: omit --endpoints")
     wanted = Wanted(
@@ -116,12 +110,12 @@ def up(
         if detach:
             asyncio.run(run_detached(cluster, missing, settings(), directory_lock))
         else:
-            asyncio.run(run_in_front(cluster, settings(), directory_lock))
+            asyncio.run(run_in_foreground(cluster, settings(), directory_lock))
 
 
 def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
     """Return the nodes to start. Raise Stop if the cluster is already running."""
-    left_out = cluster.leave_out_lost()
+    left_out = cluster.exclude_lost_nodes()
     if left_out:
         write_note(
             f"{', '.join(left_out)} left out: the cluster was recovered without them; "
@@ -142,7 +136,7 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum down
     kvorum down --data /var/tmp/five
@@ -161,10 +155,6 @@ def down(data: Path) -> None:
     The data is kept. Works from any shell, even if 'up' was killed. A node that does not stop
     within six seconds is killed. Exits with 1 if no node is running.
     """
-    import asyncio
-
-    from kvorum_cli.local.cluster import LocalCluster, lock_directory
-
     cluster = LocalCluster.find(data)
     with lock_directory(data):
         running = [node.name for node in cluster.running()]

@@ -7,22 +7,24 @@ and only their hashes are sent.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
+from kvorum import Accounts, AsyncClient, Grant, Identity, Malformed
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.passwords import read_password
 from kvorum_cli.settings import (
     PASSWORD_VARIABLE,
-    Verb,
-    Verbs,
+    Command,
+    CommandGroup,
     call,
     login_of,
     settings,
-    show_help_without_verb,
+    show_help_without_subcommand,
     tls_paths,
 )
 from kvorum_cli.views.output import (
@@ -33,12 +35,8 @@ from kvorum_cli.views.output import (
     write_note,
     write_stderr,
 )
+from kvorum_cli.views.table import console, print_renderables, table_of
 from kvorum_proto.shorten import shorten
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvorum import Accounts, AsyncClient, Grant, Identity
 
 CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"
@@ -48,25 +46,25 @@ FIRST_KEY = b"\x01"
 TO_THE_END = b"\x00"
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def user(context: click.Context) -> None:
     """Show and change the users of the cluster."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def role(context: click.Context) -> None:
     """Show and change roles and their permissions."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 @click.pass_context
 def auth(context: click.Context) -> None:
     """Enable, disable and inspect authentication."""
-    show_help_without_verb(context)
+    show_help_without_subcommand(context)
 
 
 # --- Users ---
@@ -77,7 +75,7 @@ def _new_password_option(help: str) -> Callable[[Callable[..., None]], Callable[
 
 
 @user.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum user add ann --role admin
     kvorum user add billing --role billing --certificate
@@ -102,7 +100,7 @@ def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) 
 
 
 @user.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum user passwd ann
     kvorum user passwd --user dan
@@ -128,7 +126,7 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
     _print_result(f"password of {name} {'removed' if none else 'changed'}", {"changed": name})
 
 
-@user.command(cls=Verb, examples="kvorum user remove ann")
+@user.command(cls=Command, examples="kvorum user remove ann")
 @click.argument("name")
 def remove(name: str) -> None:
     """Remove a user.
@@ -139,11 +137,9 @@ def remove(name: str) -> None:
     _print_result(f"user {name} removed", {"removed": name})
 
 
-@user.command("list", cls=Verb, examples="kvorum user list --output json")
+@user.command("list", cls=Command, examples="kvorum user list --output json")
 def list_users() -> None:
     """List users, their roles and their login methods."""
-    from kvorum_cli.views.table import console, print_renderables, table_of
-
     found = call(lambda client: client.accounts())
     if settings().json:
         users = [
@@ -163,7 +159,7 @@ def list_users() -> None:
 # --- Roles ---
 
 
-@role.command("add", cls=Verb, examples="kvorum role add billing")
+@role.command("add", cls=Command, examples="kvorum role add billing")
 @click.argument("name")
 def add_role(name: str) -> None:
     """Add a role without any permissions."""
@@ -171,7 +167,7 @@ def add_role(name: str) -> None:
     _print_result(f"role {name} added", {"added": name})
 
 
-@role.command("remove", cls=Verb, examples="kvorum role remove billing")
+@role.command("remove", cls=Command, examples="kvorum role remove billing")
 @click.argument("name")
 def remove_role(name: str) -> None:
     """Remove a role and unassign it from all users."""
@@ -202,16 +198,16 @@ def _permission_options(of_users: str) -> Callable[[Callable[..., None]], Callab
         ),
     )
 
-    def decorate(verb: Callable[..., None]) -> Callable[..., None]:
+    def decorate(command: Callable[..., None]) -> Callable[..., None]:
         for option in reversed(options):
-            verb = option(verb)
-        return verb
+            command = option(command)
+        return command
 
     return decorate
 
 
 @role.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum role grant billing --prefix billing/ --to ann
     kvorum role grant reader --everything --read
@@ -243,7 +239,7 @@ def grant(name: str, **options: Any) -> None:
 
 
 @role.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum role revoke billing --from ann
     kvorum role revoke reader --everything --read
@@ -288,11 +284,9 @@ def _permission_arguments(
     return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
 
 
-@role.command("list", cls=Verb, examples="kvorum role list --output json")
+@role.command("list", cls=Command, examples="kvorum role list --output json")
 def list_roles() -> None:
     """List the roles and their permissions."""
-    from kvorum_cli.views.table import console, print_renderables, table_of
-
     found = call(lambda client: client.accounts())
     if settings().json:
         write_json(
@@ -356,7 +350,7 @@ def keys_of(right: Grant) -> str:
 
 
 @auth.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum auth enable --admin ann
     kvorum auth enable
@@ -427,8 +421,6 @@ def _administrators(accounts: Accounts) -> list[str]:
 
 
 def _check_admin_role(accounts: Accounts, admin: str) -> None:
-    from kvorum import Grant
-
     everything = Grant(FIRST_KEY, TO_THE_END, read=True, write=True)
     is_complete = any(
         one.name == ADMIN and everything in one.grants and {*CAPABILITIES} <= {*one.capabilities}
@@ -446,8 +438,6 @@ def _check_admin_role(accounts: Accounts, admin: str) -> None:
 
 async def _proved_name(client: AsyncClient) -> str:
     """Return the user that the caller will be once auth is enabled; empty if there is none."""
-    from kvorum import Malformed
-
     try:
         return (await client.whoami()).user
     except Malformed:  # nodes of release 0.2 cannot report it
@@ -480,14 +470,14 @@ async def _make_admin(client: AsyncClient, name: str) -> None:
         await client.add_user(name, roles=[ADMIN])
 
 
-@auth.command(cls=Verb, examples="kvorum auth disable")
+@auth.command(cls=Command, examples="kvorum auth disable")
 def disable() -> None:
     """Disable authentication, but keep users and roles."""
     call(lambda client: client.disable_auth())
     _print_result("auth is disabled: every client may do everything", {"enabled": False})
 
 
-@auth.command(cls=Verb, examples="kvorum auth status --output json")
+@auth.command(cls=Command, examples="kvorum auth status --output json")
 def status() -> None:
     """Show whether auth is enabled, and the administrators.
 
@@ -511,7 +501,7 @@ def status() -> None:
     _show(lines, answer)
 
 
-@auth.command("rotate-key", cls=Verb, examples="kvorum auth rotate-key")
+@auth.command("rotate-key", cls=Command, examples="kvorum auth rotate-key")
 def rotate_key() -> None:
     """Replace the key that signs tokens.
 
@@ -523,7 +513,7 @@ def rotate_key() -> None:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum whoami
     kvorum whoami --user dan --output json

@@ -7,24 +7,22 @@ quorum is repaired automatically, so a later ``verify`` should pass.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from dataclasses import asdict
 
 import click
 
-from kvorum_cli.commands.cluster import check_whole
+from kvorum import AsyncClient, ClusterStatus, StateComparison
+from kvorum_cli.commands.cluster import check_all_partitions_reachable
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Verb, call, settings
+from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import write_json, write_line
-
-if TYPE_CHECKING:
-    from kvorum import AsyncClient, ClusterStatus, StateComparison
 
 VERIFY_SECONDS = 60.0
 """The minimum timeout, because hashing all rows is slow. ``--timeout`` can only raise it."""
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum verify
     kvorum verify --timeout 600
@@ -43,14 +41,12 @@ def verify() -> None:
 
     found, status = call(run)
     print_comparisons(found, as_json=settings().json)
-    check_whole(status.nodes)
+    check_all_partitions_reachable(status.nodes)
 
 
 def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> None:
     """Print the comparisons. Raise Stop unless all states are known to be equal."""
     if as_json:
-        from dataclasses import asdict
-
         write_json({"groups": [asdict(comparison) for comparison in found]})
     else:
         for comparison in found:

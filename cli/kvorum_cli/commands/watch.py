@@ -9,24 +9,23 @@ failures.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import stat
 import sys
+from collections.abc import Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
+from kvorum import AsyncClient, Event
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
-from kvorum_cli.settings import INT64_MAX, Number, Verb, call, settings
+from kvorum_cli.guarded.endpoints import ClusterEndpoints
+from kvorum_cli.guarded.event_command import EventCommand
+from kvorum_cli.settings import INT64_MAX, Command, Number, call, settings
 from kvorum_cli.views.output import escape, json_field, json_item, write_line
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from kvorum import AsyncClient, Event
-    from kvorum_cli.guarded.event_command import EventCommand
 
 STANDARD_OUTPUT = 1
 
@@ -58,7 +57,7 @@ def _is_place(group: str, revision: object) -> bool:
 
 
 @click.command(
-    cls=Verb,
+    cls=Command,
     examples="""
     kvorum watch greeting
     kvorum watch --prefix config/ --from 1
@@ -101,10 +100,7 @@ def watch(
     name, stem = (None if one is None else os.fsencode(one) for one in (key, prefix))
 
     async def follow(client: AsyncClient) -> None:
-        from kvorum_cli.guarded.event_command import EventCommand
-        from kvorum_cli.guarded.whereabouts import Whereabouts
-
-        count, where = 0, Whereabouts(settings())
+        count, where = 0, ClusterEndpoints(settings())
         async with AsyncExitStack() as stack:
             stack.enter_context(ending_with_reader())
             await stack.enter_async_context(where.following(client))
@@ -186,8 +182,6 @@ def variable(key: bytes) -> str:
 @contextmanager
 def ending_with_reader() -> Iterator[None]:
     """Abort the block with OutputClosed when the reader of the output pipe exits."""
-    import asyncio
-
     loop, body = asyncio.get_running_loop(), asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
     has_left = False

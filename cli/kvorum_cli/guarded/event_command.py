@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from kvorum_cli.guarded.terminal import Terminal
-from kvorum_cli.guarded.watchdog import GRACE_SECONDS, MARK_VARIABLE, family_of, new_mark
+from kvorum_cli.guarded.watchdog import GRACE_SECONDS, MARKER_VARIABLE, new_marker, process_tree_of
 from kvorum_cli.signals import handling_signals
 
 END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -35,7 +35,7 @@ class EventCommand:
     def __init__(self, command: str) -> None:
         self._command = command
         self._process: subprocess.Popen[bytes] | None = None
-        self._mark = ""
+        self._marker = ""
         self._received: list[int] = []
         self._is_cancelled = False
         self._stack = ExitStack()
@@ -58,8 +58,8 @@ class EventCommand:
         If the task is cancelled, still wait for the command to exit.
         """
         await asyncio.sleep(0)  # handle a pending signal before starting a command
-        self._mark = new_mark()
-        environment = {**os.environ, **variables, MARK_VARIABLE: self._mark}
+        self._marker = new_marker()
+        environment = {**os.environ, **variables, MARKER_VARIABLE: self._marker}
         self._process = process = subprocess.Popen(
             ["sh", "-c", self._command], stdin=subprocess.PIPE, env=environment
         )
@@ -121,7 +121,7 @@ class EventCommand:
         process = self._process
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []
-        return set(family_of(shell, self._mark))
+        return set(process_tree_of(shell, self._marker))
 
 
 def _send_to(processes: Iterable[int], number: int) -> None:

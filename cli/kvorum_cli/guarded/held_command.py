@@ -137,7 +137,7 @@ class HeldCommand:
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         path = find_program(command[0])
-        self._mark = watchdog.new_mark()
+        self._marker = watchdog.new_marker()
         read_end, write_end = os.pipe()
         self._variables = open(write_end, "wb")  # noqa: SIM115 - closed after the write
         self._process = subprocess.Popen(
@@ -145,7 +145,7 @@ class HeldCommand:
             stdin=stdin,
             pass_fds=[read_end],
             process_group=0,
-            env={**os.environ, watchdog.MARK_VARIABLE: self._mark},
+            env={**os.environ, watchdog.MARKER_VARIABLE: self._marker},
         )
         os.close(read_end)
         self._group = self._process.pid
@@ -154,7 +154,7 @@ class HeldCommand:
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
         """Start the watchdog in its own session, so that signals to this group do not reach it."""
-        command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._mark]
+        command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._marker]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
     async def __aenter__(self) -> Self:
@@ -238,7 +238,7 @@ class HeldCommand:
         self._variables.close()
         await asyncio.to_thread(self._watchdog.communicate)
         if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
-            watchdog.end(self._group, self._mark, until=0.0)
+            watchdog.end(self._group, self._marker, until=0.0)
         await self._ended
 
 

@@ -5,7 +5,7 @@ the lock. It therefore starts a watchdog and sends it deadlines through a pipe. 
 the command gets SIGTERM, and SIGKILL after GRACE_SECONDS or at the deadline. If the deadline
 passes, the command gets SIGKILL and the watchdog exits with OVERDUE.
 
-Run as a script by an isolated interpreter: ``watchdog GROUP MARK``. It imports very little, to
+Run as a script by an isolated interpreter: ``watchdog GROUP MARKER``. It imports very little, to
 start quickly and use little memory.
 """
 
@@ -25,7 +25,7 @@ OVERDUE = 3
 DEADLINE = struct.Struct("d")
 """The message on the pipe: a deadline on the clock of :func:`now`."""
 DEADLINES_MAX = 512
-MARK_VARIABLE = "_KVORUM_COMMAND"
+MARKER_VARIABLE = "_KVORUM_COMMAND"
 """An inherited environment variable that identifies the command's descendants, even orphans.
 
 It does not start with ``KVORUM_``, because nodes validate all such variables.
@@ -37,18 +37,18 @@ def now() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
-def new_mark() -> str:
+def new_marker() -> str:
     """Return a unique marker for one command, prefixed with the session ID that it inherits."""
     return f"{os.getsid(0)}:{os.urandom(8).hex()}"
 
 
-def guard(group: int, mark: str, pipe: int) -> int:
+def guard(group: int, marker: str, pipe: int) -> int:
     """Enforce the deadlines from `pipe` on a process group, and return the exit code."""
     until = math.inf
     while read := _next(pipe, until):
         (until,) = DEADLINE.unpack(read[-DEADLINE.size :])
     is_overdue = now() >= until
-    end(group, mark, until)
+    end(group, marker, until)
     return OVERDUE if is_overdue else 0
 
 
@@ -64,39 +64,41 @@ def _next(pipe: int, until: float) -> bytes:
             return b""
 
 
-def end(leader: int, mark: str, until: float) -> None:
+def end(leader: int, marker: str, until: float) -> None:
     """Terminate a process group and its descendants: SIGTERM if time remains, then SIGKILL."""
     deadline = min(until, now() + GRACE_SECONDS)
-    groups = groups_below(leader, mark)
+    groups = groups_below(leader, marker)
     if now() < deadline:
         for group in groups:
             send(group, signal.SIGTERM)
             send(group, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
         while any(send(group, 0) for group in groups) and now() < deadline:
             select.select([], [], [], POLL_SECONDS)
-    for group in groups | groups_below(leader, mark):
+    for group in groups | groups_below(leader, marker):
         send(group, signal.SIGKILL)
 
 
-def groups_below(leader: int, mark: str = "") -> set[int]:
-    """Return the process groups of `leader`, its descendants and the processes with `mark`.
+def groups_below(leader: int, marker: str = "") -> set[int]:
+    """Return the process groups of `leader`, its descendants and the processes with `marker`.
 
     Jobs of an interactive shell and commands under ``timeout`` have their own groups. Daemons that
     started a new session and processes of other users cannot be reached.
     """
-    return {leader, *family_of([leader], mark).values()}
+    return {leader, *process_tree_of([leader], marker).values()}
 
 
-def family_of(ancestors: Iterable[int], mark: str = "") -> dict[int, int]:
+def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
     """Map the PIDs of `ancestors`, marked processes and their descendants to process groups.
 
     Each ancestor is assumed to lead its own group.
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}
-    if mark:
-        session = int(mark.partition(":")[0])
-        family |= {one[0]: one[2] for one in processes if one[3] == session and _has(one[0], mark)}
+    if marker:
+        session = int(marker.partition(":")[0])
+        family |= {
+            one[0]: one[2] for one in processes if one[3] == session and _has(one[0], marker)
+        }
     while children := [one for one in processes if one[1] in family and one[0] not in family]:
         family |= {process: group for process, _, group, _ in children}
     return family
@@ -115,11 +117,11 @@ def _processes() -> Iterator[tuple[int, int, int, int]]:
             yield int(name), parent, group, session
 
 
-def _has(process: int, mark: str) -> bool:
-    """Return whether the process has `mark` in its environment. Zombies do not."""
+def _has(process: int, marker: str) -> bool:
+    """Return whether the process has `marker` in its environment. Zombies do not."""
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
-            return f"{MARK_VARIABLE}={mark}".encode() in file.read().split(b"\0")
+            return f"{MARKER_VARIABLE}={marker}".encode() in file.read().split(b"\0")
     except OSError:  # the process has exited or belongs to another user
         return False
 

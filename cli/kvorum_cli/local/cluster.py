@@ -26,8 +26,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
+from kvorum import TLS
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
@@ -35,9 +36,6 @@ from kvorum_proto.agreement import PROTOCOL_DEFAULT, write_quorum_problem
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import installation_problem
 from kvorum_proto.user_files import private_opener
-
-if TYPE_CHECKING:
-    from kvorum import TLS
 
 MANIFEST = "cluster.json"
 FORMAT = 1
@@ -241,7 +239,6 @@ class LocalCluster:
         """The TLS settings for clients, or False for plaintext."""
         if not self.manifest.tls:
             return False
-        from kvorum import TLS
         from kvorum_cli.local.credentials import files_of_user
 
         files = files_of_user(self.directory)
@@ -287,12 +284,12 @@ class LocalCluster:
 
         The name of a joined node can be reused. Initial members stay in ``--initial-cluster``.
         """
-        self._set_aside(node, "removed")
+        self._move_aside(node, "removed")
         if not node.joined:
             self.manifest = dataclasses.replace(self.manifest, lost=(*self.manifest.lost, node))
         self._save()
 
-    def leave_out_lost(self) -> list[str]:
+    def exclude_lost_nodes(self) -> list[str]:
         """Drop the nodes that a recovery excluded, and return their names.
 
         Raise Stop if one of them is still running.
@@ -309,7 +306,7 @@ class LocalCluster:
                         f"{node.name} is running with data from before the recovery of "
                         f"{survivor.name}: 'kvorum down{self.data_option}' stops it",
                     )
-                self._set_aside(node, "lost")
+                self._move_aside(node, "lost")
                 self.manifest = dataclasses.replace(self.manifest, lost=(*self.manifest.lost, node))
                 left_out.append(node.name)
             if names:
@@ -317,7 +314,7 @@ class LocalCluster:
                 forget_lost_nodes(self.directory / survivor.name)
         return left_out
 
-    def _set_aside(self, node: LocalNode, why: str) -> None:
+    def _move_aside(self, node: LocalNode, why: str) -> None:
         """Rename the node's data directory and remove the node from the manifest."""
         data = self.directory / node.name
         number = 1
@@ -442,7 +439,7 @@ class LocalCluster:
     def command_of(self, node: LocalNode) -> list[str]:
         """Return a node's command line. ``-P`` keeps the working directory off ``sys.path``."""
         start = [sys.executable, "-P", "-m", "kvorum_server", "--name", node.name]
-        start += self._mark_of(node)
+        start += self._identifying_arguments(node)
         if self.manifest.dns:
             start += ["--dns-listen", node.dns_address]
         if self.manifest.tls:
@@ -463,7 +460,7 @@ class LocalCluster:
             *("--write-quorum", str(self.manifest.write_quorum)),
         ]
 
-    def _mark_of(self, node: LocalNode) -> tuple[str, ...]:
+    def _identifying_arguments(self, node: LocalNode) -> tuple[str, ...]:
         """Return the arguments that uniquely identify the node's process."""
         data = str((self.directory / node.name).absolute())
         return "--data", data, "--listen", node.address

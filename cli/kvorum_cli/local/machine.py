@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import shutil
 import tempfile
 import time
@@ -75,8 +76,6 @@ def _disk_findings(directory: Path) -> Iterator[Finding]:
 
 
 def _file_limit_findings() -> Iterator[Finding]:
-    import resource
-
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if limit < FILES_MIN:
         yield (

@@ -18,12 +18,23 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from kvorum import AsyncClient, KvorumError, NodeStatus, PermissionDenied, Unauthenticated
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from kvorum import (
+    DEFAULT_ENDPOINTS,
+    AsyncClient,
+    KvorumError,
+    NodeStatus,
+    PermissionDenied,
+    Unauthenticated,
+    __version__,
+)
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, LocalNode
-from kvorum_cli.settings import DEFAULT_ENDPOINTS, Settings, version
+from kvorum_cli.settings import Settings
 from kvorum_cli.signals import handling_signals
 from kvorum_cli.views.groups import known_groups, write_quorum_line
 from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
@@ -35,9 +46,6 @@ from kvorum_cli.views.table import (
     node_table,
     print_renderables,
 )
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
 
 NO_PERMISSIONS_HINT = (
     "auth is enabled and you have no permissions: set KVORUM_USER and KVORUM_PASSWORD_FILE, or "
@@ -180,7 +188,7 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
     return Stop(Exit.UNAVAILABLE, f"{what}: {why}")
 
 
-async def run_in_front(
+async def run_in_foreground(
     cluster: LocalCluster, settings: Settings, directory_lock: ExitStack
 ) -> None:
     """Start all nodes, display them until a termination signal arrives, then stop them."""
@@ -222,9 +230,6 @@ async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
 async def _show_live(
     cluster: LocalCluster, watcher: StatusPoller, settings: Settings, stop_requested: asyncio.Event
 ) -> None:
-    from rich.console import Group
-    from rich.live import Live
-
     with Live(console=console(settings.color), auto_refresh=False) as live:
         while not stop_requested.is_set():
             views = await watcher.poll()
@@ -293,14 +298,12 @@ def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
 
 def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[RenderableType]:
     """Return the headline, the node table, the last log lines of dead nodes, and hints."""
-    from rich.text import Text
-
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
     place = f"data {cluster.directory}"
     if statuses:
         first = headline(statuses[0], place)
     else:
-        first = f"kvorum {version()} · {len(views)} nodes · {place}"
+        first = f"kvorum {__version__} · {len(views)} nodes · {place}"
     parts: list[RenderableType] = [Text(first, style="bold"), node_table(views)]
     if chosen := write_quorum_line(known_groups(statuses)):
         parts.append(Text(chosen))

@@ -11,15 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from rich.console import Console
+from rich.table import Table
+
+from kvorum import GroupStatus, NodeStatus
 from kvorum_cli.views.table import CATALOG_GROUP, side_by_side
-
-if TYPE_CHECKING:
-    from rich.console import Console
-    from rich.table import Table
-
-    from kvorum import GroupStatus, NodeStatus
 
 LOG_COLUMNS = (
     "GROUP", "LEADER", ">TERM", ">REVISION", ">COMPACTED", ">COMMIT", ">LOG", ">SESSIONS",

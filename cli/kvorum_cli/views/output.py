@@ -7,14 +7,15 @@ an ``..._encoding`` field for bytes that are not UTF-8.
 
 from __future__ import annotations
 
+import base64
+import json
 import os
+import shlex
 import sys
-from typing import TYPE_CHECKING, TextIO
+from pathlib import Path
+from typing import TextIO
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kvorum import Item
+from kvorum import Item
 
 SHOWN_BYTES_MAX = 1024
 """The maximum number of bytes of a binary value to show on a terminal."""
@@ -52,8 +53,6 @@ def as_typed(word: str | Path) -> str:
     >>> print(as_typed("n1"), as_typed("my data"), as_typed("new\nline"))
     n1 'my data' $'new\nline'
     """
-    import shlex
-
     word = str(word)
     text = escape(os.fsencode(word))
     if text == word and "  " not in word:
@@ -89,8 +88,6 @@ def json_field(name: str, value: bytes) -> dict[str, str]:
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:
-        import base64
-
         return {name: base64.b64encode(value).decode(), f"{name}_encoding": "base64"}
 
 
@@ -108,8 +105,6 @@ def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
 
 def write_json(value: object) -> None:
     """Write `value` to standard output as one line of JSON."""
-    import json
-
     sys.stdout.write(json.dumps(value, ensure_ascii=False) + "\n")
 
 

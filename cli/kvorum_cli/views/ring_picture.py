@@ -12,10 +12,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from html import escape
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from kvorum_cli.views.ring_view import PartitionView, RingView
+from kvorum_cli.views.ring_view import PartitionView, RingView
 
 WIDTH, MARGIN = 960, 36
 RADIUS, BAND, ARC, ARC_STEP = 250.0, 46.0, 9.0, 14.0

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from kvorum import NodeStatus
 from kvorum_cli.views.groups import known_groups
 from kvorum_cli.views.table import CATALOG_GROUP
-
-if TYPE_CHECKING:
-    from kvorum import NodeStatus
 
 
 @dataclass(frozen=True, slots=True)

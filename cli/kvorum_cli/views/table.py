@@ -14,13 +14,13 @@ import io
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from rich.console import Console, RenderableType
-    from rich.table import Table
+from rich.console import Console, RenderableType
+from rich.markup import escape
+from rich.measure import Measurement
+from rich.table import Table
 
-    from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
+from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
 
 CATALOG_GROUP = 0
 HEALTHY = "healthy"
@@ -221,8 +221,6 @@ def member_table(views: Iterable[MemberView]) -> Table:
 
 def console(color: bool | None) -> Console:
     """Return a console for the terminal, or a very wide plain one if output is redirected."""
-    from rich.console import Console
-
     if not sys.stdout.isatty():
         return Console(
             width=PLAIN_WIDTH, force_terminal=color is True, no_color=not color, highlight=False
@@ -235,8 +233,6 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
     if target.is_terminal:
         target.print(*parts, sep="\n")
         return
-    from rich.console import Console
-
     text = io.StringIO()
     Console(file=text, width=PLAIN_WIDTH, highlight=False).print(*parts, sep="\n")
     sys.stdout.writelines(f"{line.rstrip()}\n" for line in text.getvalue().splitlines())
@@ -244,9 +240,6 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
     """Return a table. On a wide terminal, a long table is split into side-by-side parts."""
-    from rich.measure import Measurement
-    from rich.table import Table
-
     whole = _filled(columns, rows)
     if not target.is_terminal or len(rows) <= LONG_TABLE_ROWS:
         return whole
@@ -272,8 +265,6 @@ def table_of(*columns: str) -> Table:
 
     Only the last column wraps.
     """
-    from rich.table import Table
-
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for column in columns:
         justify = "right" if column.startswith(">") else "left"
@@ -288,7 +279,5 @@ def table_of(*columns: str) -> Table:
 
 
 def _styled(state: str) -> str:
-    from rich.markup import escape
-
     style = _STYLES.get(state, "red")
     return f"[{style}]{escape(state)}[/]"

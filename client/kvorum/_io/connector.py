@@ -39,8 +39,6 @@ class TLS:
         key: The private key of `certificate`.
     """
 
-    __module__ = "kvorum"
-
     ca: Path = ""
     certificate: Path = ""
     key: Path = ""

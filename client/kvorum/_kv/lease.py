@@ -9,7 +9,7 @@ import asyncio
 from types import TracebackType
 from typing import Self, SupportsIndex
 
-from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attribute, giving
+from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attribute, releasing
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
 from kvorum._kv.guard import LossGuard
@@ -33,8 +33,6 @@ class Lease:
             await kv.put("service/web/1", "10.0.0.1:80", lease=lease)
         assert await kv.get("service/web/1") is None
     """
-
-    __module__ = "kvorum"
 
     def __init__(self, leases: LeaseKeeper, *, ttl: float, cancel_on_loss: bool) -> None:
         self._leases = leases
@@ -185,15 +183,13 @@ class BlockingLease(BlockingContext[Lease]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
     def __index__(self) -> int:
         return self.id
 
     id = attribute(Lease.id)
     ttl = attribute(Lease.ttl)
     lost = attribute(Lease.lost, BlockingEvent)
-    revoke = giving(Lease.revoke)
+    revoke = releasing(Lease.revoke)
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:

@@ -25,11 +25,11 @@ class KeptAliveLease:
     """
 
     __slots__ = (
-        "asking",
         "ended",
         "expires_at",
         "group",
         "is_kept",
+        "is_renewing",
         "lease",
         "renew_at",
         "ttl",
@@ -43,7 +43,7 @@ class KeptAliveLease:
         self.ttl = ttl
         self.ended = ended
         self.is_kept = False
-        self.asking = False
+        self.is_renewing = False
         self.expires_at = 0.0
         self.renew_at = 0.0
         self.renewed(since)
@@ -63,7 +63,7 @@ class KeptAliveLease:
     def is_due(self, now: float) -> bool:
         """Return whether the lease should join a renewal that is sent now."""
         slack = EARLY_SHARE * self.ttl / RENEWALS_PER_TTL
-        return not self.asking and self.renew_at - slack <= now
+        return not self.is_renewing and self.renew_at - slack <= now
 
 
 class Renewals:
@@ -111,7 +111,7 @@ class Renewals:
         """
         due = [kept_lease for kept_lease in self._kept if kept_lease.is_due(now)]
         for kept_lease in due:
-            kept_lease.asking = True
+            kept_lease.is_renewing = True
         self._plan()
         return due
 
@@ -120,7 +120,7 @@ class Renewals:
     ) -> None:
         """Process a renewal response. A TTL of 0 means that the lease has ended."""
         for kept_lease, ttl_ms in zip(requested, ttls_ms, strict=True):
-            kept_lease.asking = False
+            kept_lease.is_renewing = False
             if ttl_ms:
                 kept_lease.renewed(sent_at)
             else:
@@ -130,7 +130,7 @@ class Renewals:
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:
         """Schedule a retry for a renewal that got no response."""
         for kept_lease in requested:
-            kept_lease.asking = False
+            kept_lease.is_renewing = False
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl
         self._plan()
 
@@ -148,7 +148,7 @@ class Renewals:
     def _plan(self) -> None:
         times = (
             kept_lease.expires_at
-            if kept_lease.asking
+            if kept_lease.is_renewing
             else min(kept_lease.renew_at, kept_lease.expires_at)
             for kept_lease in self._kept
         )

@@ -14,7 +14,7 @@ from operator import index
 from types import TracebackType
 from typing import Any, Self, TypeAlias
 
-from kvorum._blocking import BlockingContext, attribute, giving, iterating
+from kvorum._blocking import BlockingContext, attribute, iterating, releasing
 from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._core.subscriptions import Reader
@@ -64,8 +64,6 @@ class Watch:
     Only one task may read at a time. Iteration raises `Compacted` if the next event has been
     compacted, and `ClientClosed` if the client is closed.
     """
-
-    __module__ = "kvorum"
 
     def __init__(
         self,
@@ -370,9 +368,7 @@ class BlockingWatch(BlockingContext[Watch]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
-    close = giving(Watch.close)
+    close = releasing(Watch.close)
     present = iterating(Watch.present)
     places = attribute(Watch.places)
     stale_for = attribute(Watch.stale_for)

@@ -48,8 +48,6 @@ class Barrier:
         await waiting
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, client: RecipeClient, name: Bytes) -> None:
         self._client = client
         self._name = name
@@ -132,8 +130,6 @@ class DoubleBarrier:
 
         await asyncio.gather(party(1), party(2), party(3))
     """
-
-    __module__ = "kvorum"
 
     def __init__(
         self,
@@ -269,8 +265,6 @@ class BlockingBarrier(Blocking[Barrier]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
     close = blocking(Barrier.close)
     open = blocking(Barrier.open)
     wait = blocking(Barrier.wait)
@@ -281,7 +275,5 @@ class BlockingDoubleBarrier(BlockingContext[DoubleBarrier]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     lost = attribute(DoubleBarrier.lost, BlockingEvent)

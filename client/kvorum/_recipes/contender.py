@@ -86,9 +86,9 @@ async def contend(
     *,
     ttl_ms: int,
     value: bytes = b"",
-    looks: Sequence[Range] = (),
+    reads: Sequence[Range] = (),
 ) -> Contender:
-    """Atomically read the ranges `looks` and append a leased key under `prefix`.
+    """Atomically read the ranges `reads` and append a leased key under `prefix`.
 
     Raises `Unavailable` if the cluster is unreachable; no key is left behind.
     """
@@ -98,8 +98,8 @@ async def contend(
     lease = leases.new_id()
     batch = CommandBatch()
     txn = batch.submissions.add().txn
-    for look in looks:
-        txn.success.add().range.CopyFrom(look)
+    for read in reads:
+        txn.success.add().range.CopyFrom(read)
     grant = txn.success.add().lease_grant
     grant.lease, grant.ttl_ms = lease, ttl_ms
     put = txn.success.add().put

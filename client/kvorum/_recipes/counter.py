@@ -38,8 +38,6 @@ class Counter:
         assert await orders.get() == 1
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self,
         client: RecipeClient,
@@ -177,8 +175,6 @@ class BlockingCounter(Blocking[Counter]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     add = blocking(Counter.add)
     get = blocking(Counter.get)

@@ -13,18 +13,18 @@ from kvorum._blocking import (
     Blocking,
     BlockingContext,
     BlockingEvent,
+    acquiring,
     attribute,
     blocking,
-    giving,
     iterating,
     plain,
-    taking,
+    releasing,
 )
 from kvorum._operations import Field, Put
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
 from kvorum._recipes.lock import Lock
-from kvorum._recipes.mirror import Mirror, look, mirrored
+from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Participant
 
@@ -35,8 +35,6 @@ class Leadership(Lock):
     Created by `Election.campaign`; do not construct it directly. It is a `Lock`: `token`, `lost`
     and `LockLost` have the same meaning. Leaving the block resigns.
     """
-
-    __module__ = "kvorum"
 
     async def proclaim(self, value: Bytes, *, timeout: float | None = None) -> None:
         """Publish a new value for the leader, without a new election.
@@ -84,8 +82,6 @@ class Election:
         assert await election.leader() is None
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, client: RecipeClient, name: Bytes, options: "partial[Leadership]") -> None:
         self._client = client
         self._name = name
@@ -125,7 +121,7 @@ class Election:
 
             assert await kv.election("scheduler").leader() is None
         """
-        contenders = await look(self._client, self._prefix, limit=1, timeout=timeout)
+        contenders = await read_state(self._client, self._prefix, limit=1, timeout=timeout)
         return _leader(contenders)
 
     async def observe(self) -> AsyncGenerator[Participant | None, None]:
@@ -167,15 +163,13 @@ class BlockingLeadership(BlockingContext[Leadership]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
     held = attribute(Leadership.held)
     remaining = attribute(Leadership.remaining)
     token = attribute(Leadership.token)
     lost = attribute(Leadership.lost, BlockingEvent)
-    acquire = taking(Leadership.acquire, Leadership.release)
-    try_acquire = taking(Leadership.try_acquire, Leadership.release)
-    release = giving(Leadership.release)
+    acquire = acquiring(Leadership.acquire, Leadership.release)
+    try_acquire = acquiring(Leadership.try_acquire, Leadership.release)
+    release = releasing(Leadership.release)
     holder = blocking(Leadership.holder)
     proclaim = blocking(Leadership.proclaim)
 
@@ -185,8 +179,6 @@ class BlockingElection(Blocking[Election]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     campaign = plain(Election.campaign, BlockingLeadership)
     leader = blocking(Election.leader)

@@ -51,8 +51,6 @@ class FencedResource:
             and returns it. By default the highest token is kept only in memory.
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, remember: Callable[[int], int] | None = None) -> None:
         self._newest = 0
         self._remember = remember or self._keep

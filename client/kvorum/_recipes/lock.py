@@ -13,10 +13,10 @@ from typing import Self
 from kvorum._blocking import (
     BlockingContext,
     BlockingEvent,
+    acquiring,
     attribute,
     blocking,
-    giving,
-    taking,
+    releasing,
 )
 from kvorum._errors import InvalidRequest, Locked, LockLost
 from kvorum._io.loop_thread import current_owner
@@ -47,8 +47,6 @@ class Lock:
         async with kv.lock("nightly", ttl=10, timeout=30) as lock:
             await kv.put("report", f"written under token {lock.token}")
     """
-
-    __module__ = "kvorum"
 
     def __init__(
         self,
@@ -305,13 +303,11 @@ class BlockingLock(BlockingContext[Lock]):
     lock belongs to a thread.
     """
 
-    __module__ = "kvorum"
-
     held = attribute(Lock.held)
     remaining = attribute(Lock.remaining)
     token = attribute(Lock.token)
     lost = attribute(Lock.lost, BlockingEvent)
-    acquire = taking(Lock.acquire, Lock.release)
-    try_acquire = taking(Lock.try_acquire, Lock.release)
-    release = giving(Lock.release)
+    acquire = acquiring(Lock.acquire, Lock.release)
+    try_acquire = acquiring(Lock.try_acquire, Lock.release)
+    release = releasing(Lock.release)
     holder = blocking(Lock.holder)

@@ -28,7 +28,7 @@ class Mirror(dict[bytes, bytes]):
     revision = 0
 
 
-async def look(
+async def read_state(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: float | None = None
 ) -> Mirror:
     """Read a snapshot of the keys under `prefix`. A `limit` of 0 reads all keys."""
@@ -65,7 +65,7 @@ async def mirrored(
     The same object is updated in place. Close the iterator when leaving it early. With `limit`,
     only that many keys are read, so a mirror of that size may be incomplete.
     """
-    mirror = await look(client, prefix, limit=limit)
+    mirror = await read_state(client, prefix, limit=limit)
     while True:
         yield mirror
         with suppress(Compacted):
@@ -92,7 +92,7 @@ async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror
     """Read the range again, retrying during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
-            return await look(client, prefix, limit=limit)
+            return await read_state(client, prefix, limit=limit)
         await asyncio.sleep(PAUSE_SECONDS)
 
 

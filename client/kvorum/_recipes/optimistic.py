@@ -43,8 +43,6 @@ class Optimistic:
         assert (profile.attempts, profile.conflicts) == (1, 0)
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, client: RecipeClient, key: Bytes, attempts_max: int) -> None:
         self._client = client
         self._key = as_key(key)
@@ -167,8 +165,6 @@ class BlockingOptimistic(Blocking[Optimistic]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     attempts = attribute(Optimistic.attempts)
     conflicts = attribute(Optimistic.conflicts)

@@ -24,7 +24,7 @@ from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant
-from kvorum._recipes.mirror import Mirror, look, mirrored
+from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._types import Bytes, Participant
 
 RETRY_SHARE = 0.1
@@ -37,8 +37,6 @@ class Presence:
     Created by `Party.join`; do not construct it directly. If its lease expires, it rejoins
     automatically.
     """
-
-    __module__ = "kvorum"
 
     def __init__(self, client: RecipeClient, prefix: bytes, value: bytes, ttl_ms: int) -> None:
         self._client = client
@@ -121,8 +119,6 @@ class Party:
         assert await party.members() == ()
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, client: RecipeClient, name: Bytes, ttl: float) -> None:
         self._client = client
         self._name = name
@@ -162,7 +158,7 @@ class Party:
 
             assert await kv.party("workers").members() == ()
         """
-        return _members(await look(self._client, self._prefix, timeout=timeout))
+        return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
         """Follow the party's membership.
@@ -193,8 +189,6 @@ class BlockingPresence(BlockingContext[Presence]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
     token = attribute(Presence.token)
 
 
@@ -203,8 +197,6 @@ class BlockingParty(Blocking[Party]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     join = plain(Party.join, BlockingPresence)
     members = blocking(Party.members)

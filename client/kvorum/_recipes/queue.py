@@ -119,8 +119,6 @@ class Job:
     Outside the block, all properties except `lost` raise `InvalidRequest`.
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self, queue: "Queue", name: str, *, timeout: float | None, cancel_on_loss: bool
     ) -> None:
@@ -220,8 +218,6 @@ class Queue:
                 await kv.put(f"failed/{job.id}", job.value)
         assert await mail.size() == 2
     """
-
-    __module__ = "kvorum"
 
     def __init__(self, client: RecipeClient, name: Bytes, ttl: float, cancel_on_loss: bool) -> None:
         self._client = client
@@ -425,8 +421,6 @@ class BlockingJob(BlockingContext[Job]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    __module__ = "kvorum"
-
     id = attribute(Job.id)
     token = attribute(Job.token)
     value = attribute(Job.value)
@@ -440,8 +434,6 @@ class BlockingQueue(Blocking[Queue]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     put = blocking(Queue.put)
     put_many = blocking(Queue.put_many)

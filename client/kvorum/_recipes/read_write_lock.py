@@ -32,8 +32,6 @@ class ReadWriteLock:
             assert not await catalog.read().try_acquire()
     """
 
-    __module__ = "kvorum"
-
     def __init__(self, client: RecipeClient, name: Bytes, options: "partial[Lock]") -> None:
         self._client = client
         self._name = name
@@ -78,8 +76,6 @@ class BlockingReadWriteLock(Blocking[ReadWriteLock]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     read = plain(ReadWriteLock.read, BlockingLock)
     write = plain(ReadWriteLock.write, BlockingLock)

@@ -30,15 +30,13 @@ class Semaphore:
             assert not await api.permit().try_acquire()
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self, client: RecipeClient, name: Bytes, permits: int, options: "partial[Lock]"
     ) -> None:
         if not 1 <= permits <= PERMITS_MAX:
             raise InvalidRequest(f"permits is {permits}; it must be from 1 to {PERMITS_MAX}")
         prefix = client.prefix_of("semaphore", name)
-        self._queue = WaitQueue(client, prefix, [prefix], room=permits)
+        self._queue = WaitQueue(client, prefix, [prefix], capacity=permits)
         self._name = name
         self._permits = permits
         self._options = options
@@ -66,7 +64,5 @@ class BlockingSemaphore(Blocking[Semaphore]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     permit = plain(Semaphore.permit, BlockingLock)

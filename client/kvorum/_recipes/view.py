@@ -44,8 +44,6 @@ class View(Mapping[bytes, Item]):
     the items then raises `PermissionDenied` or `Unauthenticated` until the view is left.
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self,
         client: RecipeClient,
@@ -277,8 +275,6 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
     The view can change while a thread reads it. `items()`, `values()` and `dict(view)` return
     consistent snapshots, and so does `view[key]` for the keys from one `keys()` call.
     """
-
-    __module__ = "kvorum"
 
     revision = attribute(View.revision)
     stale_for = attribute(View.stale_for)

@@ -1,9 +1,9 @@
 """The wait queue that locks, semaphores and elections share.
 
 A waiting contender watches only its nearest predecessor and reads the queue again when that key is
-deleted, so a release wakes one waiter. If `room` contenders can hold at the same time, it watches
-the nearest `2 * room - 1` predecessors until only `room - 1` of them remain. No permit can be free
-before that, and one nearly always is afterwards.
+deleted, so a release wakes one waiter. If `capacity` contenders can hold at the same time, it
+watches the nearest `2 * capacity - 1` predecessors until only `capacity - 1` of them remain. No
+permit can be free before that, and one nearly always is afterwards.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from kvorum._errors import KvorumError, LimitExceeded
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant, while_held
-from kvorum._recipes.mirror import look, until_deleted
+from kvorum._recipes.mirror import read_state, until_deleted
 from kvorum._recipes.wait_timeout import Begin
 from kvorum._types import Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
@@ -24,18 +24,18 @@ from kvorum_proto.command_pb2 import Query, Range, RangeResult
 class WaitQueue:
     """The queue of one name. A contender waits for earlier ones under any prefix in `behind`.
 
-    `room` is the number of concurrent holders. If it exceeds 1, `behind` must have one prefix.
+    `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must have one prefix.
     """
 
     def __init__(
-        self, client: RecipeClient, prefix: bytes, behind: Sequence[bytes], *, room: int = 1
+        self, client: RecipeClient, prefix: bytes, behind: Sequence[bytes], *, capacity: int = 1
     ) -> None:
-        assert room == 1 or len(behind) == 1, "several holders require a single queue"
+        assert capacity == 1 or len(behind) == 1, "several holders require a single queue"
         self._client = client
         self.prefix = prefix
         self._behind = behind
-        self._room = room
-        self._known = 2 * room - 1
+        self._capacity = capacity
+        self._known = 2 * capacity - 1
 
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
@@ -46,14 +46,14 @@ class WaitQueue:
         that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
         is unreachable. A failure leaves no key behind.
         """
-        looks = [_nearest(prefix, prefix_end(prefix), self._known) for prefix in self._behind]
+        reads = [_nearest(prefix, prefix_end(prefix), self._known) for prefix in self._behind]
         while True:
             contender = await contend(
-                self._client.leases, self.prefix, ttl_ms=ttl_ms, value=value, looks=looks
+                self._client.leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads
             )
             try:
                 ahead = self._ahead(contender.seen)
-                if len(ahead) >= self._room:
+                if len(ahead) >= self._capacity:
                     if begin is None:
                         await contender.leave()
                         return None
@@ -68,7 +68,7 @@ class WaitQueue:
     async def head(self, timeout: float | None) -> Participant | None:
         """Return the earliest contender, which is a holder, or None if the queue is empty."""
         mirrors = [
-            await look(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
+            await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
         ]
         present = [participant(key, value) for mirror in mirrors for key, value in mirror.items()]
@@ -77,16 +77,16 @@ class WaitQueue:
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
         """Return the nearest preceding keys; raise `LimitExceeded` if a page is too short."""
         ahead = [item.key for page in pages for item in page.items]
-        if len(ahead) < self._room and any(page.next_key for page in pages):
+        if len(ahead) < self._capacity and any(page.next_key for page in pages):
             raise LimitExceeded(
-                f"the nodes' scan_page_keys_max is too small for {self._room} permits"
+                f"the nodes' scan_page_keys_max is too small for {self._capacity} permits"
             )
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
         """Wait until `contender` is a holder or loses its lease."""
         revision = contender.token
-        while len(ahead) >= self._room:
+        while len(ahead) >= self._capacity:
             await self._until_left(ahead[: self._known], revision, contender)
             found = await while_held(contender, lambda: self._read_predecessors(contender))
             if found is None:
@@ -95,7 +95,7 @@ class WaitQueue:
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
         """Wait until enough of `ahead` have left to free a permit, or the lease is lost."""
-        count = len(ahead) - self._room + 1
+        count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
         )
@@ -115,9 +115,9 @@ class WaitQueue:
         caller = self._client.caller
         route = caller.dispatcher.route(contender.kept_lease.group)
         token = contender.key[len(self.prefix) :]
-        looks = [_nearest(contender.key, b"", 1)]
-        looks += [_nearest(prefix, prefix + token, self._known) for prefix in self._behind]
-        calls = [caller.start_query(route, Query(range=look), RANGE, None) for look in looks]
+        reads = [_nearest(contender.key, b"", 1)]
+        reads += [_nearest(prefix, prefix + token, self._known) for prefix in self._behind]
+        calls = [caller.start_query(route, Query(range=read), RANGE, None) for read in reads]
         own, *pages = await caller.finish_all(calls)
         if not own.items:
             contender.lose()

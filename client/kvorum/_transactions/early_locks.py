@@ -29,7 +29,7 @@ async def early_locks(
     primary = min(parts)
     deadline = asyncio.get_running_loop().time() + timeout
     identity = await new_identity(caller, primary, deadline)
-    unvalidated = {group: unjudged_part(part) for group, part in parts.items()}
+    unvalidated = {group: unvalidated_part(part) for group, part in parts.items()}
     coordinator = ThreePhaseCoordinator(identity, unvalidated)  # only its first phase is used
     are_held = True
 
@@ -46,7 +46,7 @@ async def early_locks(
         release()
 
 
-def unjudged_part(part: TransactionPart) -> TransactionPart:
+def unvalidated_part(part: TransactionPart) -> TransactionPart:
     """Return the same keys and ranges, validated only by their key counts, not by revisions."""
     unvalidated = TransactionPart()
     for read in part.reads:

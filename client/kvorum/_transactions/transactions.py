@@ -95,8 +95,6 @@ class Transaction:
     methods raise `InvalidRequest`.
     """
 
-    __module__ = "kvorum"
-
     def __init__(
         self,
         caller: Caller,
@@ -415,8 +413,6 @@ class BlockingTransaction(BlockingContext[Transaction]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    __module__ = "kvorum"
 
     id = attribute(Transaction.id)
     get = blocking(Transaction.get)

@@ -26,6 +26,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
+from aiohappyeyeballs import start_connection
+
 from kvorum_proto.net.certificate_names import Names, names_in
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.net.tls import ANY_NODE, TLS_NOT_SUPPORTED, TLS_REQUIRED, Tls, reason_of
@@ -467,8 +469,6 @@ async def _reach(
     loop = asyncio.get_running_loop()
     if is_literal(host):
         return await loop.create_connection(make, host, port, **security)
-    from aiohappyeyeballs import start_connection
-
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     connection = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_SECONDS)
     return await loop.create_connection(make, sock=connection, **security)

@@ -33,7 +33,7 @@ def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:
     """A waiter takes the lock when its predecessor leaves, even if that one was only waiting."""
 
     async def advance(self: WaitQueue, place: Contender, ahead: list[bytes]) -> None:
-        if len(ahead) >= self._room:
+        if len(ahead) >= self._capacity:
             await self._until_left(ahead, place.token, place)
 
     patch.setattr(WaitQueue, "_advance", advance)

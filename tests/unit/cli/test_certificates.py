@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from kvorum_cli.certificates import Certificate, make_ca, make_node, make_user, read_certificates
 from kvorum_cli.commands.cert import describe_certificate
-from kvorum_cli.commands.doctor import of_own_certificate
+from kvorum_cli.commands.doctor import own_certificate_problems
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
 from kvorum_proto.net.certificate_expiry import DAY_SECONDS
@@ -273,7 +273,7 @@ def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
     path = directory / "ann.pem"
 
     def warnings_at(days: int) -> list[str]:
-        found = of_own_certificate(path, ends - days * DAY_SECONDS)
+        found = own_certificate_problems(path, ends - days * DAY_SECONDS)
         assert all("'kvorum cert client ann --force'" in problem.remedy for problem in found)
         return [f"{problem.severity}: {problem.text}" for problem in found]
 
@@ -281,14 +281,14 @@ def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
     assert warnings_at(20) == [f"warning: your certificate {path} expires in 20 days"]
     assert warnings_at(-1) == [f"critical: your certificate {path} has expired"]
     path.unlink()
-    assert "cannot read" in of_own_certificate(path, ends)[0].text
+    assert "cannot read" in own_certificate_problems(path, ends)[0].text
 
 
 def test_doctor_with_24_hour_client_certificate_warns_only_when_overdue(directory: Path) -> None:
     made = make_user(directory, "ann", days=1)
     path, ends = made.files.certificate, made.certificate.ends.timestamp()
-    assert of_own_certificate(path, ends - 8 * 3600) == []
-    assert of_own_certificate(path, ends - 5 * 3600)[0].text.endswith("expires in 5 hours")
+    assert own_certificate_problems(path, ends - 8 * 3600) == []
+    assert own_certificate_problems(path, ends - 5 * 3600)[0].text.endswith("expires in 5 hours")
 
 
 def test_replacing_a_certificate_prints_the_old_serial(

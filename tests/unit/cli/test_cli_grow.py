@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import ExpectedMember, GroupMembers, Member, Membership
-from kvorum_cli.commands.grow import _check_alive, missing_to_spread
+from kvorum_cli.commands.grow import _check_alive, remaining_to_rebalance
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, Wanted
 from kvorum_cli.main import run
@@ -26,15 +26,15 @@ def spread(*voters: str, settled: bool = True) -> Membership:
 
 def test_grow_completes_when_partitions_are_balanced() -> None:
     coming = Membership(MEMBERS, (ExpectedMember("n3", "127.0.0.1:3"),), (CATALOG,))
-    assert missing_to_spread(coming) == "n3 to join"
-    assert missing_to_spread(spread("n1", settled=False)) == "1 of 2 groups to change"
-    assert missing_to_spread(spread("n1", "n1")) == "partitions to move"
-    assert missing_to_spread(spread("n1", "n1", "n2")) == ""
-    assert missing_to_spread(spread("n1 n2")) == ""
+    assert remaining_to_rebalance(coming) == "n3 to join"
+    assert remaining_to_rebalance(spread("n1", settled=False)) == "1 of 2 groups to change"
+    assert remaining_to_rebalance(spread("n1", "n1")) == "partitions to move"
+    assert remaining_to_rebalance(spread("n1", "n1", "n2")) == ""
+    assert remaining_to_rebalance(spread("n1 n2")) == ""
 
 
 def test_stopped_node_is_ignored_for_balance() -> None:
-    assert missing_to_spread(spread("n1", "n1"), stopped=["n1"]) == ""
+    assert remaining_to_rebalance(spread("n1", "n1"), stopped=["n1"]) == ""
 
 
 @pytest.mark.parametrize(

@@ -376,9 +376,9 @@ def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
     for name in ("n2", "n3"):
         (tmp_path / name).mkdir()
     write_lost_nodes(tmp_path / "n1", ["n2", "n3"])
-    assert LocalCluster.prepare(tmp_path, Wanted()).leave_out_lost() == ["n2", "n3"]
+    assert LocalCluster.prepare(tmp_path, Wanted()).exclude_lost_nodes() == ["n2", "n3"]
     cluster = LocalCluster.prepare(tmp_path, Wanted())
-    assert cluster.leave_out_lost() == []
+    assert cluster.exclude_lost_nodes() == []
     assert [node.name for node in cluster.manifest.nodes] == ["n1"]
     assert sorted(path.name for path in tmp_path.iterdir() if path.is_dir()) == [
         "n1",

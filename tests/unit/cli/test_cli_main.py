@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import get_args
 
 import click
 import pytest
@@ -28,7 +27,7 @@ from kvorum_cli.commands.member import member
 from kvorum_cli.commands.queue import queue
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit
-from kvorum_cli.main import VERBS, cli, main, run
+from kvorum_cli.main import COMMANDS, cli, main, run
 from tests.kit.cluster import UNREACHABLE
 
 PROGRAM = "from kvorum_cli.main import main; main()"
@@ -92,7 +91,7 @@ def test_help_lists_commands_in_declared_order(
 ) -> None:
     run(["--help"])
     listed = re.findall(r"^  ([a-z]+)  ", capsys.readouterr().out, re.MULTILINE)
-    assert listed == list(VERBS) == [subcommand.name for subcommand in cli.commands.values()]
+    assert listed == list(COMMANDS) == [subcommand.name for subcommand in cli.commands.values()]
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["get", "--version"]])
@@ -100,7 +99,7 @@ def test_version_option_prints_version(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(arguments) == 0
-    assert capsys.readouterr().out == f"kvorum {settings.version()}\n"
+    assert capsys.readouterr().out == f"kvorum {kvorum.__version__}\n"
 
 
 def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -317,11 +316,6 @@ def test_balancing_comes_from_the_option_or_the_environment(
     arguments = ("get", "x", "--endpoints", UNREACHABLE, "--timeout", "0.05")
     assert "balancing is 'random'" in line_of(capsys, *arguments, code=Exit.REFUSED)
     line_of(capsys, *arguments, "--balancing", "least_loaded", code=Exit.UNAVAILABLE)
-
-
-def test_defaults_match_client_library() -> None:
-    assert settings.DEFAULT_ENDPOINTS == kvorum.DEFAULT_ENDPOINTS
-    assert get_args(kvorum.Balancing) == settings.BALANCING
 
 
 # --- Exit codes ---

@@ -14,9 +14,9 @@ from kvorum import (
 from kvorum._core.results import MEMBERSHIP
 from kvorum_cli.commands.member import (
     ProgressLine,
-    missing_to_drain,
-    missing_to_join,
-    missing_to_settle,
+    remaining_to_converge,
+    remaining_to_drain,
+    remaining_to_join,
 )
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
@@ -68,8 +68,8 @@ def test_table_with_several_partitions_shows_partition_counts(
 def test_member_is_drained_when_it_holds_no_partitions() -> None:
     catalog = GroupMembers(0, ("n1",), (), True)
     groups = (catalog, GroupMembers(1, ("n2",), (), False), GroupMembers(2, ("n1",), (), True))
-    assert missing_to_drain(Membership((), (), groups), "n1") == "2 of 2 partitions to move"
-    assert missing_to_drain(Membership((), (), groups[:1]), "n1") == ""
+    assert remaining_to_drain(Membership((), (), groups), "n1") == "2 of 2 partitions to move"
+    assert remaining_to_drain(Membership((), (), groups[:1]), "n1") == ""
 
 
 @pytest.mark.parametrize(
@@ -82,8 +82,8 @@ def test_member_is_drained_when_it_holds_no_partitions() -> None:
     ],
 )
 def test_wait_reports_pending_step(membership: Membership, missing: str) -> None:
-    assert missing_to_join(membership, "n4") == missing
-    assert membership.settled == (missing_to_settle(membership) == "")
+    assert remaining_to_join(membership, "n4") == missing
+    assert membership.settled == (remaining_to_converge(membership) == "")
 
 
 def test_piped_progress_prints_one_line_per_change(

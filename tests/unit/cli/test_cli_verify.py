@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum import StateComparison
-from kvorum_cli.commands.cluster import check_whole
+from kvorum_cli.commands.cluster import check_all_partitions_reachable
 from kvorum_cli.commands.verify import print_comparisons
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
@@ -54,9 +54,9 @@ def test_unreachable_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str
 
 def test_partition_without_reachable_replica_exits_incomplete() -> None:
     second = replace(ALL, group=2)
-    check_whole([NODE])
+    check_all_partitions_reachable([NODE])
     with pytest.raises(Stop, match="no reachable node holds group 2, so its keys are") as stop:
-        check_whole([replace(NODE, partitions=(ALL, second))])
+        check_all_partitions_reachable([replace(NODE, partitions=(ALL, second))])
     assert stop.value.code is Exit.INCOMPLETE
     other = replace(NODE, groups=(replace(NODE.groups[1], group=2),))
-    check_whole([replace(NODE, partitions=(ALL, second)), other])
+    check_all_partitions_reachable([replace(NODE, partitions=(ALL, second)), other])

@@ -17,7 +17,7 @@ from typing import Any, Self
 import pytest
 
 from kvorum import Client, ClientClosed
-from kvorum._blocking import BlockingContext, blocking, giving, iterating, taking
+from kvorum._blocking import BlockingContext, acquiring, blocking, iterating, releasing
 from kvorum._client import AsyncClient
 from kvorum._io.environment import Environment
 from tests.kit.cluster import UNREACHABLE
@@ -67,8 +67,8 @@ class Room:
 class BlockingRoom(BlockingContext[Room]):
     """See Room."""
 
-    enter = taking(Room.enter, Room.leave)
-    leave = giving(Room.leave)
+    enter = acquiring(Room.enter, Room.leave)
+    leave = releasing(Room.leave)
     ask = blocking(Room.ask)
     numbers = iterating(Room.numbers)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_cli.guarded.whereabouts import Whereabouts
+from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.settings import Settings
 
 
@@ -22,7 +22,7 @@ from kvorum_cli.settings import Settings
 def test_given_endpoints_are_followed_by_current_members(
     typed: str, first: str, last: str, added: str
 ) -> None:
-    where = Whereabouts(Settings(endpoints=typed))
+    where = ClusterEndpoints(Settings(endpoints=typed))
     where.learn(first.split())
     where.learn(last.split())
     assert where.variables["KVORUM_ENDPOINTS"] == typed + added

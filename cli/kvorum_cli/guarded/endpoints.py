@@ -8,23 +8,19 @@ The current client already knows them, so no request is needed.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-from kvorum import KvorumError
+from kvorum import AsyncClient, KvorumError
 from kvorum_cli.settings import ENDPOINTS_VARIABLE, Settings
 from kvorum_proto.net.endpoints import is_literal, split_address
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
-
-    from kvorum import AsyncClient
 
 T = TypeVar("T")
 
 
-class Whereabouts:
+class ClusterEndpoints:
     """The configured endpoints and the most recently discovered members."""
 
     def __init__(self, chosen: Settings) -> None:
