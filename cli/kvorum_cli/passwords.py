@@ -24,7 +24,7 @@ def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = 
     try:
         return str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
     except UnicodeError:
-        raise click.UsageError("the name or the password has bytes that are not UTF-8") from None
+        raise click.UsageError("the user name or the password is not valid UTF-8") from None
 
 
 def _in_file(file: str, option: str) -> str:

@@ -45,7 +45,7 @@ def as_bytes(value: Bytes, name: str) -> bytes:
     if isinstance(value, (str, bytes, bytearray, memoryview)):
         if len(value) > REQUEST_BYTES_MAX:  # check before copying
             raise LimitExceeded(
-                f"{name} has {len(value)} bytes; a request holds at most {REQUEST_BYTES_MAX}"
+                f"{name} has {len(value)} bytes; the request size limit is {REQUEST_BYTES_MAX}"
             )
         return value.encode() if isinstance(value, str) else bytes(value)
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; convert it first")
@@ -332,19 +332,23 @@ class Field:
         return self._compare(wire.Compare.GREATER, other)
 
     def __bool__(self) -> bool:
-        raise TypeError(f'compare it first: kv.{self._name}(key) == "..."')
+        raise TypeError(
+            f'a field has no truth value; build a condition with kv.{self._name}(key) == "..."'
+        )
 
     def _compare(self, relation: wire.Compare.Relation, other: object) -> Compare:
         message = wire.Compare(relation=relation, key=self._key, range_end=self._end)
         if self._name == "value":
             if not isinstance(other, (str, bytes)):
                 raise TypeError(
-                    f"a value is compared with str or bytes, not {type(other).__name__}"
+                    f"a value must be compared with str or bytes, not {type(other).__name__}"
                 )
             message.value = as_bytes(other, "value")
         else:
             if not isinstance(other, int):
-                raise TypeError(f"{self._name} is compared with int, not {type(other).__name__}")
+                raise TypeError(
+                    f"{self._name} must be compared with int, not {type(other).__name__}"
+                )
             setattr(message, self._name, as_int64(other, self._name))
         return Compare(message)
 
@@ -384,7 +388,9 @@ def as_timeout(seconds: float) -> float:
     try:
         number = float(seconds)
     except OverflowError:
-        raise InvalidRequest("timeout is too large") from None
+        raise InvalidRequest(
+            "timeout is too large; give a number of seconds that fits into a float"
+        ) from None
     if math.isnan(number):
         raise InvalidRequest(f"timeout is {seconds}; it must be a number of seconds")
     return max(seconds, 0)
@@ -432,7 +438,7 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             write_txn(target.txn, operation, depth + 1)
         case _:
             raise TypeError(
-                f"a txn holds Put, Get, Delete, DeleteRange, Scan, Increment and Txn, "
+                f"a txn operation must be Put, Get, Delete, DeleteRange, Scan, Increment or Txn, "
                 f"not {type(operation).__name__}"
             )
 
@@ -442,7 +448,9 @@ def write_txn(target: wire.Txn, txn: Txn, depth: int = 1) -> None:
         raise LimitExceeded(f"txns are nested more than {TXN_DEPTH_MAX} deep")
     for compare in txn.when:
         if not isinstance(compare, Compare):
-            raise TypeError(f"when holds compares such as kv.version(key) == 0, not {compare!r}")
+            raise TypeError(
+                f"'when' must contain conditions such as kv.version(key) == 0, not {compare!r}"
+            )
         target.compares.append(compare.message)
     for operation in txn.then:
         write_operation(target.success.add(), operation, depth)

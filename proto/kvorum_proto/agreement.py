@@ -20,16 +20,16 @@ def write_quorum_problem(write_quorum: int, *, replicas: int, protocol: str) -> 
     >>> write_quorum_problem(2, replicas=5, protocol="paxos") is None
     True
     >>> write_quorum_problem(2, replicas=5, protocol="raft")
-    'a write quorum of 2 needs --consensus paxos: under raft it is always more than half'
+    'a write quorum of 2 needs --consensus paxos: raft always uses a majority'
     """
     if not write_quorum:
         return None
     subject = f"a write quorum of {write_quorum}"
     if protocol not in FLEXIBLE_QUORUM_PROTOCOLS:
         others = " or ".join(sorted(FLEXIBLE_QUORUM_PROTOCOLS))
-        return f"{subject} needs --consensus {others}: under {protocol} it is always more than half"
+        return f"{subject} needs --consensus {others}: {protocol} always uses a majority"
     if write_quorum > replicas:
-        return f"{subject} is more than the {replicas} replicas of a partition"
+        return f"{subject} is more than the {replicas} replicas of a partition; lower it"
     if write_quorum == 1 < replicas:
-        return f"{subject} would lose acknowledged writes with any one node; ask for at least 2"
+        return f"{subject} loses acknowledged writes if one node is lost; use at least 2"
     return None

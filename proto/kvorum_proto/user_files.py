@@ -57,8 +57,8 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
     if meant == literal or not os.path.lexists(literal):
         return meant
     warn(
-        f"{literal} is {literal.absolute()}, because that exists; move it to {meant}, where "
-        "~ leads without it"
+        f"{literal} refers to {literal.absolute()}, because a directory named '~' exists; "
+        f"move the data to {meant} to use the home directory"
     )
     return literal
 

@@ -154,7 +154,9 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
         for _ in range(3):
             buffer = io.BytesIO()
             summary = await kv.backup(buffer)
-            with pytest.raises(InvalidRequest, match="group 2 is not lost: it has a leader"):
+            with pytest.raises(
+                InvalidRequest, match="group 2 cannot be excluded as lost: it has a leader"
+            ):
                 await kv.backup(io.BytesIO(), without=[2])
             assert len(summary.revisions) == 4
             found = items_in(buffer.getvalue())
@@ -378,7 +380,7 @@ def test_corrupt_backup_is_rejected_with_the_byte_offset(
     for subcommand in subcommands:
         assert run(["backup", *subcommand]) == 5
         output = capsys.readouterr().err
-        assert output.startswith(f"kvorum: {path} is damaged at byte ")
+        assert output.startswith(f"kvorum: {path} is corrupt at byte ")
         assert output.count("\n") == 1
     assert [file.name for file in tmp_path.iterdir()] == ["a.kvb"]
 
@@ -452,7 +454,7 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
         (
             ["--name", "n1", "--initial-cluster", "n1=h:1", "--token", "t", "--nodes", "2"],
             2,
-            "for clusters on this machine only",
+            "apply only to a local cluster",
         ),
         (["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t"], 2, "does not name"),
     ],

@@ -112,19 +112,19 @@ async def test_double_barrier_party_that_raises_leaves_without_waiting(kv: Async
         async with other:
             with pytest.raises(ValueError, match="its own"):
                 await failure
-            with pytest.raises(InvalidRequest, match="entered already"):
+            with pytest.raises(InvalidRequest, match="already in use"):
                 await other.__aenter__()
     assert entered.is_set()
 
 
 async def test_double_barrier_entry_and_exit_time_out(kv: AsyncClient) -> None:
-    with pytest.raises(DeadlineExceeded, match=r"'lonely' was not complete for 0\.1 s"):
+    with pytest.raises(DeadlineExceeded, match=r"'lonely' was still missing parties for 0\.1 s"):
         async with kv.double_barrier("lonely", parties=2, timeout=0.1):
             raise AssertionError("the barrier opened for a single party")
     slow, impatient = (kv.double_barrier("slow", parties=2) for _ in range(2))
     await asyncio.gather(slow.__aenter__(), impatient.__aenter__())
     impatient._timeout = 0.1  # applies only to the exit
-    with pytest.raises(DeadlineExceeded, match=r"others stayed in 'slow' for 0\.1 s"):
+    with pytest.raises(DeadlineExceeded, match=r"other parties stayed in 'slow' for 0\.1 s"):
         await impatient.__aexit__(None, None, None)
     await slow.__aexit__(None, None, None)
 
@@ -137,7 +137,7 @@ async def test_double_barrier_raises_lease_lost_when_disconnected(tmp_path: Path
                 cluster.nodes[0].kill()
                 await barrier.lost.wait()
 
-        with pytest.raises(LeaseLost, match="the place in 'cut' was lost"):
+        with pytest.raises(LeaseLost, match="the membership in 'cut' was lost"):
             await party()
         cluster.start()
 

@@ -142,7 +142,10 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
     assert len(kvorum("scan", "--prefix", "many/").splitlines()) == 600
     many.write_text(many.read_text() + " put many/0 1 ttl 5\n")
     line = kvorum("txn", "--file", str(many), code=5)
-    assert "transaction_operations_max (128), and a lease or a ttl has to fit one step" in line
+    assert (
+        "transaction_operations_max (128), and a lease or a ttl is supported only within the limits"
+        in line
+    )
 
 
 def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:
@@ -262,7 +265,7 @@ def test_node_start_failure_is_reported(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     failed = up(tmp_path / "data", "--nodes", "1", "--base-port", str(free_ports(1)[0]))
     assert failed.returncode == 4
-    assert failed.stderr.startswith("kvorum: the cluster was stopped: n1 ended; the last line of ")
+    assert failed.stderr.startswith("kvorum: the cluster was stopped: n1 exited; the last line of ")
     assert "KVORUM_LOG_LEVEL is 'loud'" in failed.stderr
 
 
@@ -277,7 +280,7 @@ def test_failed_node_restart_leaves_other_nodes_running(
         monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
         failed = up(data)
         assert failed.returncode == 4
-        assert failed.stderr.startswith("kvorum: n1, n3 still run: n2 ended; the last line of ")
+        assert failed.stderr.startswith("kvorum: n1, n3 still run: n2 exited; the last line of ")
         assert pids(data) == before
         for process in before.values():
             os.kill(process, 0)
@@ -296,7 +299,7 @@ def test_node_with_lost_data_does_not_block_other_nodes(tmp_path: Path) -> None:
     try:
         failed = up(data)
         assert failed.returncode == 4
-        assert failed.stderr.startswith("kvorum: n1, n3 still run: n2 ended; the last line of ")
+        assert failed.stderr.startswith("kvorum: n1, n3 still run: n2 exited; the last line of ")
         assert "member replace n2" in failed.stderr
         endpoints = json.loads(first.stdout)["endpoints"]
         assert run(["--endpoints", endpoints, "member", "replace", "n2"]) == 0

@@ -19,7 +19,7 @@ def test_doctor_reports_a_missing_backup_until_one_is_saved(kvorum: Shell, tmp_p
         assert severities == sorted(severities), "the most severe problem comes first"
         return [problem["text"] for problem in found]
 
-    assert "no node remembers a complete backup" in problems()
+    assert "no node has a record of a complete backup" in problems()
     kvorum("backup", "save", str(tmp_path / "all.kvb"))
     found = kvorum.json("doctor", "--data", str(tmp_path), code=None)["problems"]
     assert "backup" not in str(found).replace(str(tmp_path), "")  # a slow-disk warning has the path

@@ -151,7 +151,7 @@ def test_whoami_shows_user_roles_and_keys(kvorum: As) -> None:
         "capabilities": ["status"],
         "grants": [],
     }
-    assert "prove no user" in kvorum("", "whoami", code=5)
+    assert "do not identify a user" in kvorum("", "whoami", code=5)
 
 
 def test_auth_status_shows_administrators_only_to_administrators(kvorum: As) -> None:

@@ -142,7 +142,7 @@ async def test_limit_errors_name_the_limit(kv: AsyncClient) -> None:
         await kv.put("k" * 9000, "v")
     with pytest.raises(LimitExceeded, match="value_bytes_max"):
         await kv.put("k", b"v" * (3 << 19))
-    with pytest.raises(LimitExceeded, match="a request holds at most"):
+    with pytest.raises(LimitExceeded, match="the request size limit is"):
         await kv.put("k", b"v" * (3 << 20))
 
 

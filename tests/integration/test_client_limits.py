@@ -115,7 +115,7 @@ async def test_txn_operation_limit_error_suggests_a_transaction(
 
 def test_blocking_client_enforces_the_same_limits(cluster: Cluster) -> None:
     with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
-        with pytest.raises(LimitExceeded, match="9437184 bytes; a request holds at most"):
+        with pytest.raises(LimitExceeded, match="9437184 bytes; the request size limit is"):
             kv.get(KEY)
         with pytest.raises(LimitExceeded, match="bytes in one partition"):
             kv.run_transaction(lambda t: [t.put(f"large/{one}", VALUE) for one in range(9)])

@@ -71,7 +71,7 @@ async def test_srv_lookup_returns_ports_priorities_and_weights(names: DnsServer)
         ("dns", "nowhere.test", "does not exist"),
         ("srv", "host.test", "has no SRV records"),
         ("dns", "text.test", "has no address"),
-        ("srv", "closed.test", "names no host"),
+        ("srv", "closed.test", "has no SRV record that names a host"),
     ],
 )
 async def test_failed_lookup_reports_the_reason(

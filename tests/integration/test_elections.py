@@ -102,7 +102,7 @@ async def test_deposed_leader_cannot_proclaim(kv: AsyncClient) -> None:
         async with election.campaign("old") as leadership:
             (lease,) = await kv.leases()
             await kv.revoke_lease(lease.id)
-            with pytest.raises(LockLost, match="the cluster has ended its lease"):
+            with pytest.raises(LockLost, match="its lease expired or was revoked"):
                 await leadership.proclaim("still here")
             assert leadership.lost.is_set()
 

@@ -180,8 +180,8 @@ async def test_auth_enable_rejects_lockouts_and_changes_nothing(
         await root.disable_auth()
         before = await root.accounts()
         for credentials, admin, reason in (
-            ([], "boss", "prove no user"),
-            (certificate(cluster.authority.node("n1")), "boss", "prove no user"),
+            ([], "boss", "do not identify a user"),
+            (certificate(cluster.authority.node("n1")), "boss", "do not identify a user"),
             (certificate(cluster.authority.user("boss")), "bos", "who is no user"),
             (certificate(cluster.authority.user("team")), "taem", "not an administrator"),
             (password("boss", right), "boss", "has this password"),

@@ -106,7 +106,9 @@ async def test_foreign_or_missing_client_certificate_gets_a_clear_error(
     async with AsyncClient(
         local.endpoints, tls=TLS(local.tls.ca, files.certificate, files.key), timeout=2
     ) as kv:
-        with pytest.raises(Unavailable, match="our certificate was refused: it is of an unknown"):
+        with pytest.raises(
+            Unavailable, match="the remote side rejected our certificate: its CA is not trusted"
+        ):
             await kv.get("greeting")
     async with AsyncClient(local.endpoints, tls=local.tls.ca) as kv:
         with pytest.raises(Unauthenticated, match="this node wants a certificate"):
@@ -166,7 +168,7 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     assert "export KVORUM_ENDPOINTS=" in plain, plain
     endpoints = f"{local.endpoints},127.0.0.1:1"
     assert in_shell(f"kvorum get greeting --endpoints {endpoints}") == "hello\n"
-    assert "it speaks no TLS: start it with a certificate" in in_shell(
+    assert "the node does not use TLS: start it with a certificate" in in_shell(
         f"kvorum get greeting --timeout 2 --endpoints {local.endpoints} --tls-ca '{local.tls.ca}'"
     )
     assert in_shell(f"kvorum status --endpoints {local.endpoints}").count("healthy") == 4

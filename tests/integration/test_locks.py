@@ -224,7 +224,7 @@ def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cl
             assert kv.lock("behind itself").try_acquire(), "no waiter may remain in the queue"
         finally:
             signal.signal(signal.SIGUSR1, before)
-    assert losses == ["the same thread waits for the lock 'behind itself' already"]
+    assert losses == ["this thread is already waiting for the lock 'behind itself'"]
 
 
 async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:

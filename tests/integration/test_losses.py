@@ -161,7 +161,7 @@ async def test_lost_lease_must_be_exited_before_reentering(kv: AsyncClient, cloc
     await lease.__aenter__()
     clock.block()
     await lease.lost.wait()
-    with pytest.raises(InvalidRequest, match="is entered already"):
+    with pytest.raises(InvalidRequest, match="is already in use"):
         await lease.__aenter__()
     with pytest.raises(LeaseLost):
         await lease.__aexit__(None, None, None)

@@ -55,7 +55,7 @@ async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> No
     server = NameServer(Config(dns_listen=server_address), lambda: seen[0])
     try:
         cluster.start()
-        await says(cluster.nodes[0], "no DNS server answers")
+        await says(cluster.nodes[0], "no DNS server responds")
         await server.start()
         await says(cluster.nodes[0], "names n1, n2: no running cluster")
         seen[0] = known(cluster.nodes)

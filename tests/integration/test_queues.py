@@ -200,7 +200,7 @@ async def test_job_with_a_revoked_lease_stays_in_the_queue(
             (lease,) = await kv.leases()
             await kv.revoke_lease(lease.id)
 
-    with pytest.raises(LeaseLost, match="was lost: the cluster has ended its lease"):
+    with pytest.raises(LeaseLost, match="was lost: its lease expired or was revoked"):
         await work()
     assert await queue.size() == 1
     async with queue.take() as job:

@@ -326,7 +326,9 @@ def restore(
     if any(machine) and not all(machine):
         raise click.UsageError("--name, --initial-cluster and --token must be given together")
     if any(machine) and (nodes or base_port):
-        raise click.UsageError("--nodes and --base-port are for clusters on this machine only")
+        raise click.UsageError(
+            "--nodes and --base-port apply only to a local cluster; omit them or --name"
+        )
     options = Options(
         file=file,
         partitions=partitions,

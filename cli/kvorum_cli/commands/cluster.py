@@ -260,7 +260,7 @@ def _print_compacted(oldest: dict[int, int]) -> None:
     if settings().json:
         write_json({"oldest_revisions": oldest})
     elif not oldest:
-        write_line("nothing to compact: no more revisions than these are kept")
+        write_line("nothing to compact: the history is not longer than --keep")
     elif len(oldest) == 1:
         write_line(f"compacted: revision {max(oldest.values())} is the oldest that can be read")
     else:

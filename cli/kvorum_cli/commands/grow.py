@@ -49,7 +49,7 @@ def grow(nodes: int, data: Path) -> None:
     have their share of the data. If interrupted, run it again to resume.
     """
     if settings().endpoints is not None:
-        raise click.UsageError("grow uses the cluster in --data: omit --endpoints")
+        raise click.UsageError("'kvorum grow' uses the cluster in --data: omit --endpoints")
     cluster = LocalCluster.find(data)
     present = cluster.manifest.nodes
     if not cluster.running():
@@ -134,7 +134,7 @@ def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
         if node.name in stopped:
             raise Stop(
                 Exit.UNAVAILABLE,
-                f"{node.name} ended; the last line of {cluster.log_of(node.name)}: "
+                f"{node.name} exited; the last line of {cluster.log_of(node.name)}: "
                 f"{cluster.last_log_line(node.name)}",
             )
 

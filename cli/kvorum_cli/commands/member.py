@@ -175,7 +175,9 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
     address; use this for a machine that lost its disk.
     """
     if new_name is not None and address is None:
-        raise click.UsageError("give HOST:PORT of the new node as well, or only the old name")
+        raise click.UsageError(
+            "the new node's address is missing: give its name and HOST:PORT, or neither"
+        )
     if address is not None:
         _check_address(address)
 
@@ -235,11 +237,11 @@ def remove(name: str, wait: bool) -> None:
         return is_expected
 
     if call(run, name):
-        _print_result({"removed": name}, f"{name} is not expected any more")
+        _print_result({"removed": name}, f"{name} is no longer expected to join")
         return
     _print_result({"removed": name}, f"{name} will be removed")
     if wait:
-        _wait_for(remaining_to_converge, f"{name} is no member any more")
+        _wait_for(remaining_to_converge, f"{name} is no longer a member")
 
 
 @member.command(
@@ -294,7 +296,10 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
         membership = await client.membership()
         voting = [one.group for one in membership.groups if name in one.voters]
         if group is not None and group not in voting:
-            raise Stop(Exit.REFUSED, f"transfer {name}: it does not vote in group {group}")
+            raise Stop(
+                Exit.REFUSED,
+                f"cannot transfer leadership to {name}: it is not a voter in group {group}",
+            )
         wanted = voting if group is None else [group]
         for number in wanted:
             await client.transfer_leadership(number, name)

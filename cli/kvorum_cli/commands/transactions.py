@@ -73,7 +73,7 @@ def next_step(info: TransactionInfo) -> str:
         case "pending" if info.remaining > 0:
             return f"its client commits within {info.remaining:.1f} s, or it is aborted"
         case "pending":
-            return f"its time is over: {groups} will ask and unlock"
+            return f"it has expired: {groups} will query the outcome and unlock"
 
 
 @transactions.command(cls=Command, examples="kvorum transactions show 3f2a9c")
@@ -130,15 +130,15 @@ def conclusion(outcome: str, info: TransactionInfo | None) -> str:
     """Describe an outcome in one line."""
     match outcome:
         case "committed":
-            return "committed: what it wrote shows everywhere within moments"
+            return "committed: its writes will be visible in all partitions shortly"
         case "aborted":
-            return "aborted: it has written nothing; its locks go within moments"
+            return "aborted: it has written nothing; its locks will be released shortly"
         case "unknown":
-            return "forgotten: it was over everywhere long ago"
+            return "forgotten: it finished long ago, and its outcome is no longer stored"
         case _ if info is None:
             return "pending: it holds no locks, and its client may still commit it"
         case _:
-            return f"pending: {next_step(info)}, and its locks go"
+            return f"pending: {next_step(info)}, and its locks are then released"
 
 
 def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo | None:

@@ -36,7 +36,7 @@ from kvorum import (
 from kvorum_cli.exits import Exit, Stop
 
 NO_REVISION = 0
-SPREAD = "the keys lie in several partitions"
+SPREAD = "the keys are in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
@@ -65,11 +65,14 @@ def check_operation(operation: Operation, reason: str) -> None:
         case Put():
             problem = "a lease or a ttl"
         case _:
-            problem = "a txn in a txn"
+            problem = "a nested txn"
     if reason == SPREAD:
         remedy = f"{problem} cannot span them; give the keys a common {{tag}}, or leave it out"
     else:
-        remedy = f"{problem} has to fit one step; do it in several, or leave it out"
+        remedy = (
+            f"{problem} is supported only within the limits of one txn; "
+            "split the txn, or leave it out"
+        )
     raise Stop(Exit.REFUSED, f"txn: {reason}, and {remedy}")
 
 

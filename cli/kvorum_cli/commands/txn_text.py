@@ -158,7 +158,7 @@ def parse(text: str) -> Txn:
         keyword = statement.words[0].keyword
         if keyword == "end" and len(statement.words) == 1:
             if len(open_txns) == 1:
-                raise statement.error("'end' closes a 'txn' line, and none is open")
+                raise statement.error("'end' has no matching 'txn' line")
             nested = open_txns.pop().finish()
             _branch(open_txns[-1], statement).append(nested)
         elif keyword in _HEADINGS and len(statement.words) == 1:
@@ -184,7 +184,9 @@ def parse(text: str) -> Txn:
 
 def _statements(text: str) -> Iterator[Statement]:
     if text.count("\n") > LINES_MAX:
-        raise TxnSyntaxError(LINES_MAX + 1, f"a txn has at most {LINES_MAX} lines")
+        raise TxnSyntaxError(
+            LINES_MAX + 1, f"the txn is too long; it may have at most {LINES_MAX} lines"
+        )
     for number, line in enumerate(text.split("\n"), 1):
         words = list(islice(_words(number, line), WORDS_MAX))
         if words:
@@ -202,7 +204,7 @@ def _words(number: int, line: str) -> Iterator[Word]:
         if match is None:
             raise TxnSyntaxError(
                 number,
-                f"quotes do not match at {line[position : position + 20]!r}; "
+                f"unbalanced quotes at {line[position : position + 20]!r}; "
                 'they go around a whole word, and \\" is a quote in it',
             )
         quoted = match["quoted"]
@@ -239,7 +241,7 @@ def _begin_heading(draft: _Draft, heading: str, statement: Statement) -> None:
     if heading in draft.seen:
         raise statement.error(f"{heading!r} appears twice in this txn")
     if heading == "when" and draft.seen:
-        raise statement.error("'when' comes before 'then' and 'else'")
+        raise statement.error("'when' must come before 'then' and 'else'")
     draft.seen.append(heading)
     draft.heading = heading
 

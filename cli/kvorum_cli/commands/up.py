@@ -93,7 +93,7 @@ def up(
     read from the environment: KVORUM_LOG_LEVEL=debug kvorum up.
     """
     if settings().endpoints is not None:
-        raise click.UsageError("up starts its own cluster: omit --endpoints")
+        raise click.UsageError("'kvorum up' starts its own cluster: omit --endpoints")
     wanted = Wanted(
         nodes=nodes,
         base_port=base_port,

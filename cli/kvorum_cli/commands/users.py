@@ -280,7 +280,7 @@ def _permission_arguments(
     if given and not read and not write:
         read = write = True
     if not (given or read or write or capabilities or users):
-        raise click.UsageError("nothing specified: give keys, a capability or a user")
+        raise click.UsageError("no permission was specified: give keys, a capability or a user")
     return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
 
 
@@ -385,7 +385,8 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
     if not name:
         raise Stop(
             Exit.REFUSED,
-            "your credentials prove no user, so you would be locked out; connect over TLS with a "
+            "your credentials do not identify a user, so you would be locked out; "
+            "connect over TLS with a "
             "user's certificate ('kvorum cert client NAME'), or --user after 'kvorum user add'",
         )
     if name != admin and name not in _administrators(accounts):
@@ -525,7 +526,8 @@ def whoami() -> None:
     if identity.auth_enabled and not identity.user:
         raise Stop(
             Exit.REFUSED,
-            "auth is enabled and your credentials prove no user; give --user, or the certificate "
+            "auth is enabled and your credentials do not identify a user; "
+            "give --user, or the certificate "
             "of a user",
         )
     answer: dict[str, object] = {

@@ -58,6 +58,7 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
     if undecided:
         raise Stop(
             Exit.UNDECIDED,
-            f"too few replicas answered in group {', '.join(undecided)}; 'kvorum status' shows "
+            f"too few replicas responded to compare the states of group {', '.join(undecided)}; "
+            "'kvorum status' shows "
             "which nodes are down",
         )

@@ -226,7 +226,7 @@ class HeldCommand:
             if not group:
                 return
             if os.WIFSTOPPED(status):
-                note = f"suspended: {self._name} is lost within {self._ttl:g} s"
+                note = f"suspended: {self._name} will be lost within {self._ttl:g} s"
                 self._terminal.suspend(group, os.WSTOPSIG(status), note)
                 continue
             code = self._process.returncode = os.waitstatus_to_exitcode(status)
@@ -254,4 +254,4 @@ def find_program(name: str) -> str:
             Exit.CANNOT_RUN, f"cannot run {name}: it is not executable; run 'chmod +x' on it"
         )
     hint = f"; to use shell syntax, run sh -c {as_typed(name)}" if " " in name else ""
-    raise Stop(Exit.NO_PROGRAM, f"there is no program {name!r}{hint}")
+    raise Stop(Exit.NO_PROGRAM, f"command not found: {name!r}{hint}")

@@ -100,7 +100,10 @@ class Manifest:
         """Return a copy with DNS enabled. Raise Stop if a port is out of range."""
         last_port = max(int(node.dns_address.rpartition(":")[2]) for node in self.nodes)
         if last_port > PORT_MAX:
-            raise Stop(Exit.USAGE, f"the ports for --dns go beyond port {PORT_MAX}")
+            raise Stop(
+                Exit.USAGE,
+                f"the DNS ports for --dns would exceed {PORT_MAX}; use a lower --base-port",
+            )
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
@@ -110,7 +113,10 @@ class Manifest:
         last_port = max(int(node.address.rpartition(":")[2]) for node in known)
         missing = nodes - len(self.nodes)
         if last_port + missing > PORT_MAX:
-            raise Stop(Exit.USAGE, f"{missing} more nodes go beyond port {PORT_MAX}")
+            raise Stop(
+                Exit.USAGE,
+                f"{missing} more nodes would need ports above {PORT_MAX}; add fewer nodes",
+            )
         new = (
             LocalNode(f"n{last + number}", f"{HOST}:{last_port + number}", joined=True)
             for number in range(1, missing + 1)
@@ -136,7 +142,11 @@ class Wanted:
         nodes = self.nodes or NODES_DEFAULT
         base_port = self.base_port or BASE_PORT_DEFAULT
         if base_port + nodes - 1 > PORT_MAX:
-            raise Stop(Exit.USAGE, f"{nodes} nodes from port {base_port} go beyond port {PORT_MAX}")
+            raise Stop(
+                Exit.USAGE,
+                f"{nodes} nodes from port {base_port} would need ports above {PORT_MAX}; "
+                "lower --base-port",
+            )
         if self.replicas is not None and self.replicas > nodes:
             raise Stop(
                 Exit.USAGE, f"{nodes} nodes cannot hold {self.replicas} replicas: lower --replicas"
@@ -223,7 +233,10 @@ class LocalCluster:
         """Return the existing cluster in `directory`. Raise Stop if there is none."""
         manifest = load_manifest(directory)
         if manifest is None:
-            raise Stop(Exit.NOT_FOUND, f"{directory} holds no cluster of 'kvorum up'")
+            raise Stop(
+                Exit.NOT_FOUND,
+                f"{directory} does not contain a cluster created by 'kvorum up'; check --data",
+            )
         return cls(directory, manifest)
 
     def _require_stopped(self, how: str) -> None:
@@ -533,7 +546,7 @@ def load_manifest(directory: Path) -> Manifest | None:
     except (ValueError, KeyError, TypeError):
         raise Stop(
             Exit.REFUSED,
-            f"{path} is not what 'kvorum up' wrote: restore it, or choose another --data",
+            f"{path} is not a valid cluster manifest: restore it, or choose another --data",
         ) from None
 
 

@@ -80,6 +80,6 @@ def _file_limit_findings() -> Iterator[Finding]:
     if limit < FILES_MIN:
         yield (
             "warning",
-            f"programs of this shell may have only {limit:,} files and connections open",
+            f"the open file limit of this shell is only {limit:,}",
             f"raise LimitNOFILE or 'ulimit -n' to {FILES_MIN:,} or more",
         )

@@ -181,7 +181,7 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
     else:
         states = ", ".join(f"{view.name} is {view.state}" for view in views)
         why = (
-            f"the cluster does not serve after {START_SECONDS_MAX:g} s: {states}; "
+            f"the cluster is not ready after {START_SECONDS_MAX:g} s: {states}; "
             f"the logs are {cluster.directory}/*.log"
         )
     what = f"{running} still run" if running else "the cluster was stopped"
@@ -285,12 +285,12 @@ def _print_transition(cluster: LocalCluster, view: NodeView, settings: Settings)
 
 
 def _all_dead(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
-    return Stop(Exit.UNAVAILABLE, f"no node is left; {_last_log_line(cluster, views[0])}")
+    return Stop(Exit.UNAVAILABLE, f"all nodes have exited; {_last_log_line(cluster, views[0])}")
 
 
 def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
     words = cluster.last_log_line(view.name)
-    return f"{view.name} ended; the last line of {cluster.log_of(view.name)}: {words or 'none'}"
+    return f"{view.name} exited; the last line of {cluster.log_of(view.name)}: {words or 'none'}"
 
 
 # --- Output ---

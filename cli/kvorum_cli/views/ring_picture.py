@@ -126,8 +126,8 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
 def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
     """Yield one row per node, with a bar for its replicas and a darker one for its leaderships."""
     left = NODES_LEFT
-    yield text(left, 56, "Who holds what", size=20, weight=700)
-    legend = "outside: who leads; inside: who else holds a replica"
+    yield text(left, 56, "Replicas by node", size=20, weight=700)
+    legend = "outer ring: leaders; inner rings: other replicas"
     yield text(left, 78, legend, size=11, kind="pale")
     most = max((node.replicas for node in view.nodes), default=0) or 1
     for number, node in enumerate(view.nodes):

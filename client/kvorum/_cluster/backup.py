@@ -214,7 +214,9 @@ class _Backup:
             raise InvalidRequest(f"no node of the cluster is named {self._source!r}")
         for group in self._without:
             if leader_of(group, status) is not None:
-                raise InvalidRequest(f"group {group} is not lost: it has a leader and can be saved")
+                raise InvalidRequest(
+                    f"group {group} cannot be excluded as lost: it has a leader and can be saved"
+                )
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}
         for group in groups:
@@ -314,7 +316,9 @@ class _Backup:
         try:
             return BackupChunk.FromString(data)
         except DecodeError:
-            raise StreamBroken("received an invalid backup chunk") from None
+            raise StreamBroken(
+                "a node sent an invalid backup chunk; start the backup again"
+            ) from None
 
     def _begin(self, saved: BackupHeader) -> None:
         header = BackupHeader()

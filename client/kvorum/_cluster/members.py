@@ -242,7 +242,7 @@ class MemberMethods(KeyValue):
             assert (await kv.membership()).level == membership.supported_level
         """
         if level < 1:
-            raise InvalidRequest(f"feature levels begin at 1, not {level}")
+            raise InvalidRequest(f"level is {level}; a feature level must be at least 1")
         submission = Submission()
         submission.raise_level.level = as_whole(level, "level", UINT32_MAX)
         await _change(self._caller, submission, timeout)

@@ -60,7 +60,7 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
     if node.open_files > FILES_PART_MAX * node.open_files_max:
         yield Problem(
             "critical",
-            f"{node.name} has {node.open_files:,} files and connections open and may have "
+            f"{node.name} has {node.open_files:,} files and connections open; its limit is "
             f"{node.open_files_max:,}",
             "raise LimitNOFILE or 'ulimit -n', and restart the node",
         )
@@ -156,6 +156,6 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
                 saved[one.group] = max(saved.get(one.group, 0.0), one.backup_at)
     remedy = "run 'kvorum backup save FILE' from a timer, and keep the file elsewhere"
     if saved and not min(saved.values()):
-        yield Problem("warning", "no node remembers a complete backup", remedy)
+        yield Problem("warning", "no node has a record of a complete backup", remedy)
     elif saved and (days := (now - min(saved.values())) / DAY_SECONDS) > BACKUP_DAYS_MAX:
         yield Problem("warning", f"the last complete backup is {days:.0f} days old", remedy)

@@ -438,5 +438,5 @@ async def _hashed(password: str) -> PasswordHash:
     if not password:
         raise InvalidRequest("the password is empty")
     if len(as_text(password, "the password").encode()) > PASSWORD_BYTES_MAX:
-        raise InvalidRequest(f"a password has at most {PASSWORD_BYTES_MAX} bytes")
+        raise InvalidRequest(f"the password is too long; the limit is {PASSWORD_BYTES_MAX} bytes")
     return await asyncio.to_thread(hash_password, password)

@@ -274,7 +274,7 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
         # No node that holds the group was reachable, which is not the caller's error.
         kind = Unavailable if isinstance(error, WrongGroup) else type(error)
         return kind(
-            f"{name} was refused until its deadline of {seconds}: {error} ({circumstances})"
+            f"{name} was rejected until its deadline of {seconds}: {error} ({circumstances})"
         )
     if call.carriers or reachable:
         return DeadlineExceeded(
@@ -286,12 +286,13 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
 def response_lost(call: Request, reason: str) -> KvorumError:
     """Return the error for a write that was sent and whose response will never arrive."""
     return UnknownOutcome(
-        f"{call.request} was sent and its answer is lost ({reason}); it may or may not be applied"
+        f"{call.request} was sent but its response was lost ({reason}); "
+        "it may or may not be applied"
     )
 
 
 def too_large(request: str, size: int) -> LimitExceeded:
     """Return the error for a request that exceeds the nodes' size limit."""
     return LimitExceeded(
-        f"{request} takes {size} bytes; a request holds at most {REQUEST_BYTES_MAX}"
+        f"{request} has {size} bytes; the request size limit is {REQUEST_BYTES_MAX}"
     )

@@ -230,13 +230,13 @@ class Dispatcher:
         for replies in frame.replies[:]:
             numbers, results = replies.ids[:], replies.results[:]
             if len(numbers) != len(results):
-                raise ProtocolViolation("answered with more or fewer results than ids")
+                raise ProtocolViolation("sent different numbers of results and request ids")
             to_resend: list[Request] = []
             served: dict[Route, None] = {}
             for number, result in zip(numbers, results, strict=True):
                 call = in_flight.pop(number, None)
                 if call is None:
-                    raise ProtocolViolation(f"answered request {number}, which was never sent")
+                    raise ProtocolViolation(f"responded to request {number}, which was never sent")
                 arm = result.WhichOneof("result")
                 if arm == call.arm:
                     served[call.route] = None
@@ -248,7 +248,9 @@ class Dispatcher:
                             call.session.answered(call.sequence, call.sent_at)
                     continue
                 if arm != "error":
-                    raise ProtocolViolation(f"answered {call.arm} with {arm}")
+                    raise ProtocolViolation(
+                        f"sent a result of type {arm} for a request of type {call.arm}"
+                    )
                 call.drop_carrier(link)
                 if self._handle_rejection(call, link, result.error, now):
                     to_resend.append(call)

@@ -40,5 +40,5 @@ def parse_address(text: str) -> str:
     """
     endpoints = parse_endpoints(text)
     if len(endpoints) != 1 or not isinstance(endpoints[0], str):
-        raise InvalidRequest(f"{text!r} is not the address of one node, host:port")
+        raise InvalidRequest(f"{text!r} is not the address of a single node; write host:port")
     return endpoints[0]

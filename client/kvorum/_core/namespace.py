@@ -39,7 +39,9 @@ class Namespace:
                 f"the namespace {name!r} begins or ends with a slash; leave it out"
             )
         if any(byte in encoded for byte in (b"\x00", b"{", b"}")):
-            raise InvalidRequest(f"the namespace {name!r} has a brace or a zero byte")
+            raise InvalidRequest(
+                f"the namespace {name!r} contains a brace or a zero byte; remove it"
+            )
         self.prefix = encoded + SEPARATOR
         """The prefix of all keys in the namespace."""
         self._end = prefix_end(self.prefix)

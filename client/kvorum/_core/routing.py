@@ -97,7 +97,7 @@ class RoutingTable:
         """Validate a group number; raise `InvalidRequest` if it is not a partition."""
         if group not in self._groups:
             raise InvalidRequest(
-                f"no partition of this cluster is group {group!r}; 'kvorum ring' shows them"
+                f"group {group!r} is not a partition of this cluster; 'kvorum ring' lists them"
             )
         # normalizes equal values, such as 1.0, to int
         return self._groups[self._groups.index(group)]

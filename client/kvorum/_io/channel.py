@@ -29,7 +29,7 @@ from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
 from kvorum_proto.wire.stream import Stream as Connection
 
 REMEDIES = {
-    TLS_REQUIRED: "name its CA in KVORUM_TLS_CA",
+    TLS_REQUIRED: "set KVORUM_TLS_CA to the file of its CA",
     TLS_NOT_SUPPORTED: "start it with a certificate, or unset KVORUM_TLS_CA",
     UNKNOWN_CA: "KVORUM_TLS_CA must name the CA of this cluster",
     WRONG_HOST: "use a name that it lists, or create one with 'kvorum cert node NAME --host HOST'",
@@ -166,7 +166,9 @@ async def responses(
     `StreamBroken`, or `LimitExceeded` if `message` is too large.
     """
     if len(message) > MESSAGE_BYTES_MAX:
-        raise LimitExceeded(f"{method} has {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
+        raise LimitExceeded(
+            f"the {method} request has {len(message)} bytes; the limit is {MESSAGE_BYTES_MAX}"
+        )
     stream: Dialled | None = None
     try:
         stream = await dial(address, method)

@@ -135,7 +135,10 @@ def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
         case _:
             choice = TLS(ca=choice)
             if not os.fspath(choice.ca):
-                raise InvalidRequest("tls is empty; name a file, or True for the CAs of the system")
+                raise InvalidRequest(
+                    "tls is an empty string; "
+                    "give the path of a CA file, or True for the system's CAs"
+                )
     paths = [os.path.expanduser(path) for path in (choice.ca, choice.certificate, choice.key)]
     try:
         return Tls(TlsFiles(*paths))

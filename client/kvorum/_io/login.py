@@ -121,7 +121,7 @@ class Login:
                     return claim_of(self.user)
                 response = await self._send_password(address, dial)
         except TimeoutError:
-            raise StreamBroken("did not answer a login in time") from None
+            raise StreamBroken("did not respond to the login request in time") from None
         except StreamBroken as broken:
             if broken.status not in (AUTH_DISABLED, UNIMPLEMENTED) or "TLS" in str(broken):
                 raise

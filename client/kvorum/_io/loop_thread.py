@@ -297,7 +297,9 @@ class LoopThread:
 
     def _check(self) -> None:
         if self.is_current:
-            raise RuntimeError("a coroutine in the client's own loop would wait for itself")
+            raise RuntimeError(
+                "a blocking method cannot be called from the client's event loop: it would deadlock"
+            )
         if (unusable := self._connections.unusable) is not None:
             raise unusable
         if self._is_closed:

@@ -269,7 +269,7 @@ class Pump(Generic[Frame]):
                 await stream.write(ClientFrame(hello=hello).SerializeToString())
                 first = self._frame.FromString(await stream.read())
             if not first.HasField("hello"):
-                raise ProtocolViolation("did not begin with a hello")
+                raise ProtocolViolation("the first message was not a handshake")
             if problem := self._core.opened(link, first.hello, self.loop.time()):
                 reason = problem
                 return
@@ -285,9 +285,9 @@ class Pump(Generic[Frame]):
             reason = explain(broken)
             is_unauthenticated = broken.status == UNAUTHENTICATED
         except TimeoutError:
-            reason = f"did not say hello within {OPENING_SECONDS:g} s"
+            reason = f"did not complete the handshake within {OPENING_SECONDS:g} s"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:
-            reason = f"does not speak this client's protocol: {violation}"
+            reason = f"violated the protocol: {violation}"
         finally:
             if connection is not None:
                 connection.deliver_to(None)

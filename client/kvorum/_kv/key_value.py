@@ -771,4 +771,7 @@ async def exchange(
     found = answer.results[0].range.items
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"
-    raise Conflict(f"{key!r} {state}; it is not as expected, read it and decide again", current)
+    raise Conflict(
+        f"{key!r} {state}, which does not match the expected state; read it again and retry",
+        current,
+    )

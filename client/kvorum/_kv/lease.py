@@ -39,7 +39,7 @@ class Lease:
         self._ttl_ms = as_ttl_ms(ttl)
         self._guard = LossGuard(LeaseLost, "the lease", cancel=cancel_on_loss)
         self._reentry = ReentryCheck(
-            "the lease is entered already; create one for each 'async with'"
+            "the lease is already in use; create one for each 'async with'"
         )
         self._granting = asyncio.Lock()
         self._parts: dict[int, KeptAliveLease] = {}

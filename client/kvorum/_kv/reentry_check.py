@@ -12,14 +12,14 @@ from kvorum._errors import InvalidRequest
 class ReentryCheck:
     """Wrap all of `__aenter__` in this context manager, and call `leave` on exit.
 
-    >>> check = ReentryCheck("the job is taken already")
+    >>> check = ReentryCheck("this Job object is already in use")
     >>> with check:
     ...     pass
     >>> with check:
     ...     pass
     Traceback (most recent call last):
         ...
-    kvorum.InvalidRequest: the job is taken already
+    kvorum.InvalidRequest: this Job object is already in use
     >>> check.leave()
     """
 

@@ -76,7 +76,7 @@ class Renewals:
     >>> [kept_lease.lease for kept_lease in renewals.take_due(103.0)]
     [7]
     >>> renewals.answered([kept], [0], 103.0)
-    the cluster has ended the lease
+    the lease expired or was revoked
     """
 
     def __init__(self) -> None:
@@ -124,7 +124,7 @@ class Renewals:
             if ttl_ms:
                 kept_lease.renewed(sent_at)
             else:
-                self._end(kept_lease, "the cluster has ended the lease")
+                self._end(kept_lease, "the lease expired or was revoked")
         self._plan()
 
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:

@@ -144,7 +144,8 @@ class Watch:
         assert self._pump is not None, "a started watch has a pump"
         if self._pump.loop.is_closed():
             raise WrongLoop(
-                "the event loop of this watch is closed; start a new watch from its places"
+                "the event loop of this watch is closed; "
+                "start a new watch with from_revision=watch.places"
             )
         return self._reader, self._pump
 
@@ -166,7 +167,10 @@ class Watch:
             return {group: revision + 1 for group, revision in revisions.items()}
         begins = dict.fromkeys(groups, given) if isinstance(given, int) else _as_places(given)
         if set(begins) != set(groups):
-            raise InvalidRequest(f"from_revision is for groups {set(begins)}, not {set(groups)}")
+            raise InvalidRequest(
+                f"from_revision has revisions for groups {set(begins)}, but the watch covers "
+                f"groups {set(groups)}"
+            )
         if min(begins.values()) < 1:
             raise InvalidRequest(f"from_revision is {given}; the first revision is 1")
         as_int64(max(begins.values()), "from_revision")
@@ -246,7 +250,9 @@ class Watch:
                 watches.end(reader)
                 return False
             if reader.wanted is not None:
-                raise RuntimeError("another task reads this watch; create one for each task")
+                raise RuntimeError(
+                    "another task is already reading this watch; create one for each task"
+                )
             reader.wanted = wanted = pump.loop.create_future()
             try:
                 while self.checks_silence and not await self._wait_or_check(wanted):
@@ -415,7 +421,7 @@ def _as_places(given: Any) -> dict[int, int]:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):
         raise InvalidRequest(
-            f"from_revision is {given!r}; it must be a revision or the places of a watch"
+            f"from_revision is {given!r}; it must be a revision or the value of Watch.places"
         ) from None
 
 

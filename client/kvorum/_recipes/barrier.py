@@ -149,9 +149,9 @@ class DoubleBarrier:
         self._parties = parties
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
-        self._guard = LossGuard(LeaseLost, f"the place in {name!r}", cancel=cancel_on_loss)
+        self._guard = LossGuard(LeaseLost, f"the membership in {name!r}", cancel=cancel_on_loss)
         self._reentry = ReentryCheck(
-            "the barrier is entered already; create one object for each party"
+            "the barrier is already in use; create one object for each party"
         )
         self._contender: Contender | None = None
         self._round = b""
@@ -165,7 +165,7 @@ class DoubleBarrier:
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
-        message = f"{self._name!r} was not complete"
+        message = f"{self._name!r} was still missing parties"
         with self._reentry:
             async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
                 while self._contender is None:
@@ -239,7 +239,7 @@ class DoubleBarrier:
     async def _until_all_have_left(self) -> None:
         async with (
             wait_timeout(
-                self._timeout, DeadlineExceeded, f"others stayed in {self._name!r}"
+                self._timeout, DeadlineExceeded, f"other parties stayed in {self._name!r}"
             ) as begin,
             aclosing(mirrored(self._client, self._prefix)) as states,
         ):

@@ -77,7 +77,7 @@ class Contender:
         """Record that the cluster has deleted the key."""
         self.abandon()
         if not self.ended.done():
-            self.ended.set_result("the cluster has ended its lease")
+            self.ended.set_result("its lease expired or was revoked")
 
 
 async def contend(

@@ -98,7 +98,9 @@ class Counter:
         """Add while holding the lock. The update stays safe even if the lock is lost."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        async with wait_timeout(timeout, Locked, f"others held the lock {self._name!r}") as begin:
+        async with wait_timeout(
+            timeout, Locked, f"other clients held the lock {self._name!r}"
+        ) as begin:
             await self._lock._take(begin)
         try:
             remaining = max(deadline - loop.time(), 0.0)

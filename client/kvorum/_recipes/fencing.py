@@ -65,7 +65,7 @@ class FencedResource:
         newest = self._remember(token)
         if token < newest:
             raise StaleToken(
-                f"the resource has seen token {newest}; token {token} is no longer valid"
+                f"fencing token {token} is no longer valid: the resource has seen token {newest}"
             )
 
     @contextmanager

@@ -148,7 +148,7 @@ class Lock:
             message = f"{self._name} was held by others"
             waiting = self._queue.prefix, current_owner()
             if waiting in self._client.waiting:
-                raise InvalidRequest(f"the same thread waits for {self._name} already")
+                raise InvalidRequest(f"this thread is already waiting for {self._name}")
             self._client.waiting.add(waiting)
             try:
                 async with wait_timeout(self._timeout, Locked, message) as begin:

@@ -122,7 +122,7 @@ class Optimistic:
                 budget.record_failure(loop.time() - sent_at)
                 last = conflict
         raise Conflict(
-            f"others changed {self._key!r} during each of {self._attempts_max} attempts",
+            f"other clients changed {self._key!r} during each of {self._attempts_max} attempts",
             last.current,
         )
 
@@ -157,7 +157,9 @@ class Optimistic:
         return seconds
 
     def _deadline_error(self) -> DeadlineExceeded:
-        return DeadlineExceeded(f"time ran out while others were changing {self._key!r}")
+        return DeadlineExceeded(
+            f"the deadline passed while other clients were changing {self._key!r}"
+        )
 
 
 class BlockingOptimistic(Blocking[Optimistic]):

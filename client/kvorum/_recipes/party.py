@@ -45,7 +45,7 @@ class Presence:
         self._ttl_ms = ttl_ms
         self._contender: Contender | None = None
         self._reentry = ReentryCheck(
-            "the party is joined already; call join() for each 'async with'"
+            "this party membership is already in use; call join() for each 'async with'"
         )
         self._rejoin_task: asyncio.Task[None] | None = None
 

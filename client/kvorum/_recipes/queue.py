@@ -126,7 +126,9 @@ class Job:
         self._name = name
         self._timeout = timeout
         self._guard = LossGuard(LeaseLost, f"the job of {name}", cancel=cancel_on_loss)
-        self._reentry = ReentryCheck("the job is taken already; call take() for each 'async with'")
+        self._reentry = ReentryCheck(
+            "this Job object is already in use; call take() for each 'async with'"
+        )
         self._taken: Taken | None = None
 
     def __repr__(self) -> str:

@@ -57,9 +57,7 @@ class View(Mapping[bytes, Item]):
         self._timeout = client.caller.seconds(timeout)
         self._watch = self._make_watch()
         self._items: dict[bytes, Item] = {}
-        self._reentry = ReentryCheck(
-            "the view is entered already; create one for each 'async with'"
-        )
+        self._reentry = ReentryCheck("the view is already in use; create one for each 'async with'")
         self._follower: asyncio.Task[None] | None = None
         self._error: KvorumError | None = None
         """The error that stopped the updates."""

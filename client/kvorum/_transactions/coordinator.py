@@ -196,7 +196,10 @@ class Coordinator:
             self.phase = Phase.CONFIRM
         elif response == ABORTED:
             self.phase = Phase.OVER
-            raise TransactionAborted("the decision did not reach the primary; nothing was written")
+            raise TransactionAborted(
+                "the commit decision did not reach the transaction's primary partition; "
+                "nothing was written"
+            )
         else:
             raise self.late()
 

@@ -53,7 +53,9 @@ async def global_read_lock(
         coordinator.answered(await lock(caller, coordinator.messages(), timeout, hold_seconds))
         yield
         if clock() >= until:
-            raise TransactionAborted("the global read lock expired before the views were open")
+            raise TransactionAborted(
+                "the global read lock expired before the backup had opened all snapshots"
+            )
         coordinator.answered(await send_round(caller, coordinator.messages(), timeout))
     finally:
         reservation.release()

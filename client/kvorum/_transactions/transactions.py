@@ -317,7 +317,7 @@ class Transaction:
 
     def _check_open(self) -> None:
         if self._is_over:
-            raise InvalidRequest("the transaction is over; start a new one")
+            raise InvalidRequest("the transaction has ended; start a new one")
 
     # --- Committing ---
 

@@ -88,10 +88,10 @@ def parse_endpoint(text: str) -> Endpoint:
     if server and split_address(server) is None:
         server = f"{server}:{DNS_PORT}"
         if split_address(server) is None:
-            raise ValueError(f"{text!r} names no DNS server between its slashes, host:port")
+            raise ValueError(f"{text!r} has an invalid DNS server; write {kind}://host:port/name")
     if kind == "srv":
         if ":" in rest:
-            raise ValueError(f"{text!r} has a port; SRV records bring their own")
+            raise ValueError(f"{text!r} has a port; omit it, because SRV records contain the ports")
         return DnsName("srv", _checked(rest, text), 0, server)
     address = split_address(rest)
     if address is None:
@@ -117,7 +117,7 @@ def split_address(address: str) -> tuple[str, int] | None:
 def _checked(name: str, text: str) -> str:
     labels = name.removesuffix(".").split(".")
     if len(name) > NAME_LENGTH_MAX or not all(map(_LABEL.fullmatch, labels)):
-        raise ValueError(f"{text!r} holds no DNS name; write {FORMS}")
+        raise ValueError(f"{text!r} does not contain a valid DNS name; write {FORMS}")
     return name
 
 

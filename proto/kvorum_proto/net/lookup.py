@@ -67,7 +67,7 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
     services = [cast(dns.rdtypes.IN.SRV.SRV, service) for service in found]
     services = [service for service in services if service.target != root]
     if not services:
-        return Answer(error_text="names no host")
+        return Answer(error_text="has no SRV record that names a host")
     looked_up = await asyncio.gather(*(_host(resolver, one.target, found) for one in services))
     records = [
         Record(_join(host, one.port), one.priority, one.weight, _text(one.target))
@@ -75,7 +75,7 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
         for host in hosts
     ]
     if not records:
-        return Answer(error_text="names only hosts that no DNS server answers for")
+        return Answer(error_text="lists only hosts whose DNS lookups timed out")
     ttls = [ttl for _, ttl in looked_up]
     return Answer(tuple(records), min(found.chaining_result.minimum_ttl, *ttls))
 
@@ -154,13 +154,13 @@ def _clause(error: DNSException | OSError, name: DnsName) -> str:
         case NoAnswer():
             return "has no SRV records" if name.kind == "srv" else "has no address"
         case Timeout():
-            return "cannot be looked up: no DNS server answers"
+            return "cannot be looked up: no DNS server responds"
         case NoNameservers():
             answers = [answer for *_, answer in error.kwargs["errors"] if answer is not None]
             codes = {Rcode.to_text(answer.rcode()) for answer in answers} or {"nothing"}
-            return f"cannot be looked up: DNS says {' and '.join(sorted(codes))}"
+            return f"cannot be looked up: the DNS server returned {' and '.join(sorted(codes))}"
         case NoResolverConfiguration():
-            return "cannot be looked up: this system names no DNS server"
+            return "cannot be looked up: this system has no DNS server configured"
         case OSError():
-            return f"cannot be looked up: {name.server} is no DNS server"
+            return f"cannot be looked up: {name.server} is not a usable DNS server address"
     return f"cannot be looked up: {' '.join(str(error).split())[:200]}"

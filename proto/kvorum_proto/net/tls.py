@@ -26,12 +26,12 @@ ANY_NODE = "*" + NODE_SUFFIX
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNKNOWN_PROTOCOL")
 """The OpenSSL errors which mean that the peer did not respond with TLS."""
 
-TLS_REQUIRED = "it wants TLS"
-TLS_NOT_SUPPORTED = "it speaks no TLS"
-UNKNOWN_CA = "the certificate is of an unknown CA"
+TLS_REQUIRED = "the node requires TLS"
+TLS_NOT_SUPPORTED = "the node does not use TLS"
+UNKNOWN_CA = "the certificate is signed by an unknown CA"
 NOT_VALID_YET = "the certificate is not valid yet"
 EXPIRED = "the certificate has expired"
-WRONG_HOST = "the certificate is not for this host"
+WRONG_HOST = "the certificate is not valid for this host name"
 
 WRONG_CERTIFICATES = {
     7: UNKNOWN_CA,
@@ -41,7 +41,7 @@ WRONG_CERTIFICATES = {
     19: UNKNOWN_CA,
     20: UNKNOWN_CA,
     21: UNKNOWN_CA,
-    26: "the certificate is not for servers",
+    26: "the certificate is not valid for server authentication",
     62: WRONG_HOST,
     64: WRONG_HOST,
 }
@@ -66,7 +66,7 @@ class TlsFiles:
 
     def __post_init__(self) -> None:
         if bool(self.certificate) != bool(self.key):
-            raise TlsError("a certificate and its key belong together: give both files or none")
+            raise TlsError("a TLS certificate requires its private key: give both files or neither")
 
     def paths(self) -> list[str]:
         """Return the paths that are set."""
@@ -188,7 +188,7 @@ def reason_of(error: ssl.SSLError) -> str:
     """Describe a TLS error in one clause.
 
     >>> reason_of(ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number"))
-    'it speaks no TLS'
+    'the node does not use TLS'
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         known = WRONG_CERTIFICATES.get(error.verify_code)
@@ -197,11 +197,11 @@ def reason_of(error: ssl.SSLError) -> str:
     if any(reason in text for reason in NO_TLS):
         return TLS_NOT_SUPPORTED
     if "ALERT_CERTIFICATE_EXPIRED" in text:
-        return "our certificate was refused: it has expired"
+        return "the remote side rejected our certificate: it has expired"
     if "ALERT_UNKNOWN_CA" in text or "ALERT_DECRYPT_ERROR" in text:
-        return "our certificate was refused: it is of an unknown CA"
+        return "the remote side rejected our certificate: its CA is not trusted"
     if "ALERT" in text and "CERTIFICATE" in text:
-        return "our certificate was refused"
+        return "the remote side rejected our certificate"
     return f"TLS failed: {error.reason or text}".lower().replace("tls", "TLS").replace("_", " ")
 
 
@@ -233,7 +233,11 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
         try:
             context.load_cert_chain(files.certificate, files.key, password=_no_password)
         except ssl.SSLError as error:
-            reason = "they do not belong together" if "MISMATCH" in str(error) else "no PEM files"
+            reason = (
+                "the key does not match the certificate"
+                if "MISMATCH" in str(error)
+                else "both must be PEM files"
+            )
             raise TlsError(f"cannot use {files.certificate} with {files.key}: {reason}") from None
         except OSError as error:
             raise TlsError(f"cannot read {files.certificate}: {error.strerror}") from None
@@ -245,7 +249,7 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
         elif protocol is ssl.PROTOCOL_TLS_CLIENT:
             context.load_default_certs()
     except (ssl.SSLError, OSError) as error:
-        reason = "no PEM file" if isinstance(error, ssl.SSLError) else str(error.strerror)
+        reason = "it is not a PEM file" if isinstance(error, ssl.SSLError) else str(error.strerror)
         raise TlsError(f"cannot use {files.ca} as CA: {reason}") from None
     if protocol is ssl.PROTOCOL_TLS_SERVER and files.ca:
         context.verify_mode = ssl.CERT_OPTIONAL

@@ -74,7 +74,7 @@ class NotABackup(BackupError):
     """The file does not start with the magic bytes."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"{name} is not a kvorum backup; check the name", 0)
+        super().__init__(f"{name} is not a kvorum backup; check the file name", 0)
 
 
 class NewerBackup(BackupError):
@@ -82,8 +82,8 @@ class NewerBackup(BackupError):
 
     def __init__(self, name: str, found: int) -> None:
         super().__init__(
-            f"{name} has format {found}, this program knows formats up to {FORMAT}: "
-            "it was written by a newer kvorum; upgrade",
+            f"{name} has backup format {found}, but this release supports formats up to {FORMAT}: "
+            "it was written by a newer kvorum; upgrade kvorum to read it",
             len(MAGIC),
         )
 
@@ -93,7 +93,7 @@ class CorruptBackup(BackupError):
 
     def __init__(self, name: str, offset: int, reason: str) -> None:
         super().__init__(
-            f"{name} is damaged at byte {offset}: {reason}; take another copy of the file", offset
+            f"{name} is corrupt at byte {offset}: {reason}; use another copy of the backup", offset
         )
 
 
@@ -132,7 +132,9 @@ class LeasesBlock:
         """Return the leases in ID order. Raise CorruptBackup if the payload is malformed."""
         layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
         if len(self.payload) != self.count * layout.size:
-            raise CorruptBackup(self.name, self.offset, "bytes that are no lease")
+            raise CorruptBackup(
+                self.name, self.offset, "the block ends with an incomplete lease record"
+            )
         return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
 
 
@@ -150,17 +152,19 @@ class ItemsBlock:
         payload, offset = self.payload, 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
-                raise CorruptBackup(self.name, self.offset + offset, "an item is cut off")
+                raise CorruptBackup(self.name, self.offset + offset, "an item is truncated")
             key_bytes, value_bytes, *numbers = ITEM_HEAD.unpack_from(payload, offset)
             key_start = offset + ITEM_HEAD.size
             value_start = key_start + key_bytes
             end = value_start + value_bytes
             if end > len(payload):
-                raise CorruptBackup(self.name, self.offset + offset, "an item is cut off")
+                raise CorruptBackup(self.name, self.offset + offset, "an item is truncated")
             yield BackupItem(payload[key_start:value_start], payload[value_start:end], *numbers)
             offset = end
         if offset != len(payload):
-            raise CorruptBackup(self.name, self.offset + offset, "bytes that are no item")
+            raise CorruptBackup(
+                self.name, self.offset + offset, "the block has extra bytes after its last item"
+            )
 
 
 def encode_item(
@@ -312,7 +316,9 @@ class BackupReader:
                 case BlockKind.GROUP:
                     group = self._parsed(BackupGroup, payload, start)
                     if self._counts and group.group <= self._counts[-1].group:
-                        raise self._corrupt(start, f"group {group.group} is out of order")
+                        raise self._corrupt(
+                            start, f"the block of group {group.group} is out of order"
+                        )
                     self._counts.append(BackupCount(group=group.group))
                     yield group
                 case BlockKind.LEASES if self._counts and not self._counts[-1].items:
@@ -325,19 +331,21 @@ class BackupReader:
                 case BlockKind.TRAILER:
                     return self._end(start, self._parsed(BackupTrailer, payload, start))
                 case _:
-                    raise self._corrupt(start, f"a block of kind {kind} is out of place")
+                    raise self._corrupt(
+                        start, f"a block of kind {kind} is not allowed at this position"
+                    )
 
     def _read_preamble(self) -> bytes:
         preamble = self._file.read(PREAMBLE.size)
         if not preamble.startswith(MAGIC):
             raise NotABackup(self.name)
         if len(preamble) < PREAMBLE.size:
-            raise self._corrupt(len(preamble), "the file ends here")
+            raise self._corrupt(len(preamble), "the file is truncated within its preamble")
         _, found = PREAMBLE.unpack(preamble)
         if found > FORMAT:
             raise NewerBackup(self.name, found)
         if found < 1:
-            raise self._corrupt(len(MAGIC), f"there was never a format {found}")
+            raise self._corrupt(len(MAGIC), f"{found} is not a valid format number")
         self._offset = len(preamble)
         return checksum_of(preamble)
 
@@ -353,34 +361,36 @@ class BackupReader:
         start = self._offset
         left = self.size_bytes - start
         if left == 0:
-            raise self._corrupt(start, "the file ends here, before its trailer")
+            raise self._corrupt(start, "the file is truncated before its trailer")
         head = self._file.read(BLOCK_HEAD.size)
         if len(head) < BLOCK_HEAD.size:
-            raise self._corrupt(start, "the file ends within the block that begins here")
+            raise self._corrupt(start, "the file is truncated within this block")
         kind, count, length = BLOCK_HEAD.unpack(head)
         if left < BLOCK_HEAD.size + length + DIGEST_BYTES:
-            raise self._corrupt(start, "the file ends within the block that begins here")
+            raise self._corrupt(start, "the file is truncated within this block")
         payload = self._file.read(length)
         digest = self._file.read(DIGEST_BYTES)
         expected = _chain(self._digest, head, payload)
         if digest != expected:
-            raise self._corrupt(start, "the block that begins here does not have its checksum")
+            raise self._corrupt(start, "the checksum of this block does not match")
         self._digest = digest
         self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
         return kind, count, payload
 
     def _end(self, start: int, trailer: BackupTrailer) -> None:
         if list(trailer.counts) != self._counts:
-            raise self._corrupt(start, "the trailer counts other items than there are")
+            raise self._corrupt(start, "the item counts in the trailer do not match the contents")
         if self._offset != self.size_bytes:
             more = self.size_bytes - self._offset
-            raise self._corrupt(self._offset, f"{more} bytes follow the end")
+            raise self._corrupt(self._offset, f"{more} unexpected bytes follow the trailer")
 
     def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
         try:
             return kind.FromString(payload)
         except DecodeError:
-            raise self._corrupt(start, f"no {kind.__name__} in its block") from None
+            raise self._corrupt(
+                start, f"the block is not a valid {kind.__name__} message"
+            ) from None
 
     def _corrupt(self, offset: int, reason: str) -> CorruptBackup:
         return CorruptBackup(self.name, offset, reason)

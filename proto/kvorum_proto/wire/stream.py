@@ -258,7 +258,9 @@ class Stream(asyncio.Protocol):
             length = head & ~END
             if length > self._frame_bytes_max:
                 del received[:begin]
-                self._reject(f"a frame has {length:,} bytes; at most {self._frame_bytes_max:,}")
+                self._reject(
+                    f"a frame has {length:,} bytes; the limit is {self._frame_bytes_max:,}"
+                )
                 return
             end = begin + HEAD.size + length
             if len(received) < end:
@@ -311,7 +313,7 @@ class Stream(asyncio.Protocol):
         if received.startswith(TLS_RECORDS):
             self._break(TLS_REQUIRED)
         elif not preamble.startswith(received[: len(preamble)]):
-            self._break("what answers is no node of kvorum")
+            self._break("the server is not a kvorum node")
         elif len(received) >= len(preamble):
             self._preamble = b""
             del received[: len(preamble)]
@@ -458,7 +460,7 @@ async def _connect(
         raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
     if server_name == ANY_NODE and not names_in(transport.get_extra_info("peercert")).node:
         transport.abort()
-        raise StreamBroken("the certificate is not that of a node")
+        raise StreamBroken("the certificate is not a node certificate")
     return transport, protocol
 
 

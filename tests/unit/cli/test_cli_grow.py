@@ -54,6 +54,6 @@ def test_invalid_grow_request_is_rejected(
 def test_grow_fails_when_new_node_exits(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest().grown(2))
     cluster.log_of("n2").write_text("cannot listen\n")
-    with pytest.raises(Stop, match=r"n2 ended; the last line of .*n2\.log: cannot listen") as stop:
+    with pytest.raises(Stop, match=r"n2 exited; the last line of .*n2\.log: cannot listen") as stop:
         _check_alive(cluster, cluster.manifest.nodes[1:])
     assert stop.value.code is Exit.UNAVAILABLE

@@ -110,7 +110,7 @@ def test_command_inherits_streams_and_gets_extra_variables() -> None:
 def test_missing_or_non_executable_program_is_reported(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_text("echo $0 $1\n")
-    with pytest.raises(Stop, match=r"there is no program 'a && b'.* sh -c 'a && b'") as missing:
+    with pytest.raises(Stop, match=r"command not found: 'a && b'.* sh -c 'a && b'") as missing:
         find_program("a && b")
     with pytest.raises(Stop, match="run 'chmod \\+x' on it") as refused:
         find_program(str(text))

@@ -106,14 +106,14 @@ def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
     ("wanted", "message"),
     [
         (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
-        (Wanted(base_port=65_534), "3 nodes from port 65534 go beyond port 65535"),
+        (Wanted(base_port=65_534), "3 nodes from port 65534 would need ports above 65535"),
         (
             Wanted(write_quorum=2),
-            "a write quorum of 2 needs --consensus paxos: under raft it is always more than half",
+            "a write quorum of 2 needs --consensus paxos: raft always uses a majority",
         ),
         (
             Wanted(nodes=5, consensus="paxos", write_quorum=4),
-            "a write quorum of 4 is more than the 3 replicas of a partition",
+            "a write quorum of 4 is more than the 3 replicas of a partition; lower it",
         ),
     ],
 )
@@ -133,7 +133,7 @@ def test_corrupt_manifest_is_rejected(tmp_path: Path, content: str) -> None:
     (tmp_path / MANIFEST).write_text(content)
     code, line = failure_of(lambda: load_manifest(tmp_path))
     assert code == Exit.REFUSED
-    assert "is not what 'kvorum up' wrote" in line
+    assert "is not a valid cluster manifest" in line
 
 
 def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
@@ -145,7 +145,10 @@ def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
 
 def test_directory_without_cluster_is_not_found(tmp_path: Path) -> None:
     code, line = failure_of(lambda: LocalCluster.find(tmp_path))
-    assert (code, line) == (Exit.NOT_FOUND, f"{tmp_path} holds no cluster of 'kvorum up'")
+    assert (code, line) == (
+        Exit.NOT_FOUND,
+        f"{tmp_path} does not contain a cluster created by 'kvorum up'; check --data",
+    )
 
 
 def test_reused_pid_is_never_signaled(tmp_path: Path) -> None:
@@ -296,7 +299,7 @@ def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
     assert command[command.index("--join") + 1] == "127.0.0.1:7410,127.0.0.1:7411"
     assert "--initial-cluster" not in command
     code, line = failure_of(lambda: Wanted(base_port=65_530).manifest().grown(9))
-    assert (code, line) == (Exit.USAGE, "6 more nodes go beyond port 65535")
+    assert (code, line) == (Exit.USAGE, "6 more nodes would need ports above 65535; add fewer nodes")
 
 
 def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:
@@ -366,7 +369,7 @@ def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:
     views = [NodeView("n1", "127.0.0.1:7400", None, supervisor.DOWN)]
     assert not supervisor.serves(views)
     shown = [str(part) for part in supervisor.cluster_parts(cluster, views)]
-    assert shown[2] == f"n1 ended; the last line of {tmp_path}/n1.log: disk full"
+    assert shown[2] == f"n1 exited; the last line of {tmp_path}/n1.log: disk full"
     assert f"up --detach --data {tmp_path}" in shown[3]
 
 

@@ -131,7 +131,7 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
         ("get a --endpoints x", "get: invalid value for '--endpoints': 'x' has no port; "
          "write host:port, dns:///name:port or srv:///name"),
         ("get a --endpoints srv:///x:1", "get: invalid value for '--endpoints': "
-         "'srv:///x:1' has a port; SRV records bring their own"),
+         "'srv:///x:1' has a port; omit it, because SRV records contain the ports"),
         ("get a --stale nan", "get: invalid value for '--stale': nan must be at least 0 seconds"),
         ("put a 1 --ttl 0", "put: invalid value for '--ttl': 0 must be more than 0 seconds"),
         ("put a 1 --ttl soon", "put: invalid value for '--ttl': 'soon' is not a number"),
@@ -153,7 +153,7 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
          "each partition number to a revision"),
         ('watch --from {"1":5', "watch: invalid value for '--from': '{\"1\":5' is not JSON: "
          "Expecting ',' delimiter: line 1 column 7 (char 6)"),
-        ("up --endpoints a:1", "up: up starts its own cluster: omit --endpoints"),
+        ("up --endpoints a:1", "up: 'kvorum up' starts its own cluster: omit --endpoints"),
     ],
 )  # fmt: skip
 def test_usage_error_is_one_line_with_help_hint(

@@ -104,7 +104,7 @@ def test_piped_progress_prints_one_line_per_change(
         ("add n4 nowhere", "'nowhere' must be host:port"),
         ("add n4 :7400", "':7400' must be host:port"),
         ("add n4 a:1,b:2", "'a:1,b:2' must be host:port"),
-        ("replace n1 n4", "give HOST:PORT of the new node as well"),
+        ("replace n1 n4", "the new node's address is missing"),
         ("transfer n1 --group x", "'x' is not an integer"),
         ("promot n1", "unknown command 'promot'; did you mean 'promote'"),
     ],

@@ -103,7 +103,7 @@ def test_ctrl_z_suspends_and_fg_resumes(shell: Shell) -> None:
     shell.type(f"{HELD} sh -c 'echo begun; read line; echo got $line'")
     shell.expect(r"begun\r\n")
     shell.type(CTRL_Z)
-    shell.expect("kvorum: suspended: the place is lost within 1000 s")
+    shell.expect("kvorum: suspended: the place will be lost within 1000 s")
     shell.expect("Stopped")
     shell.expect(PROMPT)
     shell.type("echo still $((40 + 2))")

@@ -30,7 +30,10 @@ def test_transaction_reports_from_groups_are_merged() -> None:
     ("info", "words"),
     [
         (PENDING, "its client commits within 3.6 s, or it is aborted"),
-        (replace(PENDING, remaining=0), "its time is over: groups 2 and 4 will ask and unlock"),
+        (
+            replace(PENDING, remaining=0),
+            "it has expired: groups 2 and 4 will query the outcome and unlock",
+        ),
         (replace(PENDING, outcome="committed"), "groups 2 and 4 will write and unlock"),
         (replace(PENDING, outcome="aborted", groups=(2,)), "group 2 will unlock"),
     ],
@@ -47,7 +50,7 @@ def test_every_outcome_has_distinct_message() -> None:
         conclusion(outcome, None) for outcome in ("committed", "aborted", "unknown", "pending")
     }
     assert len(texts) == 4
-    assert conclusion("pending", PENDING).endswith("and its locks go")
+    assert conclusion("pending", PENDING).endswith("and its locks are then released")
 
 
 def test_id_prefix_must_match_one_transaction() -> None:

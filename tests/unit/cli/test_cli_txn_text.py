@@ -112,7 +112,7 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("when\n absent a", 1, "the txn does nothing: put operations under 'then'"),
         ("put a 1", 1, "'put' appears before the first heading; begin with 'when' or 'then'"),
         ("then\n" + "txn\nthen\n" * 1000, 64, "txns are nested more than 32 deep"),
-        ("then\n" + " put a 1\n" * 100_000, 100_001, "a txn has at most 100000 lines"),
+        ("then\n" + " put a 1\n" * 100_000, 100_001, "it may have at most 100000 lines"),
         ("then\n put a 1" + " 1" * 1_000_000, 2, "'1' is not expected here; quote a key or value "
          "with spaces"),
         ("wehn\n", 1, "'wehn' appears before the first heading; begin with 'when' or 'then'; "
@@ -130,14 +130,14 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("then\n scan a", 2, "after scan there must be 'prefix ...' or 'from ... to ...'"),
         ("then\n scan prefix a limit -1", 2, "the limit is -1; it must be from 1 to 4294967295"),
         ("then\n incr a by one", 2, "the number is 'one'; it must be an integer"),
-        ('then\n put a "b', 2, "quotes do not match at '\"b'; they go around a whole word, and "
+        ('then\n put a "b', 2, "unbalanced quotes at '\"b'; they go around a whole word, and "
          '\\" is a quote in it'),
-        ('then\n put a b"c"', 2, "quotes do not match at 'b\"c\"'; they go around a whole word, "
+        ('then\n put a b"c"', 2, "unbalanced quotes at 'b\"c\"'; they go around a whole word, "
          'and \\" is a quote in it'),
         ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),
         ("then\nthen", 2, "'then' appears twice in this txn"),
-        ("then\n get a\nwhen", 3, "'when' comes before 'then' and 'else'"),
-        ("then\n get a\nend", 3, "'end' closes a 'txn' line, and none is open"),
+        ("then\n get a\nwhen", 3, "'when' must come before 'then' and 'else'"),
+        ("then\n get a\nend", 3, "'end' has no matching 'txn' line"),
         ("then\n txn\n then\n  get a", 4, "the txn of line 2 has no 'end'"),
         ("then\n txn\n end", 2, "the txn does nothing: put operations under 'then'"),
         ("when\n exists a\n put a 1", 3,

@@ -232,7 +232,7 @@ def test_blocking_call_on_loop_thread_raises(door: BlockingDoor) -> None:
     async def wait(number: int) -> int:
         return door.ask(lambda other: other)
 
-    with pytest.raises(RuntimeError, match="would wait for itself"):
+    with pytest.raises(RuntimeError, match="would deadlock"):
         door.ask(wait)
 
 

@@ -138,7 +138,7 @@ def test_range_condition_sets_range_end() -> None:
 def test_condition_cannot_be_used_as_bool() -> None:
     with pytest.raises(TypeError, match="when="):
         bool(Field("version", "a") == 0)
-    with pytest.raises(TypeError, match="compare it first"):
+    with pytest.raises(TypeError, match="has no truth value"):
         bool(Field("version", "a"))
     with pytest.raises(TypeError, match="unhashable"):
         hash(Field("version", "a"))
@@ -179,9 +179,9 @@ def test_range_within_one_tag_is_not_wide() -> None:
 
 
 def test_invalid_objects_in_txn_are_rejected() -> None:
-    with pytest.raises(TypeError, match="a txn holds"):
+    with pytest.raises(TypeError, match="a txn operation must be"):
         message_of(Txn(then=["put"]))  # type: ignore[list-item]
-    with pytest.raises(TypeError, match="when holds compares"):
+    with pytest.raises(TypeError, match="'when' must contain conditions"):
         message_of(Txn(when=[True]))  # type: ignore[list-item]
 
 

@@ -74,9 +74,11 @@ async def test_a_range_is_watched_in_every_partition() -> None:
         async with kv.watch(prefix="k", from_revision=1):
             await until(lambda: node.begins[8:] == [1, 1])
         for no_place in ("5", 5.0, {"one": 5}, {1: "5"}, [5]):
-            with pytest.raises(InvalidRequest, match="it must be a revision or the places"):
+            with pytest.raises(
+                InvalidRequest, match="it must be a revision or the value of Watch.places"
+            ):
                 await anext(kv.watch(prefix="k", from_revision=no_place))  # type: ignore[arg-type]
-        with pytest.raises(InvalidRequest, match="from_revision is for groups"):
+        with pytest.raises(InvalidRequest, match="from_revision has revisions for groups"):
             await anext(kv.watch(prefix="k", from_revision={1: 5}))
         for before_the_first in (-3, {1: 5, 2: 0}):
             with pytest.raises(InvalidRequest, match="the first revision is 1"):
@@ -137,7 +139,7 @@ async def test_close_ends_iteration_in_other_task() -> None:
 
         reading = asyncio.ensure_future(read_all())
         await until(lambda: node.watches)
-        with pytest.raises(RuntimeError, match="another task reads"):
+        with pytest.raises(RuntimeError, match="another task is already reading"):
             await anext(watch)
         await watch.close()
         assert await reading == []

@@ -71,10 +71,22 @@ async def test_request_uses_tls(certificates: Path) -> None:
 @pytest.mark.parametrize(
     ("certificate", "ca", "message"),
     [
-        ("n1", "other/ca.pem", "is of an unknown CA: KVORUM_TLS_CA must name the CA of this"),
-        ("n1", "ca.pem", "is not for this host: use a name that it lists, or create one with"),
+        (
+            "n1",
+            "other/ca.pem",
+            "is signed by an unknown CA: KVORUM_TLS_CA must name the CA of this",
+        ),
+        (
+            "n1",
+            "ca.pem",
+            "is not valid for this host name: use a name that it lists, or create one with",
+        ),
         ("old", "ca.pem", "has expired: 'kvorum cert node NAME --force' creates a new one"),
-        ("", "ca.pem", "it speaks no TLS: start it with a certificate, or unset KVORUM_TLS"),
+        (
+            "",
+            "ca.pem",
+            "the node does not use TLS: start it with a certificate, or unset KVORUM_TLS",
+        ),
     ],
 )
 async def test_tls_error_states_cause_and_remedy(
@@ -96,7 +108,9 @@ async def test_plaintext_client_gets_tls_required_error() -> None:
         answering(None, "127.0.0.1", b"\x15\x03\x01\x00\x02\x02\x46") as (address, _),
         AsyncClient(address, tls=False) as kv,
     ):
-        with pytest.raises(Unavailable, match="it wants TLS: name its CA in KVORUM_TLS_CA"):
+        with pytest.raises(
+            Unavailable, match="the node requires TLS: set KVORUM_TLS_CA to the file of its CA"
+        ):
             await kv.status(address)
 
 
@@ -107,7 +121,7 @@ async def test_certificate_may_match_dns_discovery_name(certificates: Path) -> N
         async def lookup(_: DnsName) -> Answer:
             return Answer((Record(address, target="db1.example"),), 60)
 
-        with pytest.raises(StreamBroken, match="is not for this host"):
+        with pytest.raises(StreamBroken, match="is not valid for this host name"):
             await connector(address, "Cluster/Status")
         for name in ("kvorum.example", "_kvorum._tcp.kvorum.example", "elsewhere.example"):
             assert await connector.look_up(DnsName("srv", name), lookup) == await lookup(
@@ -155,10 +169,10 @@ def test_tls_settings_come_from_argument_or_environment(certificates: Path) -> N
 @pytest.mark.parametrize(
     ("tls", "message"),
     [
-        ("", "tls is empty; name a file, or True for the CAs of the system"),
+        ("", "tls is an empty string; give the path of a CA file, or True for the system's CAs"),
         ("nowhere/ca.pem", "cannot read nowhere/ca.pem: No such file"),
-        (TLS(certificate="ann.pem"), "a certificate and its key belong together"),
-        (__file__, "as CA: no PEM file"),
+        (TLS(certificate="ann.pem"), "a TLS certificate requires its private key"),
+        (__file__, "as CA: it is not a PEM file"),
     ],
 )
 def test_unusable_tls_files_are_rejected_by_constructor(tls: Security, message: str) -> None:

@@ -49,12 +49,12 @@ def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
         ("http://n1:7400", "has no port"),
         ("dns:///n1", "has no port; write dns:///name:port"),
         ("dns://a/b/c:1", "has no port; write dns:///name:port"),
-        ("dns:///a..b:1", "no DNS name"),
-        (f"srv:///{'a' * 64}.b", "no DNS name"),
-        (f"srv:///{'.'.join(['abc'] * 64)}", "no DNS name"),
-        ("srv:///", "no DNS name"),
-        ("srv:///_kvorum._tcp.a:7400", "SRV records bring their own"),
-        ("srv://10.0.0.1:x/a", "names no DNS server"),
+        ("dns:///a..b:1", "valid DNS name"),
+        (f"srv:///{'a' * 64}.b", "valid DNS name"),
+        (f"srv:///{'.'.join(['abc'] * 64)}", "valid DNS name"),
+        ("srv:///", "valid DNS name"),
+        ("srv:///_kvorum._tcp.a:7400", "SRV records contain the ports"),
+        ("srv://10.0.0.1:x/a", "invalid DNS server"),
     ],
 )
 def test_invalid_endpoint_is_rejected(text: str, message: str) -> None:
@@ -72,5 +72,5 @@ def test_ip_literal_needs_no_lookup_and_dns_port_defaults_to_53() -> None:
 def test_node_address_must_be_single_address() -> None:
     assert parse_address(" n1:7400") == "n1:7400"
     for several in ("n1:1,n2:1", "dns:///n1.example:7400"):
-        with pytest.raises(InvalidRequest, match="not the address of one node"):
+        with pytest.raises(InvalidRequest, match="not the address of a single node"):
             parse_address(several)

@@ -15,7 +15,7 @@ from tests.kit.cluster import UNREACHABLE
     [
         ("nowhere", "has no port"),
         ("", "endpoints are empty"),
-        ("a:1,b:2", "is not the address of one node"),
+        ("a:1,b:2", "is not the address of a single node"),
     ],
 )
 async def test_invalid_member_address_is_rejected(address: str, reason: str) -> None:

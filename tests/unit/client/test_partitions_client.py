@@ -24,7 +24,7 @@ async def test_partition_of_returns_partition_for_key() -> None:
 @pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
 async def test_compact_rejects_non_partition_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
-        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+        with pytest.raises(InvalidRequest, match=f"group {group} is not a partition"):
             await kv.compact(1, group=group)
 
 
@@ -38,7 +38,7 @@ async def test_transaction_outcome_rejects_non_partition_group(group: int) -> No
 @pytest.mark.parametrize("group", [-1, 99, 1 << 32])
 async def test_transfer_leadership_rejects_unknown_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
-        with pytest.raises(InvalidRequest, match=f"no partition of this cluster is group {group};"):
+        with pytest.raises(InvalidRequest, match=f"group {group} is not a partition"):
             await kv.transfer_leadership(group)
 
 

@@ -288,7 +288,7 @@ def test_unresponsive_port_raises_unavailable() -> None:
 async def test_a_node_of_another_protocol_is_unavailable(first: bytes) -> None:
     async with node_and_client() as (node, kv):
         node.first = first
-        with pytest.raises(Unavailable, match="does not speak this client's protocol"):
+        with pytest.raises(Unavailable, match="violated the protocol"):
             await kv.get("k", timeout=0.3)
 
 

@@ -98,7 +98,7 @@ def test_backup_age_is_that_of_oldest_partition_backup() -> None:
     old = replace(group(2, "leader"), backup_at=NOW - (BACKUP_DAYS_MAX + 2) * DAY_SECONDS)
     fresh = healthy(1).groups
     assert messages_of(healthy(1, groups=(*fresh, never))) == [
-        "warning: no node remembers a complete backup"
+        "warning: no node has a record of a complete backup"
     ]
     assert messages_of(healthy(1, groups=(*fresh, old))) == [
         "warning: the last complete backup is 9 days old"

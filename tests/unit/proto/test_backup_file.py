@@ -228,7 +228,7 @@ def test_flipped_bit_is_reported_at_its_block() -> None:
             assert error.offset in {begin, offset, len(MAGIC)}, f"byte {offset}: {error}"
             if offset >= PREAMBLE.size:
                 assert isinstance(error, CorruptBackup)
-                assert f"a.kvb is damaged at byte {begin}: " in str(error)
+                assert f"a.kvb is corrupt at byte {begin}: " in str(error)
 
 
 def test_truncated_file_is_rejected() -> None:
@@ -243,13 +243,13 @@ def test_truncated_file_is_rejected() -> None:
             whole = [start for start in starts if start <= size]
             assert error.offset == (whole[-1] if whole else size)
         if size in starts:
-            assert "the file ends here, before its trailer" in str(error)
+            assert "the file is truncated before its trailer" in str(error)
 
 
 def test_trailing_bytes_are_rejected() -> None:
     data = written()
     assert str(refused(data + b"\n")).startswith(
-        f"a.kvb is damaged at byte {len(data)}: 1 bytes follow the end"
+        f"a.kvb is corrupt at byte {len(data)}: 1 unexpected bytes follow the trailer"
     )
     assert refused(data + data).offset == len(data)
 
@@ -261,7 +261,7 @@ def test_missing_duplicated_or_reordered_blocks_are_detected() -> None:
     head = data[: PREAMBLE.size]
     for order in ([0, 1, 2, 4, 5, 6, 7], [0, 1, 2, 3, 3, 4, 5, 6, 7], [0, 1, 3, 2, 4, 5, 6, 7]):
         moved = head + b"".join(blocks[number] for number in order)
-        assert "does not have its checksum" in str(refused(moved))
+        assert "checksum of this block does not match" in str(refused(moved))
 
 
 def test_block_from_another_backup_is_detected() -> None:
@@ -275,7 +275,7 @@ def test_other_file_type_raises_not_a_backup() -> None:
     for data in (b"", b"hello", b"\x89PNG\r\n\x1a\n" + bytes(100), MAGIC.replace(b"\n", b"\r\n")):
         error = refused(data)
         assert isinstance(error, NotABackup)
-        assert str(error) == "a.kvb is not a kvorum backup; check the name"
+        assert str(error) == "a.kvb is not a kvorum backup; check the file name"
 
 
 def test_newer_format_error_suggests_upgrade() -> None:
@@ -297,19 +297,19 @@ IN_GROUP = WITH_HEADER + block(WITH_HEADER, BlockKind.GROUP, 0, GROUP)
     ("before", "kind", "payload", "reason"),
     [
         (PLAIN, BlockKind.GROUP, GROUP, "expected the header"),
-        (PLAIN, BlockKind.HEADER, b"\xff", "no BackupHeader in its block"),
-        (WITH_HEADER, BlockKind.ITEMS, b"", "a block of kind 3 is out of place"),
-        (WITH_HEADER, BlockKind.LEASES, b"", "a block of kind 5 is out of place"),
-        (WITH_HEADER, BlockKind.HEADER, b"", "a block of kind 1 is out of place"),
-        (WITH_HEADER, 9, b"", "a block of kind 9 is out of place"),
-        (WITH_HEADER, BlockKind.GROUP, b"\xff", "no BackupGroup in its block"),
+        (PLAIN, BlockKind.HEADER, b"\xff", "not a valid BackupHeader message"),
+        (WITH_HEADER, BlockKind.ITEMS, b"", "a block of kind 3 is not allowed at this position"),
+        (WITH_HEADER, BlockKind.LEASES, b"", "a block of kind 5 is not allowed at this position"),
+        (WITH_HEADER, BlockKind.HEADER, b"", "a block of kind 1 is not allowed at this position"),
+        (WITH_HEADER, 9, b"", "a block of kind 9 is not allowed at this position"),
+        (WITH_HEADER, BlockKind.GROUP, b"\xff", "not a valid BackupGroup message"),
         (IN_GROUP, BlockKind.GROUP, GROUP, "group 1 is out of order"),
-        (IN_GROUP, BlockKind.TRAILER, b"\xff", "no BackupTrailer in its block"),
+        (IN_GROUP, BlockKind.TRAILER, b"\xff", "not a valid BackupTrailer message"),
         (
             IN_GROUP,
             BlockKind.TRAILER,
             BackupTrailer().SerializeToString(),
-            "the trailer counts other items than there are",
+            "the item counts in the trailer do not match the contents",
         ),
     ],
 )
@@ -338,7 +338,7 @@ def test_malformed_items_are_reported_with_offset(count: int, payload: bytes, of
 
 
 def test_malformed_leases_are_rejected() -> None:
-    with pytest.raises(CorruptBackup, match="bytes that are no lease"):
+    with pytest.raises(CorruptBackup, match="the block ends with an incomplete lease record"):
         LeasesBlock("a.kvb", 100, 2, encode_lease(*LEASES[0])).leases()
 
 

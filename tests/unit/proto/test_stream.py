@@ -128,12 +128,12 @@ def test_oversized_frame_breaks_stream_with_reason_on_both_sides() -> None:
             for frame in (b"shout", b"x" * (MESSAGE_BYTES_MAX + 1)):
                 stream = await dial(address, ECHO)
                 await stream.write(frame)
-                with pytest.raises(StreamBroken, match="a frame has 8,388,609 bytes; at most"):
+                with pytest.raises(StreamBroken, match="a frame has 8,388,609 bytes; the limit is"):
                     await stream.read()
                 await stream.leave()
 
     uvloop.run(run())
-    assert received == ["a frame has 8,388,609 bytes; at most 8,388,608"] * 2
+    assert received == ["a frame has 8,388,609 bytes; the limit is 8,388,608"] * 2
 
 
 async def test_dial_falls_back_to_second_address() -> None:
@@ -195,7 +195,7 @@ def test_non_kvorum_server_is_detected(words: bytes) -> None:
     async def run() -> None:
         async with foreign_server(words) as address:
             stream = await dial(address, ECHO)
-            with pytest.raises(StreamBroken, match="what answers is no node of kvorum"):
+            with pytest.raises(StreamBroken, match="the server is not a kvorum node"):
                 await stream.read()
             await stream.close()
 

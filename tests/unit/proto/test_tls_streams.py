@@ -131,10 +131,10 @@ async def test_rejection_reaches_sender_during_write(loop: str, authority: Autho
         stream = await dial(address, "Test/Echo", tls=client(authority))
         other = await accepted.streams.get()
         writing = asyncio.create_task(stream.write(b"x" * (MESSAGE_BYTES_MAX + 1)))
-        with pytest.raises(StreamBroken, match="at most 8,388,608"):
+        with pytest.raises(StreamBroken, match="the limit is 8,388,608"):
             await other.read()
         await other.leave()
-        with pytest.raises(StreamBroken, match="at most 8,388,608") as broken:
+        with pytest.raises(StreamBroken, match="the limit is 8,388,608") as broken:
             await stream.read()
         assert broken.value.status == "RESOURCE_EXHAUSTED"
         await writing
@@ -147,14 +147,16 @@ async def test_server_certificate_must_match_server_name(loop: str, authority: A
         for name in (node_host("n1"), "db1", ANY_NODE):
             await (await dial(address, "Test/Echo", tls=tls, server_name=name)).close()
         for name in ("", "db2", node_host("n2")):
-            with pytest.raises(StreamBroken, match=r"^the certificate is not for this host$"):
+            with pytest.raises(
+                StreamBroken, match=r"^the certificate is not valid for this host name$"
+            ):
                 await dial(address, "Test/Echo", tls=tls, server_name=name)
     async with serving(authority.node("n1")) as (address, _):
         named = address.replace("127.0.0.1", "localhost")
         await (await dial(named, "Test/Echo", tls=tls)).close()
     async with serving(authority.server("127.0.0.1")) as (address, _):
         await (await dial(address, "Test/Echo", tls=tls)).close()
-        with pytest.raises(StreamBroken, match=r"^the certificate is not that of a node$"):
+        with pytest.raises(StreamBroken, match=r"^the certificate is not a node certificate$"):
             await dial(address, "Test/Echo", tls=tls, server_name=ANY_NODE)
 
 
@@ -165,7 +167,7 @@ async def test_invalid_server_certificate_reports_reason(
     foreign = Authority(tmp_path / "other")
     for files, reason in (
         (authority.node("n1", days=-1), "the certificate has expired"),
-        (foreign.node("n1"), "the certificate is of an unknown CA"),
+        (foreign.node("n1"), "the certificate is signed by an unknown CA"),
     ):
         async with serving(files) as (address, _):
             with pytest.raises(StreamBroken, match=rf"^{reason}$"):
@@ -180,11 +182,11 @@ async def test_tls_plaintext_mismatch_is_reported(loop: str, authority: Authorit
         await stream.close()
     async with foreign_server(b"\x15\x03\x01\x00\x02\x02\x46") as address:
         stream = await dial(address, "Test/Echo")
-        with pytest.raises(StreamBroken, match=r"^it wants TLS$"):
+        with pytest.raises(StreamBroken, match=r"^the node requires TLS$"):
             await stream.read()
         await stream.close()
     async with foreign_server(b"HTTP/1.1 400 Bad Request\r\n\r\n") as address:
-        with pytest.raises(StreamBroken, match=r"^it speaks no TLS$"):
+        with pytest.raises(StreamBroken, match=r"^the node does not use TLS$"):
             await dial(address, "Test/Echo", tls=client(authority))
 
 
@@ -209,12 +211,14 @@ async def test_rejected_client_certificate_is_reported(
 ) -> None:
     foreign = Authority(tmp_path / "other").user("ann")
     for files, reason in (
-        (TlsFiles(authority.ca, foreign.certificate, foreign.key), "it is of an unknown CA"),
+        (TlsFiles(authority.ca, foreign.certificate, foreign.key), "its CA is not trusted"),
         (authority.user("bob", days=-1), "it has expired"),
     ):
         async with serving(authority.node("n1")) as (address, _):
             stream = await dial(address, "Test/Echo", tls=Tls(files))
-            with pytest.raises(StreamBroken, match=rf"^our certificate was refused: {reason}$"):
+            with pytest.raises(
+                StreamBroken, match=rf"^the remote side rejected our certificate: {reason}$"
+            ):
                 await stream.read()
             await stream.close()
 
@@ -253,14 +257,16 @@ async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_pat
             assert await stream.read() == b"a"
             await stream.leave()
         assert seen == ["Bearer abc"] * 3
-        with pytest.raises(StreamBroken, match=r"^the certificate is not for this host$"):
+        with pytest.raises(
+            StreamBroken, match=r"^the certificate is not valid for this host name$"
+        ):
             await grpc_stream.dial(
                 address, "Test/Echo", tls=client(authority), server_name=node_host("n2")
             )
         foreign = Authority(tmp_path / "other")
-        with pytest.raises(StreamBroken, match=r"^the certificate is of an unknown CA$"):
+        with pytest.raises(StreamBroken, match=r"^the certificate is signed by an unknown CA$"):
             await grpc_stream.dial(address, "Test/Echo", tls=client(foreign))
-        with pytest.raises(StreamBroken, match=r"^it wants TLS$"):
+        with pytest.raises(StreamBroken, match=r"^the node requires TLS$"):
             await grpc_stream.dial(address, "Test/Echo")
     finally:
         await server.stop(None)

@@ -95,7 +95,7 @@ def test_existing_literal_tilde_directory_is_used_with_warning(home: Path) -> No
     assert expand_home("~/kv", warnings.append) == Path("~/kv")
     (warning,) = warnings
     assert str(Path.cwd() / "~/kv") in warning
-    assert f"move it to {home}/kv" in warning
+    assert f"move the data to {home}/kv" in warning
     assert expand_home("~/other", warnings.append) == home / "other"
 
 

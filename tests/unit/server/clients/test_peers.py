@@ -505,7 +505,10 @@ async def test_stream_without_initial_hello_is_closed(data: bytes) -> None:
     ("frame", "reason"),
     [
         (b"\xff", "not a peer frame"),
-        (bytes(PEER_MESSAGE_BYTES_MAX + 1), "a frame has 16,777,217 bytes; at most 16,777,216"),
+        (
+            bytes(PEER_MESSAGE_BYTES_MAX + 1),
+            "a frame has 16,777,217 bytes; the limit is 16,777,216",
+        ),
     ],
 )
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
@@ -596,7 +599,9 @@ async def test_tls_peer_requires_certificate_with_its_name(transport: str, tmp_p
                 "n3 is rejected",
             )
         await until(
-            lambda: any("certificate is of an unknown CA" in line for line in foreign.log.lines),
+            lambda: any(
+                "certificate is signed by an unknown CA" in line for line in foreign.log.lines
+            ),
             "n4 rejects the unknown CA",
         )
         outsiders = {wrong.myself.identity, foreign.myself.identity}

@@ -98,7 +98,7 @@ async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
         while not any(reason in str(details.get("reason")) for _, details in log.lines):
             await asyncio.sleep(0.01)
 
-    await logged("no DNS server answers")
+    await logged("no DNS server responds")
     server = NameServer(Config(dns_listen=server_address), lambda: ZoneView(tuple(present)))
     await server.start()
     await logged("has no SRV records")
@@ -121,7 +121,7 @@ async def test_unresolved_targets_stay_host_names() -> None:
     assert found == {"kvorum-0": "kvorum-0.example.org:7400", "n2": "[::1]:7401"}
     with pytest.raises(NotYet, match="does not exist"):
         await find_nodes(f"srv://127.0.0.1:{port}/_other._tcp.kvorum.test")
-    with pytest.raises(NotYet, match="cannot be looked up: DNS says REFUSED"):
+    with pytest.raises(NotYet, match="cannot be looked up: the DNS server returned REFUSED"):
         await find_nodes(f"srv://127.0.0.1:{port}/_kvorum._tcp.example.org")
     server.close()
 

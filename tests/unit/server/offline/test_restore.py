@@ -270,7 +270,7 @@ def test_corrupt_file_leaves_nothing_behind(tmp_path: Path) -> None:
         damaged = bytearray(data)
         damaged[offset] ^= 1
         (tmp_path / "a.kvb").write_bytes(bytes(damaged))
-        with pytest.raises(CorruptBackup, match=r"a\.kvb is damaged at byte \d+"):
+        with pytest.raises(CorruptBackup, match=r"a\.kvb is corrupt at byte \d+"):
             restore(wanted(tmp_path), quiet)
         assert left_in(tmp_path) == []
 

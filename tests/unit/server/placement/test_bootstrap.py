@@ -109,9 +109,9 @@ def test_write_quorum_applies_to_partitions_only(partitions: int) -> None:
 @pytest.mark.parametrize(
     ("protocol", "write_quorum", "reason"),
     [
-        ("raft", 2, "needs --consensus paxos: under raft it is always more than half"),
-        ("paxos", 4, "a write quorum of 4 is more than the 3 replicas of a partition"),
-        ("paxos", 1, "would lose acknowledged writes with any one node; ask for at least 2"),
+        ("raft", 2, "needs --consensus paxos: raft always uses a majority"),
+        ("paxos", 4, "a write quorum of 4 is more than the 3 replicas of a partition; lower it"),
+        ("paxos", 1, "loses acknowledged writes if one node is lost; use at least 2"),
     ],
 )
 def test_invalid_write_quorum_is_rejected(protocol: str, write_quorum: int, reason: str) -> None:

@@ -32,11 +32,11 @@ def test_a_node_checks_its_own_files(tmp_path: Path) -> None:
     assert "the certificate has expired" in startup_error(ours.node("n1", file="old", days=-1))
     mixed = TlsFiles(other.ca, good.certificate, good.key)
     assert "when verifying it against" in startup_error(mixed)
-    assert "the certificate is of an unknown CA" in startup_error(mixed)
+    assert "the certificate is signed by an unknown CA" in startup_error(mixed)
     assert "cannot read" in startup_error(
         TlsFiles(ours.ca, good.certificate, str(tmp_path / "none.key"))
     )
-    assert "they do not belong together" in startup_error(
+    assert "the key does not match the certificate" in startup_error(
         TlsFiles(ours.ca, good.certificate, ours.node("n2").key)
     )
     assert startup_error(ours.server("localhost")), "a server-only certificate cannot dial peers"
