@@ -33,6 +33,7 @@ plugins:
               returns_multiple_items: false
               returns_named_value: false
             docstring_section_style: list
+            extensions: [tools/docs/blocking_members.py]
             filters: ["!^_(?!_version__$)"]
             inherited_members: true
             merge_init_into_class: true

@@ -68,7 +68,7 @@ class OutputClosed(Exception):
 
 
 def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop:
-    """Convert an SDK error to a Stop.
+    """Convert an SDK error to a `Stop` exception with the matching exit code and message.
 
     `subject` names the command and its argument, which the server's errors omit. If
     `endpoints_given` is false, probably no cluster is running, so the message suggests starting

@@ -69,7 +69,7 @@ Twin = Callable[[B, LoopThread], W]
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
-    """Create a wrapper method that binds `method` to its arguments and passes it to `run`."""
+    """Create a blocking method that binds the async `method` to its arguments and calls `run`."""
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
         given = [in_caller(value) if callable(value) else value for value in args]
@@ -88,7 +88,7 @@ def blocking(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, B]], twin: Twin[B, W]
 ) -> Method[A, P, W]: ...
 def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Wrap a coroutine method. `twin` wraps its result."""
+    """Create a blocking version of a coroutine method. `twin` makes the result blocking too."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         answer = self._thread.run(call)
@@ -202,7 +202,7 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
 
 
 class _Block:
-    """The state of one `with` block, from the lookup of `__exit__` onwards."""
+    """Tracks whether one `with` block was entered and exited, so that it exits exactly once."""
 
     __slots__ = ("dropped", "has_entered", "has_left", "where")
 

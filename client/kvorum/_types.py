@@ -230,7 +230,7 @@ class BackupSummary:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node of the cluster, as recorded in the catalog.
+    """A node that is a member of the cluster.
 
     Returned by `AsyncClient.members`; users do not construct it.
     """
@@ -269,7 +269,7 @@ class ExpectedMember:
 
 @dataclass(frozen=True, slots=True)
 class GroupMembers:
-    """The target members of one group.
+    """The voters and learners that one consensus group should have.
 
     Part of `Membership`; users do not construct it.
 
@@ -438,7 +438,7 @@ class TransactionInfo:
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """A part of the key space, served by one group.
+    """A part of the key space, replicated by one consensus group.
 
     Returned by `AsyncClient.partitions`; users do not construct it.
 

@@ -1,4 +1,4 @@
-"""The file in a survivor's data directory that lists the nodes excluded by a recovery.
+"""The file in a recovered node's data directory that lists the nodes the recovery excluded.
 
 ``kvorum-server recover`` writes it. ``kvorum up`` reads it to avoid restarting those nodes, which
 could form a majority and continue as the old cluster.
@@ -13,7 +13,7 @@ FILE = "lost-nodes.json"
 
 
 def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
-    """Write the file, ignoring errors so that a full disk does not fail the recovery."""
+    """Record the excluded nodes, ignoring errors so that a full disk cannot fail the recovery."""
     with contextlib.suppress(OSError):
         (data / FILE).write_text(json.dumps({"lost": sorted(names)}) + "\n", encoding="utf-8")
 
@@ -27,5 +27,5 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
 
 
 def forget_lost_nodes(data: Path) -> None:
-    """Delete the file once it has been processed, so that the names can be reused."""
+    """Delete the list of excluded nodes after it was processed, so that names can be reused."""
     (data / FILE).unlink(missing_ok=True)

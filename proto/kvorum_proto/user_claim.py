@@ -11,12 +11,12 @@ NAME_BYTES_MAX = 100
 
 
 def claim_of(user: str) -> str:
-    """Return the claim to be `user`."""
+    """Return the placeholder token that names `user` without authenticating that user."""
     return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
 
 
 def claimed_user(token: str) -> str | None:
-    """Return the user that `token` claims, or None if it is not a valid claim.
+    """Return the user named by a placeholder token from `claim_of`, or None for other tokens.
 
     >>> claimed_user(claim_of("Zoë B")), claimed_user("AQAA"), claimed_user("user.x")
     ('Zoë B', None, None)

@@ -124,7 +124,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 
 
 def _save(file: Path, part: Path, source: str, without: tuple[int, ...]) -> BackupSummary:
-    """Write the backup to `part` and sync it. Raise Stop or OSError on failure."""
+    """Write the backup to the temporary file `part` and sync it. Raise Stop or OSError."""
     with open(part, "xb", opener=private_opener) as opened, _progress_bar("saving") as show:
         summary = call(
             lambda client: client.backup(
@@ -369,7 +369,7 @@ def _count(items: int) -> str:
 
 
 def _revisions(revisions: dict[int, int]) -> str:
-    """Describe the revisions of the groups.
+    """Summarize the partitions' revisions for the result message.
 
     >>> _revisions({1: 18}), _revisions({1: 18, 2: 9})
     ('revision 18', 'the revisions of 2 partitions')

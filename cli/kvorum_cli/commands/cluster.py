@@ -67,7 +67,7 @@ def status(watch: bool) -> None:
 async def query_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
-    """Return one view per node, for the given endpoints and all members that they report.
+    """Query the given endpoints and all members that they report; return a `NodeView` for each.
 
     The first endpoint that reports a cluster ID defines the cluster. Nodes of other clusters are
     marked, because old nodes may still be running after a recovery. The `earlier` members are
@@ -109,7 +109,7 @@ async def query_nodes(
 
 
 def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
-    """Build one view per node from the responses and names, both keyed by address."""
+    """Build a `NodeView` per node from the responses and names, both keyed by address."""
     views: dict[int | str, NodeView] = {}
     statuses = [answer for answer in asked.values() if isinstance(answer, NodeStatus)]
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
@@ -169,7 +169,7 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
-    """Yield the node views periodically, even after all given endpoints have left the cluster."""
+    """Poll and yield the status of all nodes, even after the given endpoints have been removed."""
     members: list[PeerStatus] = []
     while True:
         views = await query_nodes(client, chosen, members)

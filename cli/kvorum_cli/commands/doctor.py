@@ -135,7 +135,7 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
 
 
 async def _may_list_transactions(client: AsyncClient) -> bool:
-    """Check the capability first, because a rejected request is written to the audit log."""
+    """Return whether the user may list transactions, so that no denial fills the audit log."""
     try:
         identity = await client.whoami()
     except Malformed:  # nodes of release 0.2 cannot report it

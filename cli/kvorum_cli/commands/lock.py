@@ -122,7 +122,7 @@ async def _holder(lock: Lock) -> str:
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return the environment variables for a command that runs under a lock or job."""
+    """Return the environment variables for a command that runs while a lock or job is held."""
     return {TOKEN_VARIABLE: str(held.token), **where.variables}
 
 

@@ -434,7 +434,7 @@ async def await_change(
 
 
 async def _reasons(client: AsyncClient) -> str:
-    """Return the reasons why the group leaders are waiting."""
+    """Return what each group's membership change is waiting for, as reported by its leader."""
     status = await client.cluster_status(timeout=STATUS_SECONDS_MAX)
     reasons = {
         f"group {group.group}: {group.waiting}"

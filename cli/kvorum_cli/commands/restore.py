@@ -189,7 +189,7 @@ def _run(
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
-    """Convert a subprocess failure to a Stop. Unexpected output is reported in full as a bug."""
+    """Convert a subprocess failure to a `Stop` error; unexpected output is reported as a bug."""
     line = stderr_text.strip().removeprefix("kvorum-server: ")
     if code == USAGE_CODE:
         return Stop(Exit.USAGE, line)

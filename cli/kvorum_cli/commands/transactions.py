@@ -127,7 +127,7 @@ def resolve(transaction: str) -> None:
 
 
 def conclusion(outcome: str, info: TransactionInfo | None) -> str:
-    """Describe an outcome in one line."""
+    """Describe the outcome of a transaction in one line."""
     match outcome:
         case "committed":
             return "committed: its writes will be visible in all partitions shortly"

@@ -40,7 +40,7 @@ SPREAD = "the keys are in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
-    """Return the equivalent of ``AsyncClient.txn``, with all revisions 0.
+    """Run a txn as a transaction; return a result like ``AsyncClient.txn``, with revisions of 0.
 
     `reason` explains why a plain txn failed; it is used in error messages.
     """
@@ -128,8 +128,9 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
 
 
 async def _scan(t: Transaction, scan: Scan) -> ScanResult:
-    """Return the result that a single partition would: a count ignores the limit, and a scan that
-    stops at its limit reports the next key.
+    """Run a `Scan` in the transaction, with the same result as in a single-partition txn.
+
+    A count ignores the limit, and a scan that stops at its limit reports the next key.
     """
     limit = 0 if scan.count_only else scan.limit
     found = t.scan(

@@ -64,7 +64,7 @@ class TxnSyntaxError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """A token. Only an unquoted word can be a keyword."""
+    """One word of a txn file. Only an unquoted word can be a keyword."""
 
     text: str
     quoted: bool

@@ -401,7 +401,7 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
 
 
 async def _check_nodes(client: AsyncClient) -> None:
-    """Raise Stop if the cluster would reject enabling auth after the administrator was created."""
+    """Raise Stop if a node is unreachable or accepts plaintext, which prevents enabling auth."""
     nodes = (await client.cluster_status()).nodes
     for node in nodes:
         if node.accepts_plaintext:

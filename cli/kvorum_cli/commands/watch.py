@@ -39,7 +39,7 @@ class Place(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """Return the integer or dictionary. The SDK checks that the partitions exist."""
+        """Parse a revision, or a JSON object with one revision per partition."""
         if not value.startswith("{"):
             return super().convert(value, parameter, context)
         try:
@@ -175,7 +175,7 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Return a key as an environment value, escaped only if it contains a NUL byte."""
+    """Convert a key to an environment variable value, escaped only if it contains a NUL byte."""
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 

@@ -1,4 +1,4 @@
-"""Track the cluster's endpoints for a later client: a child command's, or the next one here.
+"""Track the cluster's current endpoints, for child commands and for reconnecting.
 
 The configured endpoints come first, unchanged, because they may be DNS names or the only route to
 the cluster. The members that hold partitions follow, in case the configured machines were replaced.
@@ -56,7 +56,7 @@ class ClusterEndpoints:
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Record the members that `client` knows. Does not block once it has reached a node."""
+        """Record the members that `client` knows. This waits only until its first connection."""
         self.learn(one for part in await client.partitions() for one in part.replicas)
 
     @asynccontextmanager
@@ -82,7 +82,7 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter `taking`, and refresh the members once the resource is acquired."""
+        """Acquire a lock or job with the context manager `taking`, then refresh the members."""
         async with self.following(client), taking as held:
             await self.refresh(client)
             yield held

@@ -63,7 +63,7 @@ class Schedule(NamedTuple):
         )
 
     def pause(self, remaining: float) -> float:
-        """Return the seconds until the next check, or 0 if it is time for SIGTERM."""
+        """Return the seconds until the lease is checked again, or 0 if it is time for SIGTERM."""
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
 
@@ -194,7 +194,7 @@ class HeldCommand:
             raise Stop(Exit.LOST)
 
     async def _until_lost(self, held: Held) -> str:
-        """Extend the command's deadline while the resource is held, then return why it ended."""
+        """Extend the watchdog's deadline while the resource is held; return why it was lost."""
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)
             with suppress(TimeoutError):

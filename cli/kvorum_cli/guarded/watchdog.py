@@ -38,7 +38,10 @@ def now() -> float:
 
 
 def new_marker() -> str:
-    """Return a unique marker for one command, prefixed with the session ID that it inherits."""
+    """Return a unique environment value that identifies one command and its descendants.
+
+    The value starts with the session ID that the command inherits.
+    """
     return f"{os.getsid(0)}:{os.urandom(8).hex()}"
 
 
@@ -53,7 +56,7 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Read the next deadlines. Return b"" if `until` has passed or the pipe was closed."""
+    """Read the next deadlines from the pipe. Return b"" after `until` or if the pipe is closed."""
     while True:
         left = max(0.0, until - now())
         # Keep each wait short, because select does not count time spent in system suspend.
@@ -88,7 +91,9 @@ def groups_below(leader: int, marker: str = "") -> set[int]:
 
 
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
-    """Map the PIDs of `ancestors`, marked processes and their descendants to process groups.
+    """Return the process group, by PID, of a command's processes and their descendants.
+
+    The command's processes are `ancestors` and those with `marker` in their environment.
 
     Each ancestor is assumed to lead its own group.
     """

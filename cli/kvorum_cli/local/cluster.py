@@ -107,7 +107,7 @@ class Manifest:
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
-        """Return a copy with `nodes` nodes on the next ports. Raise Stop if out of range."""
+        """Return a manifest extended to `nodes` nodes. Raise Stop if a port is out of range."""
         known = (*self.nodes, *self.lost)
         last = max(int(node.name.removeprefix("n")) for node in known)
         last_port = max(int(node.address.rpartition(":")[2]) for node in known)
@@ -263,7 +263,7 @@ class LocalCluster:
         return self.directory.absolute() / "client.env"
 
     def record(self) -> None:
-        """Write the manifest for the first ``up``. Raise OSError on failure."""
+        """Write ``cluster.json`` for a new cluster. Raise OSError on failure."""
         self._save()
 
     def running(self) -> list[LocalNode]:
@@ -498,7 +498,7 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Return whether any node has data or is running. Until then, options may change."""
+        """Return whether any node has data or is running, which fixes the cluster's options."""
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 
@@ -627,6 +627,6 @@ def require_port(address: str) -> None:
         except OSError as error:
             raise Stop(
                 Exit.REFUSED,
-                f"cannot listen on {address}: {(error.strerror or 'refused').lower()}; stop what "
-                "listens there, or give another --base-port to a new --data",
+                f"cannot listen on {address}: {(error.strerror or 'refused').lower()}; stop the "
+                "process that uses it, or create a new cluster with another --base-port and --data",
             ) from None

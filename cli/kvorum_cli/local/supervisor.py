@@ -71,7 +71,7 @@ class StatusPoller:
         self._seen: set[str] = set()
 
     async def poll(self) -> list[NodeView]:
-        """Return a view of every node, in manifest order."""
+        """Query the status of every node, in the order of ``cluster.json``."""
         self._cluster.refresh()
         running = {node.name for node in self._cluster.running()}
         views = await asyncio.gather(
@@ -148,7 +148,7 @@ async def run_detached(
 
 
 async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
-    """Wait until all surviving nodes are serving or startup has failed, and return the views."""
+    """Wait until all running nodes are serving or startup has failed; return their statuses."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
     async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
@@ -338,7 +338,7 @@ def program() -> str:
 
 
 def try_line(endpoints: str) -> str:
-    """Return a shell command that makes a first request."""
+    """Return the example ``put`` and ``get`` command line that ``kvorum up`` suggests."""
     variable = "" if endpoints == DEFAULT_ENDPOINTS else f"export KVORUM_ENDPOINTS={endpoints}; "
     return f"{variable}{program()} put greeting hello && {program()} get greeting"
 

@@ -26,7 +26,7 @@ class PartitionView:
 
     @property
     def tokens(self) -> str:
-        """The token range, abbreviated to four hex digits."""
+        """The partition's range of key hashes, abbreviated to four hex digits."""
         return f"{self.token_first:016x}"[:4] + "-" + f"{self.token_last:016x}"[:4]
 
 
@@ -54,7 +54,7 @@ class RingView:
 
     @classmethod
     def of(cls, statuses: Sequence[NodeStatus]) -> RingView:
-        """Build the view from at least one node status."""
+        """Derive the partition placement from the statuses of one or more nodes."""
         newest = max(statuses, key=_catalog_index)
         members = [member for member in newest.members if not member.expected]
         names = {member.address: member.name for member in members}

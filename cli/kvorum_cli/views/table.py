@@ -70,7 +70,7 @@ class NodeView:
 
     @property
     def role(self) -> str:
-        """The node's role or, with several groups, the number that it leads."""
+        """The node's consensus role or, with several groups, the number of groups that it leads."""
         roles = [group.role for group in self.groups]
         if len(roles) > 1:
             return f"leads {roles.count('leader')} of {len(roles)}"
@@ -78,7 +78,7 @@ class NodeView:
 
     @property
     def term(self) -> int:
-        """The highest term of its groups."""
+        """The highest election term among the node's groups."""
         return max((group.term for group in self.groups), default=0)
 
 
@@ -107,7 +107,7 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """Return one line with the cluster-wide facts, followed by `places`."""
+    """Return a one-line summary of the cluster, followed by the strings in `places`."""
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
@@ -239,7 +239,7 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
 
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """Return a table. On a wide terminal, a long table is split into side-by-side parts."""
+    """Build a table from rows, split into side-by-side parts if it is long and they fit."""
     whole = _filled(columns, rows)
     if not target.is_terminal or len(rows) <= LONG_TABLE_ROWS:
         return whole

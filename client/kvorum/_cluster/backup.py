@@ -66,7 +66,7 @@ PAUSE_SECONDS = 0.05
 
 @dataclass(frozen=True, slots=True)
 class _Opened:
-    """An open view of one group."""
+    """A snapshot of one group that a node has opened for the backup."""
 
     endpoint: str
     stream: AsyncIterator[bytes]
@@ -228,7 +228,7 @@ class _Backup:
     async def _open_together(
         self, groups: Sequence[int], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        """Open a view of every group at the same moment; `stack` closes them.
+        """Open a snapshot of every group at the same moment; `stack` closes them.
 
         Restarts if a partition moves or a leader changes.
         """
@@ -264,7 +264,7 @@ class _Backup:
     async def _open_fresh(
         self, group: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """Open a view of `group` that contains all acknowledged writes."""
+        """Open a snapshot of `group` that contains all acknowledged writes."""
         query = Query()
         query.range.key = query.range.range_end = b"\x00"
         query.range.limit, query.range.keys_only = 1, True
@@ -275,7 +275,7 @@ class _Backup:
     async def _open(
         self, group: int, revision_min: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """Open a view of `group`. Raises the node's error, or `Unavailable`."""
+        """Open a snapshot of `group` on a node. Raises the node's error, or `Unavailable`."""
         message = BackupRequest(group=group, revision_min=revision_min).SerializeToString()
         stream = responses(self._caller.environment.dial, endpoint, "Cluster/Backup", message)
         await stack.enter_async_context(contextlib.aclosing(stream))
@@ -286,7 +286,7 @@ class _Backup:
         return _Opened(endpoint, stream, chunk.start)
 
     async def _copy(self, opened: _Opened) -> None:
-        """Copy the contents of a view into the file."""
+        """Copy the contents of one group's snapshot into the backup file."""
         group = opened.start.group
         self._revisions.append((group.group, group.revision))
         self._writer.group(group)

@@ -255,7 +255,10 @@ async def compare_states(
 
 
 async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None:
-    """Request a comparison. An unreachable leader is ignored; the caller tries its successor."""
+    """Ask a leader to compare its replicas' states. An unreachable leader is ignored.
+
+    The caller then tries its successor.
+    """
     question = wire.CompareRequest().SerializeToString()
     try:
         await request(dial, endpoint, "Cluster/CompareStates", question, timeout)
@@ -266,7 +269,7 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """Return the log index of the latest comparison, or 0 if there was none."""
+    """Return the log index at which the group's replicas were last compared, or 0 if never."""
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
 

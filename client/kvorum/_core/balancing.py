@@ -33,7 +33,7 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Set up a new route for stale reads. Each client starts at a random node."""
+        """Enable load balancing on a new route for stale reads, starting at a random node."""
         if self._spreads:
             route.is_spread = True
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
@@ -47,7 +47,7 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield the links to send to, setting `route.share` to the request count for each.
+        """Yield the nodes for the queued requests, setting `route.share` to the count for each.
 
         Stops when the route is empty or no node is healthy.
         """
@@ -67,7 +67,7 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Yield `targets` by load, then in round-robin order. `links` defines that order."""
+        """Yield `targets` ordered by load, with ties in the round-robin order of `links`."""
         positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
         targets = sorted(targets, key=lambda link: (loads[link], positions[link]))
@@ -81,7 +81,7 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Mark the silent carriers of slow `calls` as suspect, and requeue those calls."""
+        """Mark nodes that leave the slow `calls` unanswered as suspect; requeue the calls."""
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:
@@ -98,7 +98,7 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Start a probe of `link` if one is due, and return whether it was."""
+    """Return whether an ejected node is due for a test request, and record that one is sent."""
     rejection = route.rejections.get(link)
     ejections = [one for one in (link.health, rejection) if one is not None and not one.is_good]
     if not ejections or not all(health.may_be_probed(now) for health in ejections):

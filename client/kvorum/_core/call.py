@@ -44,7 +44,7 @@ class Promise(Protocol):
 
 
 class Outcome:
-    """A promise that stores its result, for the dispatcher's own calls and for tests."""
+    """A minimal future that stores its result, for the dispatcher's own calls and for tests."""
 
     __slots__ = ("_done", "error", "result")
 
@@ -107,11 +107,11 @@ class Call:
         self.rejection: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
-        """Remove `link` from the carriers after it has responded or broken."""
+        """Record that this call is no longer in flight on `link`, which has responded or broken."""
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a settled placeholder for a sent copy whose response is to be ignored."""
+        """Return a completed copy of this call, which absorbs a response that is to be ignored."""
         settled = copy(self)
         settled.promise = Outcome()
         settled.promise.set_result(None)
@@ -142,7 +142,7 @@ class QueryCall(Call):
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """Prepare a retry after LOCKED. It keeps its first arrival time, to skip later locks."""
+        """Prepare a retry after LOCKED. The first arrival time is kept, to skip newer locks."""
         if not self.query.asked_at and error.log_time:
             query = wire.Query()
             query.CopyFrom(self.query)  # other calls may share this message
@@ -208,7 +208,7 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Detach a call that was never appended, so that it can use another session."""
+        """Detach a command that never reached the log from its session, to use a new one."""
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
         self.sequence = 0

@@ -48,7 +48,7 @@ class Directory:
     # --- Cluster information ---
 
     def learn(self, hello: ServerHello) -> dict[int, str]:
-        """Record the nodes, replicas and leaders in `hello`; return its leaders by group."""
+        """Record the nodes, replicas and leaders in a node's handshake; return the leaders."""
         self.level = max(self.level, hello.level)
         table = hello.table
         if table.catalog_index > self._catalog_index:
@@ -119,7 +119,7 @@ class Directory:
         return self._holders.get(group, ())
 
     def may_hold(self, group: int, address: str) -> bool:
-        """Return whether `address` may hold `group`. Every node holds the catalog."""
+        """Return whether the node at `address` may have a replica of `group`; True if unknown."""
         holders = self.holders_of(group)
         return not holders or address in holders
 
@@ -164,7 +164,7 @@ class Directory:
         return "; ".join([*clauses, *self.names.describe()])
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
-        """Point a searching route at the next candidate; return None if all are backing off."""
+        """Choose the next node to try as the group's leader; return None if all are backing off."""
         assert route.target is None, "the route has a target"
         if self.suggest(route, hint, now):
             return route.target
@@ -197,7 +197,7 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Handle a link that cannot serve `route`: follow its hint, or start a search."""
+        """Handle a node that cannot serve the group: follow its leader hint, or search."""
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
             others = [one for one in self.holders_of(route.group) if one != link.address]
@@ -219,7 +219,7 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Point `route` at a reported leader unless it is down or silent; return success."""
+        """Direct `route` to a reported leader if that is reachable; return whether it is."""
         if not address or route.any_replica:
             return False
         leader = self.link(address)
@@ -230,7 +230,7 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Point a route for stale reads at the next usable replica after `link`."""
+        """Direct a group's stale reads to the next usable replica after `link`."""
         links = list(self._links.values())
         after = links.index(link) + 1
         for other in links[after:] + links[: after - 1]:

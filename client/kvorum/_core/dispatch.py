@@ -85,7 +85,7 @@ class Dispatcher:
     # --- Shell interface ---
 
     def route(self, group: int, *, any_replica: bool = False) -> Route:
-        """Return the route to `group`. `any_replica` selects the route for stale reads."""
+        """Return the request queue of `group`; `any_replica` selects the one for stale reads."""
         key = (group, any_replica)
         route = self._routes.get(key)
         if route is None:
@@ -110,7 +110,7 @@ class Dispatcher:
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to open. The shell must report each through `opened` or `broken`."""
+        """Return the connections to open. Report each result through `opened` or `broken`."""
         links, self._to_open = self._to_open, []
         return links
 
@@ -163,7 +163,7 @@ class Dispatcher:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
+        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
         if self.cluster_id and hello.cluster_id != self.cluster_id:
@@ -265,7 +265,7 @@ class Dispatcher:
                     self._session_opened(route)
 
     def tick(self, now: float) -> None:
-        """Requeue due retries, fail overdue calls, and move routes away from silent targets."""
+        """Requeue due retries, fail calls past their deadline, and leave unresponsive nodes."""
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:
@@ -321,7 +321,7 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield the link for each frame of the requests queued in `route`."""
+        """Yield the connection to use for each frame of the requests that are queued in `route`."""
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
                 self._dial(link, now)
@@ -458,7 +458,7 @@ class Dispatcher:
         return all(carrier.suspect for carrier in call.carriers)
 
     def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:
-        """Leave a target that does not connect, or that is silent while requests are pending.
+        """Search for another node if the current one does not connect or has stopped responding.
 
         A stopped process is indistinguishable from a slow one, and resending is harmless.
         """

@@ -1,4 +1,4 @@
-"""Build frames from the queues of a route.
+"""Batch the requests that are queued for a group into frames.
 
 All queued requests for one node are sent together, because system calls, wake-ups and fsyncs are
 paid per frame. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
@@ -22,7 +22,7 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Build one frame from `route` and register its calls on `link`; None if there is none.
+    """Batch queued requests of `route` into one frame for `link`; return None if there are none.
 
     `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
     or return False, in which case commands wait and queries overtake them.
@@ -58,7 +58,7 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Add a frame; return a full frame that must be written first, or empty bytes."""
+        """Append a frame to the node's batch; if the batch was full, return it for sending."""
         waiting = self._frames.get(link)
         if waiting is None:
             self._frames[link] = frame
@@ -70,7 +70,7 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return the remaining frames."""
+        """Return each node's remaining batch of frames."""
         return self._frames.items()
 
 

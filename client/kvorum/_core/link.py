@@ -43,7 +43,7 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """One endpoint. Only a READY link has calls in flight."""
+    """The connection state of one node. Only a READY link has calls in flight."""
 
     __slots__ = (
         "address",
@@ -99,7 +99,7 @@ class Link:
         self.health.eject(now)
 
     def is_avoided(self, now: float) -> bool:
-        """Return whether to prefer other links. This expires, because a response may be lost."""
+        """Return whether this node was recently unresponsive, so that others are preferred."""
         return self.suspect and now < self.avoided_until
 
     def is_dead(self, now: float) -> bool:
@@ -120,7 +120,7 @@ class Link:
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:
-        """Record that the node's hello has arrived."""
+        """Mark the connection as ready, because the node's handshake has arrived."""
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
         assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY

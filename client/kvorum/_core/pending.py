@@ -1,4 +1,4 @@
-"""Track a client's unfinished calls and settle them."""
+"""Track a client's unfinished calls, and complete them with results or errors."""
 
 from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.session import ClientSession
@@ -27,7 +27,7 @@ class PendingCalls:
             raise Busy(f"{PENDING_CALLS_MAX} calls are pending in this client; await some of them")
 
     def extend(self, since: float, now: float) -> None:
-        """Extend all deadlines by a stall, so that calls do not expire before they are sent."""
+        """Extend all deadlines because the event loop was blocked from `since` to `now`."""
         for call in self.calls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
@@ -38,13 +38,13 @@ class PendingCalls:
             call.session.finish(call.sequence)
 
     def succeed(self, call: Request, value: object) -> None:
-        """Settle a call with a result."""
+        """Complete a call with a result."""
         self.give_up(call)
         if not call.promise.done():
             call.promise.set_result(value)
 
     def fail(self, call: Request, error: KvorumError) -> None:
-        """Settle a call with an error.
+        """Complete a call with an error.
 
         If it was opening a session and the error is permanent, the commands that wait for the
         session fail too.

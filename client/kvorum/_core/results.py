@@ -37,7 +37,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """The expected arm of a response, and the function that converts it.
+    """The protobuf oneof field (`arm`) that a response must have, and the function to decode it.
 
     With `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
     Transactions turn this off, because they must release their own locks first. `request` is the
@@ -168,7 +168,7 @@ def _membership(result: wire.Result) -> Membership:
 def _group_members(
     placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str]
 ) -> GroupMembers:
-    """Return a group's target members. A group that never changed needs no report to be settled."""
+    """Return the members that a group should have, and whether it already has them."""
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}
     if report is None:

@@ -22,7 +22,7 @@ class RetryQueue:
         self._added = 0
 
     def add(self, call: Request, error: Error, now: float) -> None:
-        """Schedule a retry for a rejected call, unless the call is already settled."""
+        """Schedule a retry for a rejected call, unless the call has already completed."""
         if call.promise.done():
             return
         call.rejection = error

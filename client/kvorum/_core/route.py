@@ -28,7 +28,7 @@ ALL_WAITING = 1 << 30
 
 
 class Route:
-    """The queues and the target of one group. Times are in seconds."""
+    """The queued requests for one group and the node to send them to. Times are in seconds."""
 
     __slots__ = (
         "any_replica",
@@ -98,7 +98,7 @@ class Route:
         return self.urgent if call.urgent else self.commands
 
     def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
-        """Make `link` the target."""
+        """Send this group's requests to `link` from now on."""
         self.target = link
         self.trusted = trusted or self.any_replica
         self.targeted_at = now
@@ -106,7 +106,7 @@ class Route:
         self.log_time_received_at = NEVER
 
     def search(self, at: float) -> None:
-        """Clear the target, and start a search no earlier than `at`."""
+        """Stop using the current node, and start searching for the leader no earlier than `at`."""
         self.target = None
         self.trusted = False
         self.log_time_received_at = NEVER
@@ -114,7 +114,7 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Drop the queued calls and the target, but keep the session."""
+        """Drop the queued calls and forget the current node, but keep the session."""
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
@@ -138,12 +138,12 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Record the log time, in milliseconds, that the target reported."""
+        """Record the group's replicated clock, in milliseconds, if `link` is the current leader."""
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """Estimate the log time; return None if the current leader has not reported it recently.
+        """Estimate the group's replicated clock; None if the leader has not reported it recently.
 
         A previous leader's time is unusable, because a new leader continues from the last entry.
         """
@@ -158,12 +158,12 @@ class Route:
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Return whether the target has not responded for `wait_timeout` seconds."""
+        """Return whether the current node has not responded for `wait_timeout` seconds."""
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
 
 def requeue(calls: list[Request]) -> None:
-    """Put calls at the front of their routes' queues."""
+    """Put calls back at the front of their groups' request queues."""
     routes: dict[Route, list[Request]] = {}
     for call in calls:
         routes.setdefault(call.route, []).append(call)

@@ -90,7 +90,7 @@ class RoutingTable:
 
     @property
     def groups(self) -> tuple[int, ...]:
-        """All groups that serve keys, in token order."""
+        """All groups that serve keys, ordered by their hash ranges."""
         return tuple(self._groups)
 
     def known(self, group: int) -> int:
@@ -103,7 +103,7 @@ class RoutingTable:
         return self._groups[self._groups.index(group)]
 
     def tokens_of(self, group: int) -> TokenRange:
-        """Return the token range of `group`."""
+        """Return the range of key hashes that `group` owns."""
         place = self._groups.index(group)
         return TokenRange(self._firsts[place], [*self._firsts[1:], TOKENS][place] - 1)
 
@@ -114,7 +114,7 @@ class RoutingTable:
         return self._groups[bisect_right(self._firsts, token_of(key)) - 1]
 
     def groups_of_range(self, start: bytes, range_end: bytes) -> tuple[int, ...]:
-        """Return the groups that may hold keys in `[start, range_end)`, in token order."""
+        """Return the groups that may hold keys in `[start, range_end)`, ordered by hash range."""
         if self._single or not share_a_tag(start, range_end):
             return self.groups
         return (self.group_of(start),)

@@ -107,7 +107,10 @@ async def _pages_of_group(
 async def _merge(
     streams: Sequence[AsyncIterator[Sequence[Item]]], *, reverse: bool
 ) -> AsyncIterator[Sequence[Item]]:
-    """Merge ordered streams. Each step stops at the earliest page end, the last known key."""
+    """Merge the ordered page streams of several groups into one stream in key order.
+
+    Each step stops at the earliest last key of the current pages, because later keys are unknown.
+    """
     unread: dict[AsyncIterator[Sequence[Item]], Sequence[Item]] = dict.fromkeys(streams, ())
     while True:
         for stream in [stream for stream, page in unread.items() if not page]:

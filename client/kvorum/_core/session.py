@@ -42,7 +42,7 @@ class ClientSession:
 
     @property
     def acknowledged_below(self) -> int:
-        """The lowest sequence that awaits a response, or the next sequence if none does."""
+        """The lowest sequence number that awaits a response, or the next one if none does."""
         low, upper, waiting = self._low, self._next, self._waiting
         while low < upper and low not in waiting:
             low += 1
@@ -51,7 +51,7 @@ class ClientSession:
 
     @property
     def waiting(self) -> int:
-        """The number of sequences that await a response."""
+        """The number of commands that await a response."""
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
@@ -64,13 +64,13 @@ class ClientSession:
         return not self.expired and now - self.used_at < self._idle / 2
 
     def has_capacity(self) -> bool:
-        """Return whether the window allows another sequence. Other commands wait in the route."""
+        """Return whether the session's limit of unacknowledged commands allows another command."""
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window
         )
 
     def take(self) -> int:
-        """Allocate the next sequence. It is pending until `finish`."""
+        """Allocate the next sequence number. It is pending until `finish`."""
         assert self.has_capacity(), "the window is full"
         sequence = self._next
         self._next = sequence + 1
@@ -78,7 +78,7 @@ class ClientSession:
         return sequence
 
     def finish(self, sequence: int) -> None:
-        """Mark a sequence as no longer awaited."""
+        """Record that the client no longer waits for the command with this sequence number."""
         assert 0 < sequence < self._next, "a sequence that was never taken"
         self._waiting.discard(sequence)
 

@@ -25,7 +25,7 @@ EVENT_OVERHEAD_BYTES = 250
 
 
 class Reader:
-    """The buffered events of one watch, from all its feeds, in arrival order."""
+    """The buffered events of one watch, from all its partitions, in arrival order."""
 
     __slots__ = (
         "error",
@@ -80,7 +80,7 @@ class Reader:
 
 
 class Feed:
-    """One group's part of a watch, and its position. It is one watch in `KV.Watch`."""
+    """The subscription of one watch to one group, and its position in that group's history."""
 
     __slots__ = (
         "carrier",
@@ -145,7 +145,7 @@ class Feed:
 
 
 class NodeFeeds:
-    """The feeds that one node serves, and the pending messages to that node."""
+    """The watch subscriptions that one node serves, and the pending messages to that node."""
 
     __slots__ = (
         "cancelled",
@@ -184,7 +184,7 @@ class NodeFeeds:
         self.probed_at = now
 
     def put(self, feed: Feed) -> None:
-        """Assign `feed` to this node, starting at the feed's position."""
+        """Assign the watch subscription `feed` to this node, resuming at its current position."""
         assert self.link.state is LinkState.READY, f"{self.link!r} is not ready"
         assert feed.carrier is None, "one stream serves a feed"
         self.link.last_id += 1
@@ -192,7 +192,7 @@ class NodeFeeds:
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
-        """Remove `feed` from this node, keeping its position."""
+        """Remove the watch subscription `feed` from this node, keeping its position."""
         assert feed.carrier is self, "the feed is elsewhere"
         self.apply_progress(feed)
         feed.carrier = None
@@ -201,7 +201,7 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance `feed` to the latest progress notification.
+        """Advance the watch subscription `feed` to the latest progress notification.
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost
@@ -213,7 +213,10 @@ class NodeFeeds:
             feed.advance(notification.revision)
 
     def record_progress(self, notification: WatchProgress) -> None:
-        """Record a progress notification. A new watch at an old revision can lower it."""
+        """Record a node's progress notification for a group, and wake its waiters.
+
+        The revision can decrease after a new watch has started at an old revision.
+        """
         last = self.progress.get(notification.group)
         if last is not None and notification.revision < last.revision:
             for feed in self.feeds.values():

@@ -136,7 +136,7 @@ class WatchRegistry:
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """Move `feed` away from its node, which lags behind the others."""
+        """Reassign the watch subscription `feed`, because its node lags behind the others."""
         stream = feed.carrier
         if stream is not None:
             stream.rejected_until[feed.group] = now + AVOID_SECONDS * self._jitter()
@@ -144,7 +144,7 @@ class WatchRegistry:
             self._wait(feed)
 
     def request_progress(self, feed: Feed, promise: Promise) -> None:
-        """Request a progress notification; settle `promise` when it arrives or never can."""
+        """Request a progress notification; complete `promise` on arrival or disconnection."""
         stream = feed.carrier
         if stream is None:
             promise.set_result(None)
@@ -165,7 +165,7 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return the time of the last frame for the feed that has been silent longest."""
+        """Return when the least recently active node of this watch last sent a frame."""
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -177,7 +177,7 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to open. The shell must report each through `opened` or `broken`."""
+        """Return the connections to open. Report each result through `opened` or `broken`."""
         links, self._to_open = self._to_open, []
         return links
 
@@ -206,7 +206,7 @@ class WatchRegistry:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
+        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
         ours = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
@@ -223,7 +223,7 @@ class WatchRegistry:
         return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """Handle a stream that ended or failed to open, and reassign its feeds."""
+        """Handle a stream that ended or failed to open, and move its watches to other nodes."""
         if not link.unwanted:
             self._dispatcher.directory.names.refresh_soon(now)
         link.become_idle(reason, now, self._jitter())
@@ -286,7 +286,7 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """Handle a feed that its node has ended: reassign it, or end the watch."""
+        """Handle a subscription that its node has cancelled: move it, or fail the watch."""
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
             stream.link.unwanted = True
@@ -303,25 +303,25 @@ class WatchRegistry:
     # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """Queue `feed` for assignment to a stream."""
+        """Queue the watch subscription `feed` for assignment to a node."""
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None
 
     def _drop(self, reader: Reader) -> None:
-        """Remove the reader's feeds from their streams and from the assignment queue."""
+        """Remove all subscriptions of one watch from their nodes and from the assignment queue."""
         for feed in reader.feeds:
             if feed.carrier is not None:
                 feed.carrier.release(feed)
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """Queue all feeds of `stream` for reassignment."""
+        """Queue all watch subscriptions on `stream` for assignment to other nodes."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
 
     def _place(self, now: float) -> None:
-        """Assign the waiting feeds to streams, opening new streams as needed."""
+        """Assign the waiting watch subscriptions to nodes, opening new streams as needed."""
         self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:
@@ -338,7 +338,7 @@ class WatchRegistry:
                     stream.put(feed)
 
     def _choose(self, group: int, now: float) -> NodeFeeds | None:
-        """Return the best node for the next feed of `group`, or None if all are backing off."""
+        """Return the best node for the next watch of `group`, or None if all are backing off."""
         self._sync_endpoints(self._dispatcher.addresses())
 
         def is_usable(stream: NodeFeeds) -> bool:

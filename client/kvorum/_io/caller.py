@@ -84,7 +84,7 @@ class Caller:
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: float | None) -> RoutingTable:
-        """Return the partition table, waiting for the first hello from any node if necessary."""
+        """Return the partition table, first connecting to a node if it is not known yet."""
         table = self.dispatcher.table
         if table is None:
             contact: Decoder[None] = Decoder(purpose, lambda result: None)
@@ -111,7 +111,7 @@ class Caller:
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: float | None) -> int:
-        """Estimate the log time of `group` in milliseconds, querying its leader if necessary."""
+        """Estimate the replicated clock of `group` in ms, querying its leader if needed."""
         route, loop = self.dispatcher.route(group), self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
@@ -248,7 +248,7 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Run one call per subject, in steps of `STEP_CALLS_MAX`, and return the results.
+        """Run a call for each of `subjects`, `STEP_CALLS_MAX` at a time, and return the results.
 
         Errors are raised as in `finish_all`. A failed step ends the method.
         """

@@ -26,7 +26,7 @@ CLOSING_SECONDS = 0.5
 
 
 class Connections:
-    """One pump for calls, one for watches, and their shared DNS lookups.
+    """A client's connections: one `Pump` for requests, one for watches, and their DNS lookups.
 
     If their event loop is closed, they are recreated on the next one.
     """
@@ -50,7 +50,7 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the pump for calls, creating it on first use. Raises `ClientClosed`."""
+        """Return the `Pump` that sends requests, created on first use. Raises `ClientClosed`."""
         self._leave_closed_loop()
         pump = self._pump
         if pump is None:
@@ -63,7 +63,7 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the pump for watches, creating it on first use. Raises `ClientClosed`."""
+        """Return the `Pump` that serves watches, created on first use. Raises `ClientClosed`."""
         self._leave_closed_loop()
         pump = self._watch_pump
         if pump is None:
@@ -101,7 +101,7 @@ class Connections:
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:
-        """Return the shared lookups, or None if no endpoint is a DNS name."""
+        """Create the DNS lookup runner, or return None if no endpoint is a DNS name."""
         directory = self._dispatcher.directory
         if self._lookups is None and directory.names:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)

@@ -67,7 +67,10 @@ class Login:
         """The logins in flight by address. The first one that gets a token cancels the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
-        """Return the token or the claim for a connection to `address`. Raise StreamBroken."""
+        """Return the token for a connection to `address`, logging in if needed. Raise StreamBroken.
+
+        Without a password, the result only names the user (see `kvorum_proto.user_claim`).
+        """
         wait_until = asyncio.get_running_loop().time() + OTHER_LOGIN_SECONDS_MAX
         while boot_time() >= self._renew_at:
             try:
@@ -112,7 +115,10 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Obtain a token and return None, or return what this node accepts in its place."""
+        """Log in at `address`, store the token and return None.
+
+        If the node issues no token, return the value to send instead: a user name claim, or "".
+        """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
                 if self.password is None:

@@ -1,4 +1,4 @@
-"""The caller of a client that has a namespace."""
+"""Send the requests of a client that has a namespace."""
 
 from collections.abc import Sequence
 from dataclasses import replace

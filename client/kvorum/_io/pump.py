@@ -50,14 +50,14 @@ Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=
 
 
 class Core(Protocol[Frame_contra]):
-    """The state machine that a pump drives. `now` is the event loop time in seconds."""
+    """The sans-I/O state machine that a `Pump` drives. `now` is the event loop time in seconds."""
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
         """Return the frames to write now."""
         ...
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to open. The pump reports each through `opened` or `broken`."""
+        """Return the connections to open. Report each result through `opened` or `broken`."""
         ...
 
     def wake_at(self) -> float | None:
@@ -73,7 +73,7 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's hello; return a reason to close the stream, or None to keep it."""
+        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
         ...
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
@@ -136,7 +136,7 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """Drives a core on the running event loop, over streams that `connect` opens to `method`.
+    """Connects a sans-I/O state machine to timers and to the streams that `connect` opens.
 
     `frame` is the message type that nodes send. DNS names are resolved while the core is active.
     """

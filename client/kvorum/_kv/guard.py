@@ -30,7 +30,7 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Guards one block at a time, including nested entries. A loss raises `error`."""
+    """Raises `error` from an `async with` block if its lock or lease is lost. Blocks may nest."""
 
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
         if cancel and is_for_thread():
@@ -87,5 +87,5 @@ class LossGuard:
         return self.failure() if error is None else None
 
     def failure(self) -> KvorumError:
-        """Return the error that describes the loss."""
+        """Return the exception that reports the lost lock or lease."""
         return self._error(f"{self._name} was lost: {self._reason or self.lost.reason()}")

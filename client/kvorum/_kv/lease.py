@@ -112,7 +112,7 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Close the lease for further puts, and return the parts to revoke."""
+        """Reject further puts with this lease, and return its per-partition leases to revoke."""
         self._is_open = False
         while self._unconfirmed:
             self._leases.revoke(self._unconfirmed.pop(), self._id)
@@ -172,7 +172,7 @@ class Lease:
         return next(filter(None, overdue), "")
 
     def _part_ended(self, reason: str) -> None:
-        """End the whole lease, because one part was lost."""
+        """End the lease in all partitions, because it was lost in one of them."""
         self._leases.drop(self._end())
         self._guard.lose(reason)
 
@@ -193,7 +193,7 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Grant a `Lease` in `group` before its use there. A plain id is already granted."""
+    """Create a `Lease` in `group` before its first use there. An integer id needs no action."""
     original = asynchronous(lease)
     if isinstance(original, Lease):
         await original._grant_in(group)

@@ -20,7 +20,7 @@ KEYS_PER_PAGE = 1000
 
 
 class LeaseMethods(KeyValue):
-    """Lease-by-id methods of `AsyncClient`."""
+    """The methods of `AsyncClient` that manage leases by id."""
 
     async def grant_lease(self, ttl: float, *, lease: int = 0, timeout: float | None = None) -> int:
         """Grant a lease in every partition. The caller renews it with `keep_alive`.
@@ -214,7 +214,7 @@ def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
 
 
 class _Broadcast:
-    """Lease commands to several groups that share one deadline."""
+    """Sends lease commands to several groups, with one deadline for all of them."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self._caller = caller
@@ -262,7 +262,7 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether `lease`, which `groups` have, was granted in every group."""
+        """Return whether `lease`, which exists in `groups`, was granted in every group."""
         if lease >= MANAGED_LEASE_MIN:
             return False
         query = Query()

@@ -46,7 +46,7 @@ class LeaseKeeper:
         return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:
-        """Return the time of the lease clock in seconds."""
+        """Return monotonic seconds that include system suspend, for measuring lease lifetimes."""
         return self.caller.environment.clock()
 
     def keep(

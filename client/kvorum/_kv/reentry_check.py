@@ -10,7 +10,7 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Wrap all of `__aenter__` in this context manager, and call `leave` on exit.
+    """Rejects a second `async with` entry. Wrap `__aenter__` in it, and call `leave` on exit.
 
     >>> check = ReentryCheck("this Job object is already in use")
     >>> with check:
@@ -41,5 +41,5 @@ class ReentryCheck:
         self._is_taken = error is None
 
     def leave(self) -> None:
-        """Allow the next entry."""
+        """Mark the `async with` block as finished, so that the object can be entered again."""
         self._is_taken = False

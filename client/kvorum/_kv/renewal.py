@@ -61,7 +61,7 @@ class KeptAliveLease:
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:
-        """Return whether the lease should join a renewal that is sent now."""
+        """Return whether the lease is old enough to be included in a renewal that is sent now."""
         slack = EARLY_SHARE * self.ttl / RENEWALS_PER_TTL
         return not self.is_renewing and self.renew_at - slack <= now
 

@@ -32,7 +32,7 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A query for a past revision, and the truncated result that its response replaces."""
+    """A truncated result of a txn, and the query that reads it again at the txn's revision."""
 
     query: wire.Query
     result: wire.RangeResult

@@ -124,7 +124,7 @@ class Watch:
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Start the watch on the first call, and return its reader and pump."""
+        """Start the watch if necessary; return its event buffer and the `Pump` that fills it."""
         if self._reader is None:
             if self._beginning is None or self._beginning.cancelled():
                 self._beginning = asyncio.ensure_future(self._find_begins())
@@ -262,7 +262,10 @@ class Watch:
                 reader.wanted = None
 
     async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
-        """Wait briefly for `wanted`, check for lagging nodes if idle, and return if it is done."""
+        """Wait briefly for the future `wanted`, and return whether it is done.
+
+        If the watch is idle, check whether its nodes lag behind their leaders.
+        """
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
         if not (await asyncio.wait((wanted,), timeout=pause))[0]:
             checking = asyncio.ensure_future(self._check())

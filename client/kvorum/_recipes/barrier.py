@@ -174,7 +174,7 @@ class DoubleBarrier:
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Create this party's key, and wait until it is assigned to a round or deleted."""
+        """Create this party's key, and wait until all parties arrive or the key is deleted."""
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
@@ -199,7 +199,7 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Atomically write this party's token, as the round number, into the keys of all parties.
+        """Admit all waiting parties, by atomically writing this party's token into their keys.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -250,7 +250,9 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of a full round if `own` is its last key; otherwise an empty list.
+    """Return the keys of the parties that can enter together, if `own` is the last of them.
+
+    Otherwise, return an empty list.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

@@ -1,4 +1,4 @@
-"""The internal client that recipes use, and the state that they share."""
+"""The internal client and the shared state of recipes (locks, elections, queues and so on)."""
 
 import asyncio
 from dataclasses import dataclass
@@ -41,7 +41,7 @@ class Turn:
 
 
 class RecipeClient(KeyValue):
-    """The key-value methods, the caller, the lease keeper and the shared state of recipes."""
+    """The client that locks, queues and other recipes use: key methods, leases and shared state."""
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)
@@ -57,5 +57,5 @@ class RecipeClient(KeyValue):
         """
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
-        """Return the key prefix of a recipe, with `name` placed in the client's namespace."""
+        """Return the key prefix of the lock or other recipe `name` in the client's namespace."""
         return recipe_prefix(kind, name, self.caller.name_prefix)

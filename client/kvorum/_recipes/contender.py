@@ -28,7 +28,7 @@ TOKEN_DIGITS = 16
 
 
 class Contender:
-    """A key with its own lease, and its fencing token.
+    """A client's entry in a wait queue: a key with its own lease, and a fencing token.
 
     `seen` holds the ranges that were read when the key was created. `ended` resolves to the reason
     if the lease is lost, but never after it was released.
@@ -74,7 +74,7 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Record that the cluster has deleted the key."""
+        """Mark this queue entry as lost, because the cluster has deleted its key."""
         self.abandon()
         if not self.ended.done():
             self.ended.set_result("its lease expired or was revoked")
@@ -135,5 +135,5 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Return the participant that a contender's key represents."""
+    """Convert a key of a wait queue to a `Participant`."""
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

@@ -89,7 +89,7 @@ class Counter:
 
     @cached_property
     def _lock(self) -> Lock:
-        """The lock shared by all tasks, so that only one of them waits in the cluster's queue."""
+        """The counter's lock. All tasks share it, so that only one of them waits in the cluster."""
         prefix = self._client.prefix_of("lock", self._name)
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")

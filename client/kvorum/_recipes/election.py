@@ -125,7 +125,7 @@ class Election:
         return _leader(contenders)
 
     async def observe(self) -> AsyncGenerator[Participant | None, None]:
-        """Follow the election.
+        """Iterate over the election's leaders: the current one, then each change.
 
         Every change is delivered in order. A client that is disconnected for longer than the
         cluster retains history may miss changes, but never the latest one.

@@ -188,7 +188,7 @@ class Lock:
         return self._reentrant
 
     def _enter(self, hold: Hold) -> None:
-        """Record a first or repeated acquisition."""
+        """Record that the caller has acquired or re-entered the lock."""
         hold.depth += 1
         if hold not in self._entered:
             self._guarded, contender = hold, hold.contender
@@ -197,7 +197,7 @@ class Lock:
         self._entered.append(hold)
 
     def _lose(self, contender: Contender, reason: str) -> None:
-        """Report the end of a lease, if it belongs to the newest hold."""
+        """Report the lock as lost, unless the ended lease belongs to an earlier acquisition."""
         if self._guarded is not None and self._guarded.contender is contender:
             self._guard.lose(reason)
 
@@ -266,7 +266,7 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the caller's own hold, or the newest hold if the caller has none."""
+        """Return the calling task's acquisition of the lock, or else the most recent one."""
         self._taken()
         owner = current_owner()
         own = (hold for hold in reversed(self._entered) if hold.owner is owner)

@@ -1,4 +1,4 @@
-"""The methods of `AsyncClient` that create recipes."""
+"""The methods of `AsyncClient` that create locks, elections, queues and other recipes."""
 
 from functools import cached_property, partial
 
@@ -20,7 +20,7 @@ from kvorum._types import Bytes, Item
 
 
 class RecipeMethods(KeyValue):
-    """Recipe methods of `AsyncClient`."""
+    """The methods of `AsyncClient` that create locks, queues and other coordination objects."""
 
     @cached_property
     def _recipes(self) -> RecipeClient:

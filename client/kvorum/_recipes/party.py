@@ -54,7 +54,7 @@ class Presence:
 
     @property
     def token(self) -> int:
-        """The token of this member's `Participant`. It changes when the member rejoins.
+        """The number that identifies this member in `Party.members`. It changes on rejoining.
 
         Raises:
             InvalidRequest: The presence is used outside its `async with` block.
@@ -161,7 +161,7 @@ class Party:
         return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
-        """Follow the party's membership.
+        """Iterate over the party's member list: the current one, then one after each change.
 
         Yields:
             The current members, then the members after each join or leave.

@@ -1,4 +1,4 @@
-"""The key layout of recipes, which other client libraries must also follow.
+"""The key layout of locks, queues and other recipes, which all client libraries must follow.
 
 Recipe keys start with a zero byte, so users cannot reach them by accident: `00 "lock" 00 {nightly}
 00 ...`. The name is enclosed in braces as a hash tag, which puts all keys of a recipe in one group.
@@ -15,7 +15,7 @@ NAME_BYTES_MAX = 1024
 
 
 def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
-    """Return the key prefix of a recipe. `namespace` is prepended to `name`.
+    """Return the key prefix of a lock, queue or other recipe. `namespace` is prepended to `name`.
 
     >>> recipe_prefix("lock", "nightly"), recipe_prefix("lock", "{user/7}/edit")
     (b'\\x00lock\\x00{nightly}\\x00', b'\\x00lock\\x00{user/7}/edit\\x00')

@@ -228,7 +228,7 @@ class View(Mapping[bytes, Item]):
             pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)
 
     async def changes(self) -> AsyncIterator[int]:
-        """Follow the view's changes until the view is left.
+        """Iterate over the view's updates until its `async with` block ends.
 
         Changes that arrive while the caller is busy are coalesced.
 

@@ -22,7 +22,9 @@ from kvorum_proto.command_pb2 import Query, Range, RangeResult
 
 
 class WaitQueue:
-    """The queue of one name. A contender waits for earlier ones under any prefix in `behind`.
+    """The queue of the clients that hold or wait for one lock, semaphore or election.
+
+    An entry waits for the earlier entries under any prefix in `behind`.
 
     `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must have one prefix.
     """
@@ -40,7 +42,7 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join the queue and return the contender once it is a holder.
+        """Join the queue, and return this client's entry once it holds the lock or a permit.
 
         If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
         that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
@@ -66,7 +68,7 @@ class WaitQueue:
                 return contender
 
     async def head(self, timeout: float | None) -> Participant | None:
-        """Return the earliest contender, which is a holder, or None if the queue is empty."""
+        """Return the first client in the queue, which is a holder, or None if there is none."""
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -75,7 +77,7 @@ class WaitQueue:
         return min(present, key=attrgetter("token"), default=None)
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """Return the nearest preceding keys; raise `LimitExceeded` if a page is too short."""
+        """Return the queue keys directly ahead; raise `LimitExceeded` if they exceed a page."""
         ahead = [item.key for page in pages for item in page.items]
         if len(ahead) < self._capacity and any(page.next_key for page in pages):
             raise LimitExceeded(
@@ -84,7 +86,7 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait until `contender` is a holder or loses its lease."""
+        """Wait until the queue entry `contender` holds the lock or a permit, or loses its lease."""
         revision = contender.token
         while len(ahead) >= self._capacity:
             await self._until_left(ahead[: self._known], revision, contender)
@@ -94,7 +96,7 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough of `ahead` have left to free a permit, or the lease is lost."""
+        """Wait until enough keys in `ahead` are deleted to free a permit, or the lease is lost."""
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
@@ -108,7 +110,7 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Return the nearest preceding keys and a revision at which they existed.
+        """Read the queue keys directly ahead; return them and a revision at which they existed.
 
         This also reads the contender's own key, because a paused client may have lost its lease.
         """

@@ -79,7 +79,7 @@ def primary_of(parts: Mapping[int, TransactionPart]) -> int:
 
 
 class Phase(enum.Enum):
-    """The round that a coordinator is waiting for."""
+    """The phase of a two-phase commit that is in progress."""
 
     PREPARE = enum.auto()
     DECIDE = enum.auto()
@@ -109,7 +109,7 @@ class Coordinator:
         self.phase = Phase.PREPARE if self._locked else Phase.DECIDE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the messages of the next round, by group."""
+        """Return the messages to send in the next phase of the commit, by group."""
         identity, primary = self._identity, self._identity.primary
         match self.phase:
             case Phase.PREPARE:
@@ -134,7 +134,7 @@ class Coordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process a round's responses and advance; raise the error that ends the transaction."""
+        """Process the responses to one phase and start the next; raise if the commit fails."""
         match self.phase:
             case Phase.PREPARE:
                 self._prepared(responses)
@@ -146,7 +146,7 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the abort to send to the primary if the commit stops now, or None.
+        """Return the abort message for the deciding group if the commit stops now, or None.
 
         The primary forwards it to the groups that may hold locks. If it is lost, they query the
         primary after `not_after`.
@@ -187,7 +187,7 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the outcome after a lost decision: committed, aborted or no longer known."""
+        """Handle the outcome that was queried after the response to the decision was lost."""
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:
@@ -204,7 +204,7 @@ class Coordinator:
             raise self.late()
 
     def late(self) -> KvorumError:
-        """Return the error for a commit that has no time for its next round."""
+        """Return the error for a commit whose deadline leaves no time for its next phase."""
         if self._unknown is None:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)
@@ -219,7 +219,10 @@ class Coordinator:
 
 
 def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """Convert one group's record of a transaction. `log_time` is that of the primary."""
+    """Convert one group's record of a transaction to a `TransactionInfo`.
+
+    `log_time` is the current time of the group that decides the transaction.
+    """
     identity = part.transaction
     is_decided = part.outcome != PENDING
     return TransactionInfo(

@@ -47,7 +47,10 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return the same keys and ranges, validated only by their key counts, not by revisions."""
+    """Return a copy of `part` without revisions, so that changed values do not prevent locking.
+
+    The key counts of its ranges are still validated.
+    """
     unvalidated = TransactionPart()
     for read in part.reads:
         unvalidated.scans.add(

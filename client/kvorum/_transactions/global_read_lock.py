@@ -81,7 +81,7 @@ async def lock(
     timeout: float,
     hold_seconds: float = HOLD_SECONDS_MIN,
 ) -> Answers:
-    """Send the prepares, and retry those that are rejected as LOCKED.
+    """Request the lock from every group, and retry the requests that are rejected as LOCKED.
 
     The other groups keep their locks for `hold_seconds`; retries use less than half of that.
     """

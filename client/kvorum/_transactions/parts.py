@@ -108,11 +108,11 @@ class Scanned:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
     def reach(self, key: bytes) -> None:
-        """Mark the range as consumed up to and including `key`."""
+        """Record that the caller has read the scanned range up to and including `key`."""
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
-        """Mark the whole range as consumed."""
+        """Record that the caller has read the whole scanned range."""
         self.range = (self.start, self.range_end)
 
 
@@ -145,7 +145,7 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Fix the snapshot revision of `group` if unset, and return whether it is `revision`.
+        """Set the snapshot revision of `group` if it is unset; return whether it equals `revision`.
 
         Two concurrent first reads can return different revisions; the later one is then retried.
         """
@@ -232,7 +232,9 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Merge the written keys `own` into `page` in scan order, with None for keys not stored.
+    """Merge the transaction's written keys `own` into the scanned `page`, in scan order.
+
+    A key that is not stored in the cluster gets None as its item.
 
     Merged keys are popped from the end of `own`.
     """

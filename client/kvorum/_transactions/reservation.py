@@ -19,7 +19,10 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """A reservation for the keys of `parts`. Call `release` when the transaction has ended."""
+    """A transaction's position in the lock queues for the keys of `parts`.
+
+    Call `release` when the transaction has ended.
+    """
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
         self._caller = caller
@@ -35,7 +38,7 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether `parts` reads something, and exactly what this reservation reads."""
+        """Return whether the read set of `parts` is not empty and equals the reserved read set."""
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
 
@@ -110,7 +113,7 @@ class Reservation:
 
 
 def hold_seconds_for(expected_seconds: float) -> float:
-    """Return the duration of a reservation for work that may take `expected_seconds`.
+    """Return how long to reserve the keys of a transaction that may take `expected_seconds`.
 
     >>> [hold_seconds_for(seconds) for seconds in (0.01, 2.0, 60.0)]
     [0.5, 2.0, 10.0]
@@ -123,7 +126,7 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
-    """Return the parts without values and revisions, ordered by group."""
+    """Return each group's read and write set without values and revisions, ordered by group."""
     stripped = {}
     for group, part in sorted(parts.items()):
         keys = stripped[group] = TransactionPart(everything=part.everything)

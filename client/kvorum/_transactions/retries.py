@@ -41,7 +41,7 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The ticket of the current attempt's reservation; empty if it has none."""
+        """The id of the current attempt's entry in the lock queues; empty if it has none."""
         return b"" if self._reservation is None else self._reservation.ticket
 
     @property
@@ -81,7 +81,7 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the current reservation is still useful for an attempt like `parts`."""
+        """Return whether to keep the reserved keys for a retry that reads and writes `parts`."""
         if self._reservation is None:
             return False
         if self._reservation.is_for(parts):
@@ -92,7 +92,7 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release the reservation, if there is one."""
+        """Release the keys that were reserved for the retries, if any."""
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None

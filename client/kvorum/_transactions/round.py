@@ -1,4 +1,4 @@
-"""Send one round of a commit to several groups and collect the responses.
+"""Send the messages of one commit phase to several groups, and collect the responses.
 
 The coordinators (`coordinator`, `three_phases`) choose the messages and interpret the responses.
 This module knows which messages are not idempotent and need a session.
@@ -44,7 +44,7 @@ async def new_identity(
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Send the coordinator's final message, if any, to the primary without waiting."""
+    """Notify the deciding group of the final outcome, if necessary, without waiting."""
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
 
@@ -78,7 +78,7 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error that holds for all copies of a message that was sent more than once."""
+    """Return the error to report for a retried message, whose earlier copy may have succeeded."""
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
     message = call.batch.submissions[0]

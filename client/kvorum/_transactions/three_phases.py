@@ -23,7 +23,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 
 
 class Phase(enum.Enum):
-    """The round that a coordinator is waiting for, or the outcome."""
+    """The phase of a three-phase commit that is in progress, or its outcome."""
 
     PREPARE = enum.auto()
     PRE_COMMIT = enum.auto()
@@ -43,7 +43,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.PREPARE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the messages of the next round, by group."""
+        """Return the messages to send in the next phase of the commit, by group."""
         identity, participants = self._identity, sorted(self._parts)
         match self.phase:
             case Phase.PREPARE:
@@ -60,7 +60,7 @@ class ThreePhaseCoordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process a round's responses and advance; raise the error that ends the transaction."""
+        """Process the responses to one phase and start the next; raise if the commit fails."""
         errors = [response for response in responses.values() if isinstance(response, KvorumError)]
         if self.phase is Phase.PREPARE:
             for error in errors:
@@ -81,7 +81,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the decision to send to the primary, or None if the groups must decide."""
+        """Return the outcome to send to the primary group, or None if it is not known."""
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None
         others = [group for group in sorted(self._parts) if group != self._identity.primary]
@@ -91,7 +91,7 @@ class ThreePhaseCoordinator:
         )
 
     def late(self) -> KvorumError:
-        """Return the error for a commit that has no time for its next round."""
+        """Return the error for a commit whose deadline leaves no time for its next phase."""
         if self.phase is Phase.PREPARE:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)

@@ -135,7 +135,7 @@ class Transaction:
 
     @property
     def _timeout(self) -> float:
-        """The seconds available for the next step."""
+        """The timeout in seconds for the transaction's next request."""
         if self._retries is None:
             return self._timeout_max
         return max(0.0, self._retries.budget.deadline - asyncio.get_running_loop().time())
@@ -400,7 +400,7 @@ class Transaction:
 
 
 def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
-    """Reject an oversized part before any partition locks keys."""
+    """Raise `LimitExceeded` if a partition's reads and writes are too large, before any locking."""
     size = max(part.ByteSize() for part in parts.values())
     if size > REQUEST_BYTES_MAX:
         raise LimitExceeded(

@@ -138,7 +138,7 @@ def _text(name: Name) -> str:
 
 
 def _join(host: str, port: int) -> str:
-    """Format an address as cluster members do.
+    """Format `host` and `port` as ``host:port``, with brackets around an IPv6 address.
 
     >>> _join("::1", 7400), _join("10.0.0.1", 7400)
     ('[::1]:7400', '10.0.0.1:7400')
@@ -147,7 +147,7 @@ def _join(host: str, port: int) -> str:
 
 
 def _clause(error: DNSException | OSError, name: DnsName) -> str:
-    """Describe a lookup error as a clause that follows the name."""
+    """Describe a DNS lookup error, for use after the name: "does not exist"."""
     match error:
         case NXDOMAIN():
             return "does not exist"

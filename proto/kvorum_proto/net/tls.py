@@ -75,7 +75,7 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """One validated version of the files. Nothing in it is read from disk later."""
+    """The TLS contexts and PEM data that were loaded from one version of the files."""
 
     client: ssl.SSLContext
     any_host: ssl.SSLContext | None = None
@@ -108,7 +108,7 @@ class Tls:
         self._seen, self._loaded = self._load()
 
     def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
-        """Return the state of the files and all contexts built from them. Raise TlsError."""
+        """Load the PEM files; return their file metadata and the contexts. Raise TlsError."""
         files = self.files
         for _ in range(LOAD_ATTEMPTS):
             seen = _state(files)
@@ -130,7 +130,7 @@ class Tls:
         return self._loaded.client
 
     def client_of_any_host(self) -> ssl.SSLContext:
-        """Return the context with which a node dials; the caller verifies the peer's name."""
+        """Return a client context without host name checks; the caller verifies the peer's name."""
         self._reload_if_changed()
         assert self._loaded.any_host is not None, "a node has a certificate"
         return self._loaded.any_host

@@ -121,7 +121,7 @@ class BackupLease(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeasesBlock:
-    """Leases of the most recent group. `offset` is the payload's position in the file."""
+    """A block of leases of the preceding GROUP block. `offset` is the payload's file position."""
 
     name: str
     offset: int
@@ -140,7 +140,7 @@ class LeasesBlock:
 
 @dataclass(frozen=True, slots=True)
 class ItemsBlock:
-    """Items of the most recent group. `offset` is the payload's position in the file."""
+    """A block of items of the preceding GROUP block. `offset` is the payload's file position."""
 
     name: str
     offset: int
@@ -199,7 +199,7 @@ def checksum_of(payload: bytes) -> bytes:
 
 
 def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
-    """Return a block's chained digest.
+    """Return the digest of a block, which also covers the digest of the previous block.
 
     BLAKE2b needs no dependency in the client, is cheap compared with processing the items, and
     makes accidental collisions negligible, unlike a 32-bit CRC.
@@ -304,7 +304,7 @@ class BackupReader:
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
-        """Items and bytes of each group read so far."""
+        """The item and byte counts of each group that has been read so far."""
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:

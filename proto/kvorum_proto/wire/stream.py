@@ -84,7 +84,7 @@ class TlsNotSupported(StreamBroken):
 
 
 class Stream(asyncio.Protocol):
-    """One side of a stream. `preamble` is the preamble that the dialling side expects.
+    """One end of a framed connection. The connecting side sets the `preamble` that it expects.
 
     One task may read while another writes. Writes block only when more than UNSENT_BYTES_MAX are
     buffered, and reading from the socket pauses above UNREAD_BYTES_MAX. The kernel detects a dead

@@ -1,4 +1,4 @@
-"""Map keys to tokens, and tokens to partitions.
+"""Hash keys to 64-bit integers (tokens), and map tokens to partitions.
 
 Each partition owns a contiguous token range. The partition count is fixed when the cluster is
 created, so a key never moves to another partition. Clients route requests with these functions and
@@ -42,7 +42,7 @@ def token_of(key: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class TokenRange:
-    """The inclusive token range of one partition."""
+    """The inclusive range of key hashes (tokens) that one partition owns."""
 
     first: int
     last: int

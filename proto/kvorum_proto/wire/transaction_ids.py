@@ -1,4 +1,4 @@
-"""The id of a transaction: its text form, and the ticket that links it to a reservation."""
+"""Format transaction ids, and link an id to the transaction's entry in the lock queues."""
 
 from kvorum_proto.command_pb2 import TransactionId
 
@@ -12,7 +12,7 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the ticket of the reservation that the transaction with this number may have."""
+    """Return the prefix of a transaction's `number` that identifies its entry in lock queues."""
     return number[:TICKET_BYTES]
 
 

@@ -331,7 +331,7 @@ def test_port_in_use_error_states_remedy() -> None:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         code, line = failure_of(lambda: require_port(address))
     assert code == Exit.REFUSED
-    assert line.startswith(f"cannot listen on {address}: address already in use; stop what")
+    assert line.startswith(f"cannot listen on {address}: address already in use; stop the process")
     require_port(address)
 
 
