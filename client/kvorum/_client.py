@@ -58,7 +58,8 @@ class AsyncClient(
     Each method lists only its specific errors. Any call may also raise `Unavailable` (including
     `Busy` and `DiskFull`), `DeadlineExceeded`, `Unauthenticated`, `PermissionDenied`,
     `WrongCluster`, `WrongLoop` and `ClientClosed`, and any write may raise `UnknownOutcome`. An
-    oversized request raises `LimitExceeded`, and an argument of the wrong type raises `TypeError`.
+    oversized request raises `LimitExceeded`, an invalid argument (such as a key that begins with a
+    zero byte) raises `InvalidRequest`, and an argument of the wrong type raises `TypeError`.
 
     Args:
         endpoints: One or more nodes, as `"host:port,host:port"` or a list. The client discovers the

@@ -182,7 +182,7 @@ async def test_auth_enable_rejects_lockouts_and_changes_nothing(
         for credentials, admin, reason in (
             ([], "boss", "do not identify a user"),
             (certificate(cluster.authority.node("n1")), "boss", "do not identify a user"),
-            (certificate(cluster.authority.user("boss")), "bos", "who is no user"),
+            (certificate(cluster.authority.user("boss")), "bos", "which is not a user"),
             (certificate(cluster.authority.user("team")), "taem", "not an administrator"),
             (password("boss", right), "boss", "has this password"),
             (password("team", wrong), "team", "has this password"),

@@ -136,7 +136,9 @@ def test_blocking_client_reads_tls_environment_variables(
 
 def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: LocalTls) -> None:
     refused = local.shell("kvorum auth enable --admin boss")
-    found = re.search(r"you are '(.*?)' here, who is no user, and would be locked out", refused)
+    found = re.search(
+        r"connected as '(.*?)', which is not a user, and would be locked out", refused
+    )
     assert found is not None, refused
     assert "auth is enabled" in local.shell(f"kvorum auth enable --admin {found[1]}")
     local.shell("kvorum user add boss --role admin --certificate")

@@ -43,7 +43,9 @@ def _documented(member: griffe.Attribute) -> griffe.Object:
         else:
             returns = original.returns
         if str(value.function) == "iterating":
-            returns = griffe.ExprSubscript("Iterator", returns.slice)
+            item = returns.slice  # `AsyncGenerator` has a second parameter, which is dropped
+            item = item.elements[0] if isinstance(item, griffe.ExprTuple) else item
+            returns = griffe.ExprSubscript("Iterator", item)
     else:
         return member
     docstring = griffe.Docstring(

@@ -393,7 +393,8 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
         is_user = any(one.name == name for one in accounts.users)
         raise Stop(
             Exit.REFUSED,
-            f"you are {name!r} here, who is {'not an administrator' if is_user else 'no user'}, "
+            f"you are connected as {name!r}, which is not "
+            f"{'an administrator' if is_user else 'a user'}, "
             f"and would be locked out; run 'kvorum auth enable --admin {name}'",
         )
     if admin is not None:

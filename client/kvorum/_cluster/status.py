@@ -157,10 +157,10 @@ async def node_status(
     return _node(endpoint, wire.StatusResponse.FromString(response))
 
 
-def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str:
-    """Describe a node of another cluster; empty if it belongs to this cluster or to none yet."""
+def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str | None:
+    """Describe a node of another cluster; None if it belongs to this cluster or to none yet."""
     if not cluster_id or node.cluster_id in (b"", cluster_id):
-        return ""
+        return None
     return f"belongs to another cluster, {node.cluster_id.hex()}"
 
 

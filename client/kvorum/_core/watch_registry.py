@@ -74,7 +74,7 @@ class WatchRegistry:
         self._streams: dict[str, NodeFeeds] = {}
         self._readers: dict[Reader, None] = {}
         self._waiting: dict[int, dict[Feed, None]] = {}
-        """Feeds of each group that nobody carries and somebody should."""
+        """The feeds that wait to be assigned to a node, by group."""
         self._feeds = 0
         self._unread_bytes = 0
         self._assigned_at = 0.0

@@ -16,17 +16,17 @@ from kvorum._io.loop_thread import is_for_thread
 class Loss(asyncio.Event):
     """An event that is set when a lock or lease is lost.
 
-    `is_set` also calls `reason`, which returns a non-empty string once the lease has expired and
+    `is_set` also calls `reason`, which returns None until the lease has expired, and
     may run in any thread. This detects a loss while the event loop is blocked or just after the
     process was paused, when no timer has set the event yet.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self.reason: Callable[[], str] = str
+        self.reason: Callable[[], str | None] = lambda: None
 
     def is_set(self) -> bool:
-        return super().is_set() or bool(self.reason())
+        return super().is_set() or self.reason() is not None
 
 
 class LossGuard:
@@ -48,7 +48,7 @@ class LossGuard:
         self._cancelling = 0
         self._has_cancelled = False
 
-    def reset(self, reason: Callable[[], str]) -> None:
+    def reset(self, reason: Callable[[], str | None]) -> None:
         """Start guarding a newly acquired lock or lease. See `Loss` for `reason`."""
         self.lost.clear()
         self.lost.reason = reason

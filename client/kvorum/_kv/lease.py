@@ -166,10 +166,10 @@ class Lease:
             group, self._id, ttl=self.ttl, since=since, ended=self._part_ended
         )
 
-    def _loss(self) -> str:
-        """Return why the lease has expired by the local clock, or an empty string."""
+    def _loss(self) -> str | None:
+        """Return why the lease has expired by the local clock, or None if it is valid."""
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
-        return next(filter(None, overdue), "")
+        return next(filter(None, overdue), None)
 
     def _part_ended(self, reason: str) -> None:
         """End the lease in all partitions, because it was lost in one of them."""

@@ -67,8 +67,8 @@ class LeaseKeeper:
             return 0.0
         return max(0.0, kept_lease.expires_at - self.now())
 
-    def overdue(self, kept_lease: KeptAliveLease) -> str:
-        """Return why the lease must be considered expired, or an empty string."""
+    def overdue(self, kept_lease: KeptAliveLease) -> str | None:
+        """Return why the lease must be considered expired, or None if it is valid."""
         return kept_lease.overdue(self.now())
 
     def drop(self, kept_leases: Iterable[KeptAliveLease]) -> "set[asyncio.Future[int]]":

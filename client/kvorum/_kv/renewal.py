@@ -54,10 +54,10 @@ class KeptAliveLease:
             self.expires_at = since + self.ttl
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
-    def overdue(self, now: float) -> str:
-        """Return why the lease may have expired; empty if it is valid or no longer kept."""
+    def overdue(self, now: float) -> str | None:
+        """Return why the lease may have expired; None if it is valid or no longer kept."""
         if not self.is_kept or now < self.expires_at:
-            return ""
+            return None
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:

@@ -61,8 +61,8 @@ class Contender:
         """The seconds for which the lease is guaranteed to be valid without renewal."""
         return 0.0 if self.ended.done() else self._leases.remaining(self.kept_lease)
 
-    def loss(self) -> str:
-        """Return why the lease was lost; empty if it is valid or was released."""
+    def loss(self) -> str | None:
+        """Return why the lease was lost; None if it is valid or was released."""
         return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
 
     async def leave(self) -> None:

@@ -75,6 +75,9 @@ class FencedResource:
         Args:
             token: The caller's fencing token.
 
+        Returns:
+            A context manager that holds the exclusive access.
+
         Raises:
             StaleToken: The resource has seen a greater token.
 
@@ -94,6 +97,9 @@ class FencedResource:
 
         Args:
             token: The caller's fencing token.
+
+        Returns:
+            A context manager that holds the exclusive access.
 
         Raises:
             StaleToken: The resource has seen a greater token.

@@ -254,6 +254,9 @@ class Transaction:
             key: The key.
             value: The value.
 
+        Raises:
+            InvalidRequest: The key is reserved, or the transaction has ended.
+
         Example::
 
             async with kv.transaction() as t:
@@ -268,6 +271,9 @@ class Transaction:
 
         Args:
             key: The key.
+
+        Raises:
+            InvalidRequest: The key is reserved, or the transaction has ended.
 
         Example::
 

@@ -10,7 +10,7 @@ As in gRPC names, a DNS server may be given between the second and third slash:
 ``dns://10.0.0.2:53/name:port``. The default is the system's resolvers.
 
 Resolution is in ``lookup``. The client, the CLI and the nodes share this module, so they accept the
-same syntax and the CLI can validate it without importing the client.
+same syntax.
 """
 
 import re

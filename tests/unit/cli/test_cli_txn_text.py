@@ -112,7 +112,10 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("when\n absent a", 1, "the txn does nothing: put operations under 'then'"),
         ("put a 1", 1, "'put' appears before the first heading; begin with 'when' or 'then'"),
         ("then\n" + "txn\nthen\n" * 1000, 64, "txns are nested more than 32 deep"),
-        ("then\n" + " put a 1\n" * 100_000, 100_001, "it may have at most 100000 lines"),
+        ("then\n" + " put a 1\n" * 100_000, 100_001, (
+"the txn is too long; "
+        "it may have at most 100000 lines"
+)),
         ("then\n put a 1" + " 1" * 1_000_000, 2, "'1' is not expected here; quote a key or value "
          "with spaces"),
         ("wehn\n", 1, "'wehn' appears before the first heading; begin with 'when' or 'then'; "

@@ -93,7 +93,7 @@ async def test_is_set_detects_loss_while_loop_is_blocked() -> None:
     """No other task can set the event while the body blocks the event loop."""
 
     guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
-    reason = ""
+    reason: str | None = None
 
     async def body() -> None:
         nonlocal reason

@@ -113,4 +113,4 @@ def test_server_and_cli_expand_tilde(home: Path, capsys: pytest.CaptureFixture[s
     assert "line 1: 'put' appears before the first heading" in capsys.readouterr().err
     Path("~").mkdir()
     assert path_of("~") == Path("~")
-    assert "kvorum-server: ~ is " in capsys.readouterr().err
+    assert "kvorum-server: ~ refers to " in capsys.readouterr().err
