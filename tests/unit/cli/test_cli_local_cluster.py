@@ -299,7 +299,10 @@ def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
     assert command[command.index("--join") + 1] == "127.0.0.1:7410,127.0.0.1:7411"
     assert "--initial-cluster" not in command
     code, line = failure_of(lambda: Wanted(base_port=65_530).manifest().grown(9))
-    assert (code, line) == (Exit.USAGE, "6 more nodes would need ports above 65535; add fewer nodes")
+    assert (code, line) == (
+        Exit.USAGE,
+        "6 more nodes would need ports above 65535; add fewer nodes",
+    )
 
 
 def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ class Resource:
         self._guard = guard
 
     async def __aenter__(self) -> None:
-        self._guard.reset(str)
+        self._guard.reset(lambda: None)
         self._guard.enter()
 
     async def __aexit__(

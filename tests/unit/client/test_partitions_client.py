@@ -31,7 +31,7 @@ async def test_compact_rejects_non_partition_group(group: int) -> None:
 @pytest.mark.parametrize("group", [-1, 0, 99, 1 << 32])
 async def test_transaction_outcome_rejects_non_partition_group(group: int) -> None:
     async with node_and_client(partitions=2) as (_, kv):
-        with pytest.raises(InvalidRequest, match=r"no partition|not the id of a transaction"):
+        with pytest.raises(InvalidRequest, match=r"not a partition|not the id of a transaction"):
             await kv.transaction_outcome(f"{'00' * 16}-{group}-1700")
 
 
