@@ -383,7 +383,7 @@ def as_timeout(seconds: float) -> float:
     (1.5, 0)
     >>> as_timeout(10**400)
     Traceback (most recent call last):
-    kvorum.InvalidRequest: timeout is too large
+    kvorum.InvalidRequest: timeout is too large; give a number of seconds that fits into a float
     """
     try:
         number = float(seconds)

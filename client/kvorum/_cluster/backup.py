@@ -316,9 +316,7 @@ class _Backup:
         try:
             return BackupChunk.FromString(data)
         except DecodeError:
-            raise StreamBroken(
-                "a node sent an invalid backup chunk; start the backup again"
-            ) from None
+            raise StreamBroken("the node sent an invalid backup chunk") from None
 
     def _begin(self, saved: BackupHeader) -> None:
         header = BackupHeader()

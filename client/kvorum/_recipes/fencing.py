@@ -29,7 +29,7 @@ class FencedResource:
     >>> with resource.access(33):
     ...     print("written by an earlier holder")
     Traceback (most recent call last):
-    kvorum.StaleToken: the resource has seen token 34; token 33 is no longer valid
+    kvorum.StaleToken: fencing token 33 is no longer valid: the resource has seen token 34
 
     A database does not need this class. It can check the token in the statement that writes:
 

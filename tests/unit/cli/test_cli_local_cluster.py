@@ -106,7 +106,10 @@ def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
     ("wanted", "message"),
     [
         (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
-        (Wanted(base_port=65_534), "3 nodes from port 65534 would need ports above 65535"),
+        (
+            Wanted(base_port=65_534),
+            "3 nodes from port 65534 would need ports above 65535; lower --base-port",
+        ),
         (
             Wanted(write_quorum=2),
             "a write quorum of 2 needs --consensus paxos: raft always uses a majority",

@@ -111,7 +111,7 @@ def test_failed_condition_prints_else_branch() -> None:
 
 @pytest.mark.parametrize(
     ("line", "problem"),
-    [("put a 1 ttl 5", "ttl"), ("put a 1 lease 7", "lease"), ("txn", "a nested txn")],
+    [("put a 1 ttl 5", "ttl"), ("put a 1 lease 7", "lease"), ("txn", "nested txn")],
 )
 def test_single_partition_features_are_rejected_across_partitions(line: str, problem: str) -> None:
     nested = "then\nput b 1\nend" if line == "txn" else ""

@@ -25,7 +25,7 @@ from tests.unit.client.client_watch_node import Node, until
 from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
 
-BEFORE_GIVING = "giving.<locals>.call"
+BEFORE_GIVING = "releasing.<locals>.call"
 """The first instruction of a releasing method, before the release has started."""
 
 
