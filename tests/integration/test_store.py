@@ -299,8 +299,9 @@ async def test_node_without_a_leader_reports_it_before_the_deadline(tmp_path: Pa
             stale = api.GetRequest(key=b"k", max_staleness_ms=0)
             assert (await caller.ask(stale, wire.GetResult)).item.value == b"v"
             last.signal(signal.SIGTERM)
-            with pytest.raises(grpc.aio.AioRpcError) as ended:
-                await watch.read()
-            assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                while True:
+                    assert not (await watch.read()).changes
+            assert await watch.code() is grpc.StatusCode.UNAVAILABLE
             assert last.wait() == 0
         assert "Traceback" not in last.log

@@ -175,6 +175,11 @@ class Caller:
             pump.give_head_start()
         return call, future
 
+    def submit(self, call: Request) -> None:
+        """Queue a call that has its own promise. It is sent by the end of this loop iteration."""
+        self.connections.pump().flush_soon()
+        self.dispatcher.submit(call)
+
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
         """Start a watch, with one message for each of its groups."""
         return self.connections.watches.begin(creates, now)

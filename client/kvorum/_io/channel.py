@@ -7,7 +7,7 @@ closes its connection, and only the dispatcher decides when to reconnect.
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol, TypeAlias, runtime_checkable
 
 from kvorum._errors import (
     KvorumError,
@@ -26,7 +26,6 @@ from kvorum_proto.net.tls import (
     WRONG_HOST,
 )
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
-from kvorum_proto.wire.stream import Stream as Connection
 
 REMEDIES = {
     TLS_REQUIRED: "set KVORUM_TLS_CA to the file of its CA",
@@ -91,6 +90,21 @@ class Dialled(Protocol):
         ...
 
 
+@runtime_checkable
+class DirectStream(Protocol):
+    """An open stream that can transfer frames without a task; see `kvorum_proto/wire/stream.py`."""
+
+    is_full: bool
+
+    def post(self, frame: bytes, /) -> None:
+        """Send a frame without waiting. Raises `StreamBroken`."""
+        ...
+
+    def deliver_to(self, consumer: Callable[[bytes], None] | None, /) -> None:
+        """Pass each frame to `consumer`. Errors are still reported by `read`."""
+        ...
+
+
 Dial: TypeAlias = Callable[[str, str], Awaitable[Dialled]]
 """Opens a stream, given an address and a method. Raises `StreamBroken`."""
 
@@ -133,9 +147,10 @@ class Stream:
             await self._stream.close()
 
     @property
-    def connection(self) -> Connection | None:
+    def connection(self) -> DirectStream | None:
         """The connection, if it can transfer frames without a task; None before the first write."""
-        return self._stream if isinstance(self._stream, Connection) else None
+        stream = getattr(self._stream, "wrapped", self._stream)
+        return stream if isinstance(stream, DirectStream) else None
 
 
 def explain(broken: StreamBroken) -> str:

@@ -193,7 +193,7 @@ class LoggedIn:
     """A stream that was opened with a token. `discard_token` invalidates that token."""
 
     def __init__(self, stream: Dialled, discard_token: Callable[[], bool]) -> None:
-        self._stream = stream
+        self.wrapped = stream
         self._discard_token = discard_token
         self.write = stream.write
         self.close = stream.close
@@ -201,7 +201,7 @@ class LoggedIn:
     async def read(self) -> bytes | None:
         """Return the next frame. Raise StreamBroken, without a status if a retry may succeed."""
         try:
-            return await self._stream.read()
+            return await self.wrapped.read()
         except StreamBroken as broken:
             is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
             if is_about_token and self._discard_token():

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 from kvorum._core.dispatch import ProtocolViolation
 from kvorum._core.link import Link, LinkState
 from kvorum._errors import InvalidRequest, WrongLoop
-from kvorum._io.channel import UNAUTHENTICATED, Connect, FrameStream, Stream, explain
+from kvorum._io.channel import UNAUTHENTICATED, Connect, DirectStream, FrameStream, Stream, explain
 from kvorum._io.lookups import Lookups
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
@@ -29,7 +29,6 @@ from kvorum_proto.kv_pb2 import (
     ServerHello,
     WatchedFrame,
 )
-from kvorum_proto.wire.stream import Stream as Connection
 from kvorum_proto.wire.stream import StreamBroken
 
 WIRE_VERSION = 1
@@ -97,7 +96,7 @@ class FrameQueue:
 
     __slots__ = ("_connection", "_frames", "_link", "_size", "_wanted")
 
-    def __init__(self, link: Link, connection: Connection | None = None) -> None:
+    def __init__(self, link: Link, connection: DirectStream | None = None) -> None:
         self._link = link
         self._connection = connection
         self._frames: deque[bytes] = deque()
@@ -260,7 +259,7 @@ class Pump(Generic[Frame]):
         reason = "the client closed the stream"
         is_unauthenticated = False
         stream = self._connect(link.address, self._method)
-        connection: Connection | None = None
+        connection: DirectStream | None = None
         writer: asyncio.Task[None] | None = None
         try:
             async with asyncio.timeout(OPENING_SECONDS):

@@ -98,6 +98,11 @@ async def complete_reads(
             await _repeat(caller, route, [count], deadline)
 
 
+def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
+    """Return whether `complete_reads` has anything to do."""
+    return any(_truncated(list(_executed(txn, response))))
+
+
 async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline: float) -> None:
     seconds = deadline - asyncio.get_running_loop().time()
     calls = [caller.start_query(route, read.query, _RANGE, seconds) for read in reads]

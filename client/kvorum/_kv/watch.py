@@ -321,9 +321,14 @@ class Watch:
 
     async def _present(self) -> AsyncIterator[Iterable[Event]]:
         await self._begin()
+        async for page in self._items_before(self._begins):
+            yield [_put_of(item) for item in page]
+
+    def _items_before(self, begins: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
+        """Iterate over the pages of items that exist just before the start revisions `begins`."""
 
         async def read_page(group: int, page: Query) -> ScanResult:
-            revision = self._begins[group] - 1
+            revision = begins[group] - 1
             if revision <= NOTHING_WRITTEN:
                 return ScanResult(revision, (), 0)
             page.range.revision = revision
@@ -333,8 +338,7 @@ class Watch:
         query = Query()
         query.range.key, query.range.range_end = self._wanted.key, self._wanted.range_end
         query.range.limit = PAGE_ITEMS_MAX
-        async for page in _scan.items(read_page, tuple(self._begins), query, 0).pages:
-            yield [_put_of(item) for item in page]
+        return _scan.items(read_page, tuple(begins), query, 0).pages
 
     # --- Position ---
 

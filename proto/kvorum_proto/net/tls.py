@@ -17,8 +17,8 @@ RELOAD_CHECK_SECONDS = 1.0
 LOAD_ATTEMPTS = 3
 """The number of load attempts if the files change during loading."""
 
-PROTOCOLS = ["kvorum/1", "http/1.1", "h2"]
-"""ALPN protocols by preference. h2 is last: browsers offer it, but nodes use it only for gRPC."""
+PROTOCOLS = ["kvorum/1", "h2", "http/1.1"]
+"""ALPN protocols by preference. Proxies offer both HTTP versions, and gRPC needs h2."""
 
 ANY_NODE = "*" + NODE_SUFFIX
 """A server name that accepts the certificate of any node."""

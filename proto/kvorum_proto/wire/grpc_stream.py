@@ -31,8 +31,12 @@ OPTIONS = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.enable_retries", 0),
+    ("grpc.enable_http_proxy", 0),
 )
-"""One connection per stream, with keepalive timeouts similar to those of the TCP transport."""
+"""One connection per stream, with keepalive timeouts similar to those of the TCP transport.
+
+Like that transport, it connects directly and ignores ``http_proxy`` and similar variables.
+"""
 
 CONNECTION_LOST_STATUSES = (
     grpc.StatusCode.CANCELLED,

@@ -18,16 +18,17 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 
-import grpc
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, Error
 from kvorum_proto.wire.backup_file import checksum_of
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
-from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
 
 BUSY_RETRY_MS = 10_000
 
@@ -61,15 +62,15 @@ class BackupService:
         try:
             asked = BackupRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a BackupRequest: {error}")
+            await context.abort(Status.INVALID_ARGUMENT, f"not a BackupRequest: {error}")
         self._streams += 1
         try:
             await self._stream(asked, context)
-        except STREAM_ERRORS:
+        except StreamBroken:
             return
         except TimeoutError:
             await context.abort(
-                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                Status.RESOURCE_EXHAUSTED,
                 f"the client has read nothing for {self._timeout_seconds:g} seconds",
             )
         except Exception as error:  # noqa: BLE001 - a bug or hardware fault stops the node

@@ -7,14 +7,14 @@ disconnect ends the stream silently. Any other exception is a bug and stops the 
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-import grpc
-
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients.client_streams import BadFrame, ClientStream, TooManyStreams
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Reply
 from kvorum_server.transport.call_guard import status_of
-from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import Wakeup, drive
 
 
@@ -28,17 +28,17 @@ class ClientCalls:
         self._watches = watches
         self._fail = fail
 
-    async def session(self, _: object, context: ServicerContext) -> None:
+    async def session(self, context: ServicerContext) -> None:
         """Handle ``KV.Session``, a stream of requests and replies."""
         stream = self._sessions.open(context.caller)
         await self._serve(stream, context)
         if stream.is_cut_off:
             await context.abort(
-                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                Status.RESOURCE_EXHAUSTED,
                 "the client is not reading its replies; read faster or request less",
             )
 
-    async def watch(self, _: object, context: ServicerContext) -> None:
+    async def watch(self, context: ServicerContext) -> None:
         """Handle ``KV.Watch``, the stream that carries all watches of a client."""
         await self._serve(self._watches.open(context.caller), context)
 
@@ -46,7 +46,7 @@ class ClientCalls:
         for error in await drive(stream, context, lambda _: stream.end()):
             if isinstance(error, BadFrame | TooManyStreams):
                 await _reject(error, context)
-            if not isinstance(error, STREAM_ERRORS):
+            if not isinstance(error, StreamBroken):
                 self._fail(error)
         if stream.dismissal is not None:
             await context.abort(status_of(stream.dismissal), stream.dismissal.message)
@@ -66,10 +66,10 @@ class ClientCalls:
                 replies += gathered
                 missing -= sum(len(reply.ids) for reply in gathered)
             if missing and stream.dismissal is not None:
-                await context.abort(grpc.StatusCode.UNAVAILABLE, stream.dismissal.message)
+                await context.abort(Status.UNAVAILABLE, stream.dismissal.message)
             if missing or size > stream.bytes_max:
                 await context.abort(
-                    grpc.StatusCode.RESOURCE_EXHAUSTED,
+                    Status.RESOURCE_EXHAUSTED,
                     "the response is too large; request less data",
                 )
             return stream.frame(replies)
@@ -81,5 +81,5 @@ class ClientCalls:
 
 async def _reject(error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
     is_full = isinstance(error, TooManyStreams)
-    code = grpc.StatusCode.RESOURCE_EXHAUSTED if is_full else grpc.StatusCode.INVALID_ARGUMENT
+    code = Status.RESOURCE_EXHAUSTED if is_full else Status.INVALID_ARGUMENT
     await context.abort(code, str(error))

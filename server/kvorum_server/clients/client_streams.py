@@ -17,6 +17,7 @@ from kvorum_server.config import Config
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
 from kvorum_server.multigroup.access import Access
 from kvorum_server.transport.frame_stream import Item, QueuedStream
+from kvorum_server.transport.http2.budgets import ReplyBudget
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 WIRE_VERSION = 1
@@ -60,6 +61,11 @@ class ClientStreams:
         self.config = config
         self.post = post
         self.hello = hello
+        self.replies = ReplyBudget(
+            bytes_max=config.replies_bytes_max,
+            connection_bytes_max=config.client_outbox_bytes_max // CONGESTED_PART,
+        )
+        """The unsent replies of gRPC calls, which share ``replies_bytes_max`` with the streams."""
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
         """The number of the user, or None without auth, by stream that has sent its hello."""

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-import grpc
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.cluster_pb2 import (
@@ -16,6 +15,7 @@ from kvorum_proto.cluster_pb2 import (
 from kvorum_server.events import Event, StateCheckRequested, TransferRequested
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
 
 
 class ClusterCalls:
@@ -37,7 +37,7 @@ class ClusterCalls:
         try:
             status_request = StatusRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a StatusRequest: {error}")
+            await context.abort(Status.INVALID_ARGUMENT, f"not a StatusRequest: {error}")
         return self._status(status_request).SerializeToString()
 
     async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
@@ -45,12 +45,12 @@ class ClusterCalls:
         try:
             message = TransferRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a TransferRequest: {error}")
+            await context.abort(Status.INVALID_ARGUMENT, f"not a TransferRequest: {error}")
         directory = self._directory
         members = {name: identity for identity, (name, _) in directory.addresses().items()}
         target = members.get(message.target)
         if message.target and target is None:
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"no member is named {message.target!r}")
+            await context.abort(Status.NOT_FOUND, f"no member is named {message.target!r}")
         self._post(TransferRequested(message.group, target))
         leader = directory.name_of(directory.leader_of(message.group))
         return TransferResponse(leader=leader).SerializeToString()
@@ -60,7 +60,7 @@ class ClusterCalls:
         try:
             CompareRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"not a CompareRequest: {error}")
+            await context.abort(Status.INVALID_ARGUMENT, f"not a CompareRequest: {error}")
         self._post(StateCheckRequested())
         groups = self._status(StatusRequest()).groups
         led = [group.group for group in groups if group.role == "leader"]

@@ -15,7 +15,6 @@ from collections import OrderedDict
 from functools import partial
 from typing import TypeAlias
 
-import grpc
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
@@ -30,6 +29,7 @@ from kvorum_server.multigroup.access import RESCUE_ROLE, Access
 from kvorum_server.transport.call_guard import Note, status_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 
 TOKEN_SECONDS = 3600
 WAITING_MAX = 256
@@ -43,14 +43,14 @@ Attempt: TypeAlias = tuple[str, bytes, bytes]
 class LoginRefused(Exception):
     """A login was rejected. ``status`` is the gRPC status code to return."""
 
-    def __init__(self, status: grpc.StatusCode, reason: str) -> None:
+    def __init__(self, status: Status, reason: str) -> None:
         super().__init__(reason)
         self.status = status
 
     @property
     def is_wrong(self) -> bool:
         """Whether the credentials are wrong, so that a retry cannot succeed."""
-        return self.status is grpc.StatusCode.UNAUTHENTICATED
+        return self.status is Status.UNAUTHENTICATED
 
 
 class Logins:
@@ -74,7 +74,7 @@ class Logins:
         try:
             asked = LoginRequest.FromString(request)
         except DecodeError:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a LoginRequest")
+            await context.abort(Status.INVALID_ARGUMENT, "not a LoginRequest")
         try:
             token = self.issue(await self.check(asked.user, asked.password, context.caller))
         except LoginRefused as refusal:
@@ -86,7 +86,7 @@ class Logins:
         try:
             asked = WhoAmIRequest.FromString(request)
         except DecodeError:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a WhoAmIRequest")
+            await context.abort(Status.INVALID_ARGUMENT, "not a WhoAmIRequest")
         enabled, caller = self._access.counts, context.caller
         try:
             name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
@@ -108,7 +108,7 @@ class Logins:
             raise LoginRefused(status_of(error), error.message)
         if not isinstance(identity, Identity):
             raise LoginRefused(
-                grpc.StatusCode.UNAVAILABLE, "this node has no current copy of the users; retry"
+                Status.UNAVAILABLE, "this node has no current copy of the users; retry"
             )
         if identity == RESCUE:
             return identity.name, "token"
@@ -167,7 +167,7 @@ class Logins:
     async def _check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
         if not self._access.counts:
             raise LoginRefused(
-                grpc.StatusCode.FAILED_PRECONDITION,
+                Status.FAILED_PRECONDITION,
                 "auth is not enabled in this cluster: no login is needed",
             )
         _check_encrypted(caller)
@@ -176,9 +176,7 @@ class Logins:
 
     def _check_key(self) -> None:
         if not self._access.can_issue:
-            raise LoginRefused(
-                grpc.StatusCode.UNAVAILABLE, "the catalog has no leader yet; try again"
-            )
+            raise LoginRefused(Status.UNAVAILABLE, "the catalog has no leader yet; try again")
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
         """Return the user who has this password. Raise LoginRefused.
@@ -194,7 +192,7 @@ class Logins:
         if is_right is None:
             if self._waiting >= WAITING_MAX:
                 raise LoginRefused(
-                    grpc.StatusCode.RESOURCE_EXHAUSTED, "too many concurrent logins; try again"
+                    Status.RESOURCE_EXHAUSTED, "too many concurrent logins; try again"
                 )
             previous = self._latest.get(source)
             task = asyncio.ensure_future(self._decide(previous, attempt, user, password, host))
@@ -204,13 +202,13 @@ class Logins:
             # A wrong password counts even if the caller disconnects before the response.
             is_right = await asyncio.shield(task)
         if user is None or not is_right:
-            raise LoginRefused(grpc.StatusCode.UNAUTHENTICATED, WRONG_PASSWORD)
+            raise LoginRefused(Status.UNAUTHENTICATED, WRONG_PASSWORD)
         return Identity(user.number, user.name, user.password_version)
 
     def _check_delay(self, host: str) -> None:
         if pause := self._attempts.wait_seconds(host, time.monotonic()):
             raise LoginRefused(
-                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                Status.RESOURCE_EXHAUSTED,
                 f"too many wrong passwords from {host}; try again in {math.ceil(pause)} s",
             )
 
@@ -262,6 +260,6 @@ class Logins:
 def _check_encrypted(caller: RemoteCaller) -> None:
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRefused(
-            grpc.StatusCode.FAILED_PRECONDITION,
+            Status.FAILED_PRECONDITION,
             "a password must not travel in the clear: connect by TLS",
         )

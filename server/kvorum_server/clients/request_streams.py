@@ -184,10 +184,16 @@ class RequestStreams:
         for stream in list(self._open.values()):
             stream.revalidate()
 
-    def refresh_overload(self, *, engine_is_behind: bool) -> None:
-        """Refresh the overload flags. This is expensive, so it runs once per tick."""
+    def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
+        """Refresh the overload flags. This is expensive, so it runs once per tick.
+
+        `watch_bytes` is the size of the events that wait in watch streams.
+        """
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
+        replies = self._streams.replies
+        replies.set_frame_bytes(waiting + watch_bytes)
+        waiting += min(replies.unsent_bytes, replies.limit)
         self._has_many_replies = waiting > self._streams.config.replies_bytes_max
 
     # --- Admission ---

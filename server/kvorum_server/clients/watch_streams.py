@@ -10,11 +10,12 @@ number of streams, so the total stays below ``replies_bytes_max``. A stream is n
 being slow, but a watch gets an error if the history it needs has been compacted.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.kv_pb2 import EncodedWatchedFrame, EncodedWatchEvents, WatchFrame
+from kvorum_proto.kv_pb2 import EncodedWatchedFrame, EncodedWatchEvents, WatchCreate, WatchFrame
+from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.client_streams import (
     CONGESTED_PART,
     FRAME_BYTES_MAX,
@@ -89,12 +90,35 @@ class WatchStreams:
     def __init__(self, streams: ClientStreams) -> None:
         self._streams = streams
         self._open: dict[int, WatchStream] = {}
+        self._subscribers: dict[int, Callable[[Watched], None]] = {}
 
     def open(self, caller: RemoteCaller) -> WatchStream:
         """Create and register a stream."""
         stream = WatchStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
+
+    def subscribe(
+        self,
+        caller: RemoteCaller,
+        identity: Identity | None,
+        creates: Sequence[WatchCreate],
+        deliver: Callable[[Watched], None],
+    ) -> int:
+        """Create watches whose output goes to `deliver`, unqueued. Return their stream number."""
+        number = self._streams.open(caller)
+        self._subscribers[number] = deliver
+        self._streams.post(WatchesRequested(number, tuple(creates), (), (), identity))
+        return number
+
+    def unsubscribe(self, number: int) -> None:
+        """End the watches that :meth:`subscribe` created."""
+        del self._subscribers[number]
+        self._streams.close(number)
+
+    def waiting_bytes(self) -> int:
+        """Return the size of the events that are queued in all streams."""
+        return sum(stream.waiting_bytes for stream in self._open.values())
 
     def revalidate(self) -> None:
         """Revalidate the user of every stream after the accounts have changed."""
@@ -112,6 +136,8 @@ class WatchStreams:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
             part = self._streams.config.replies_bytes_max // len(self._open)
             stream.note_backlog(min(stream.bytes_max // CONGESTED_PART, part))
+        elif (deliver := self._subscribers.get(watched.connection)) is not None:
+            deliver(watched)
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:

@@ -1,193 +1,234 @@
-"""Forwards requests for callers that do not know about leaders, partitions or sessions.
+"""Serves callers that do not know about leaders, partitions or sessions.
 
 Such callers connect to any node, through a load balancer, from a browser, or from a language
-without a client library. The node sends their requests with the regular client library, which
-connects to this node and through it discovers the others. Each user has a separate client with that
-user's token, so the normal permission checks apply. Nothing is loaded before the first call.
+without a client library. The node routes and retries their requests with the regular client
+library. It reaches its own replicas in memory, and other nodes over one stream per user.
 """
 
 import asyncio
 import contextlib
-from collections import Counter, OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import Protocol
 
+from kvorum import AsyncClient, ClientClosed, KvorumError
+from kvorum._io.channel import Dialled
 from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
-from kvorum_proto.store_pb2 import DESCRIPTOR
+from kvorum_proto.net.certificate_names import Names
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.clients.load_shedding import FairShareLimiter
+from kvorum_server.clients.client_streams import ClientStreams
+from kvorum_server.clients.request_streams import RequestStreams
+from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
+from kvorum_server.gateway.direct_calls import GetCall, Requester, WriteCall
+from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.local_stream import LocalStream
+from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
+from kvorum_server.gateway.requests import WRITE_METHODS
+from kvorum_server.gateway.statuses import ending_for
+from kvorum_server.gateway.store import LEASE_METHODS, Serve, Streams, serve_lease_call
+from kvorum_server.gateway.user_clients import UserClients
 from kvorum_server.initial_cluster import is_everywhere, split_address
-from kvorum_server.transport.call_guard import Refuse, status_of
-from kvorum_server.transport.context import GrpcContext
-from kvorum_server.transport.grpc_calls import ERROR_KEY
-from kvorum_server.transport.node_tls import NodeDialler
+from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.transport.call_guard import CallGuard, status_of
+from kvorum_server.transport.http2.call import Call, CallHandler
+from kvorum_server.transport.http2.router import Method, OpenCall
+from kvorum_server.transport.http2.task_call import TaskCall, Tasks
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import ERROR_KEY
 
-if TYPE_CHECKING:
-    from kvorum import AsyncClient
-    from kvorum_server.gateway.node_client import NodeClient
-    from kvorum_server.gateway.store import Store
-
-USERS_MAX = 64
-"""Idle per-user clients are closed when there are more clients than this."""
+SERVICE = "/kvorum.v1.Store/"
+SESSION = "KV/Session"
 CREDENTIALS_CHECK_SECONDS = 1.0
 
-ClientKey: TypeAlias = tuple[int, bool] | None
-"""A user's number and whether it logged in with a password; None while auth is disabled.
 
-Password logins have their own client, so that the serving node verifies the password version too.
-"""
+class LocalNode(Protocol):
+    """The parts of ``NodeCore`` that the gateway uses."""
+
+    config: Config
+    manager: ReplicaManager
+    clients: ClientStreams
+    sessions: RequestStreams
+    watches: WatchStreams
 
 
-class Shares:
-    """The limits that all gateway calls on a node share."""
+class DialNode(Protocol):
+    """Opens a stream to another node; see ``NodeDialler.open``."""
 
-    def __init__(self, config: Config) -> None:
-        self.calls = FairShareLimiter(
-            requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
-        )
-        self.streams_max = config.client_connections_max
-        self.streams = 0
-        self.user_streams_max = config.user_connections_max
-        self.user_streams: Counter[int] = Counter()
-        """Streaming calls by user number."""
+    def __call__(self, address: str, method: str, *, token: str) -> Awaitable[Dialled]: ...
 
 
 class Gateway:
-    """The gateway of one node. Runs on the node's event loop.
-
-    ``level`` returns the feature level known to this node, ``identity`` the user of a call, and
-    ``token`` a token for that user. ``refuse`` returns an error if a call must end. ``answers`` and
-    ``downloads`` are the unary and streaming handlers of ``kvorum.v1.Store``, by method.
-    """
+    """The gateway of one node. ``methods`` has the methods of ``kvorum.v1.Store``, by path."""
 
     def __init__(
         self,
-        config: Config,
-        level: Callable[[], int],
+        node: LocalNode,
         *,
-        dialler: NodeDialler | None = None,
-        identity: Callable[[RemoteCaller], Identity | None] = lambda _: None,
-        token: Callable[[Identity | None], str] = lambda _: "",
-        refuse: Refuse = lambda _method, _caller: None,
+        guard: CallGuard,
+        dial: DialNode,
+        tasks: Tasks,
+        randomness: random.Random | None = None,
     ) -> None:
-        self._address = reachable(config.listen)
-        self._level = level
-        self._dialler = dialler or NodeDialler()
-        self._identity = identity
-        self._token = token
-        self._refuse = refuse
-        self._shares = Shares(config)
-        self._stores: OrderedDict[ClientKey, Store] = OrderedDict()
-        self._identities: dict[ClientKey, Identity | None] = {}
-        self._in_use: dict[ClientKey, int] = {}
-        self._is_closed = False
-        self.answers: dict[str, Callable[[bytes, GrpcContext], Awaitable[bytes]]] = {}
-        self.downloads: dict[str, Callable[[bytes, GrpcContext], Awaitable[None]]] = {}
-        for method in DESCRIPTOR.services_by_name["Store"].methods:
-            if method.server_streaming:
-                self.downloads[f"Store/{method.name}"] = partial(self._stream, method.name)
-            else:
-                self.answers[f"Store/{method.name}"] = partial(self._answer, method.name)
+        self._node = node
+        self._address = reachable(node.config.listen)
+        self._guard = guard
+        self._dial_node = dial
+        self._tasks = tasks
+        self._randomness = randomness or random.SystemRandom()
+        self._clients = UserClients(self._create_client)
+        self._limits = Limits(node.config)
+        self._streaming: dict[tuple[str, RemoteCaller, bool], dict[TaskCall, None]] = {}
+        """The streaming calls, by method, caller and whether they started without auth."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopping = False
+        streams = Streams(node.watches, node.config.watch_progress_interval_ms / 1000)
+        handlers: dict[str, Callable[..., CallHandler]] = {
+            "Get": GetCall,
+            **{name: partial(WriteCall, method) for name, method in WRITE_METHODS.items()},
+        }
+        served: dict[str, Serve] = {
+            "Scan": partial(self._serve_stream, "Scan", streams.scan),
+            "Watch": partial(self._serve_stream, "Watch", streams.watch),
+            **{name: partial(serve_lease_call, name) for name in LEASE_METHODS},
+        }
+        self.methods = {
+            **{SERVICE + name: Method(partial(self._bind, one)) for name, one in handlers.items()},
+            **{
+                SERVICE + name: Method(partial(self._bind_task, one))
+                for name, one in served.items()
+            },
+        }
 
     @contextlib.asynccontextmanager
-    async def client(self, caller: RemoteCaller) -> "AsyncIterator[AsyncClient]":
+    async def client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
         """Yield the client for the caller's user, which all calls of that user share.
 
-        Its methods raise ClientClosed when the node stops.
+        Raise ClientClosed when the node stops.
         """
-        async with self._store(self._identity(caller), caller) as store:
-            yield store.client
+        identity = self._guard.identity(caller)
+        with self._clients.using(identity) as client, on_behalf_of(self._origin(caller)):
+            yield client
+
+    def begin_shutdown(self) -> None:
+        """End all watches, because they would never finish. Callers resume on another node."""
+        self._is_stopping = True
+        for (method, _, _), contexts in list(self._streaming.items()):
+            if method == "Watch":
+                for context in list(contexts):
+                    context.interrupt(*ending_for(ClientClosed()))
 
     async def close(self) -> None:
-        """End all calls and watches. Callers can resume on another node."""
-        self._is_closed = True
-        await asyncio.gather(*(store.client.close() for store in self._stores.values()))
+        """End all calls."""
+        self.begin_shutdown()
+        if self._timer is not None:
+            self._timer.cancel()
+        await self._clients.close()
 
-    @contextlib.asynccontextmanager
-    async def _store(
-        self, identity: Identity | None, caller: RemoteCaller
-    ) -> "AsyncGenerator[Store]":
-        key = None if identity is None else (identity.number, bool(identity.password_version))
-        # After a password change the client reconnects with the new version and keeps its sessions.
-        # A replaced client could not close them, because its token is invalid.
-        self._identities[key] = identity
-        self._in_use[key] = self._in_use.get(key, 0) + 1
+    # --- Clients ---
+
+    def _create_client(self, identity: Identity | None) -> NodeClient:
+        async def dial(address: str, method: str) -> Dialled:
+            # The token is issued for each connection, because the signing key may have changed.
+            token = self._guard.token(client.user)
+            if method == SESSION and address in (self._address, self._node.clients.hello().address):
+                return self._open_local_stream(token)
+            return await self._dial_node(address, method, token=token)
+
+        client = NodeClient(self._address, dial, identity, self._randomness)
+        return client
+
+    def _open_local_stream(self, token: str) -> LocalStream:
+        config = self._node.config
+        names = Names(node=config.name if config.tls_certificate else "")
+        caller = RemoteCaller(self._address, bool(config.tls_certificate), names, token)
+        if error := self._guard.refuse(SESSION, caller):
+            raise StreamBroken(error.message)
+        return LocalStream(self._node.sessions.open(caller))
+
+    def _origin(self, caller: RemoteCaller) -> str:
+        return format_origin(caller) if self._level() >= ORIGIN_LEVEL else ""
+
+    def _level(self) -> int:
+        return self._node.manager.directory.level
+
+    # --- Calls ---
+
+    def _requester(self, caller: RemoteCaller) -> Requester:
+        # Only rejections for lack of a permission are audited, and a command's origin is stored in
+        # the log, so it is omitted where auth is impossible.
+        may_be_audited = bool(self._node.config.tls_certificate)
+        return Requester(
+            caller.address,
+            self._guard.identity(caller),
+            self._origin(caller) if may_be_audited else "",
+            clients=self._clients,
+            limits=self._limits,
+            tasks=self._tasks,
+            level=self._level,
+        )
+
+    def _bind(self, handler: Callable[..., CallHandler], caller: RemoteCaller) -> OpenCall:
+        return partial(handler, self._requester(caller))
+
+    def _bind_task(self, serve: Serve, caller: RemoteCaller) -> OpenCall:
+        run = partial(self._run, serve, self._requester(caller))
+
+        def open_call(call: Call) -> CallHandler:
+            return TaskCall(call, caller, run, self._tasks)
+
+        return open_call
+
+    async def _run(self, serve: Serve, requester: Requester, context: TaskCall) -> None:
+        message = await context.read()
+        assert message is not None, "a unary request has a message"
         try:
-            store = await self._open(key)
-            with on_behalf_of(format_origin(caller) if self._level() >= ORIGIN_LEVEL else ""):
-                yield store
-        finally:
-            self._in_use[key] -= 1
-            if not self._in_use[key]:
-                del self._in_use[key]
-                await self._close_idle()
+            with self._clients.using(requester.identity) as client, on_behalf_of(requester.origin):
+                await serve(requester, client, message, context)
+        except KvorumError as error:
+            await context.abort(*ending_for(error))
 
-    async def _open(self, key: ClientKey) -> "Store":
-        if key not in self._stores:
-            node_client, store = await asyncio.to_thread(_load)  # slower than a heartbeat
-            if key not in self._stores:
-                client = node_client(
-                    self._address, self._dialler, lambda: self._token(self._identities.get(key))
-                )
-                user = None if key is None else key[0]
-                self._stores[key] = store(client, self._shares, self._level, user)
-                if self._is_closed:
-                    await client.close()
-        self._stores.move_to_end(key)
-        return self._stores[key]
-
-    async def _close_idle(self) -> None:
-        """Close the least recently used idle clients beyond USERS_MAX."""
-        idle = [key for key in self._stores if key not in self._in_use]
-        for key in idle[: max(0, len(self._stores) - USERS_MAX)]:
-            await self._stores.pop(key).client.close()
-            if key not in self._stores and key not in self._in_use:
-                self._identities.pop(key, None)
-
-    async def _answer(self, method: str, request: bytes, context: GrpcContext) -> bytes:
-        async with self._store(self._identity(context.caller), context.caller) as store:
-            return await store.answer(method, request, context)
-
-    async def _stream(self, method: str, request: bytes, context: GrpcContext) -> None:
+    async def _serve_stream(
+        self,
+        method: str,
+        serve: Serve,
+        requester: Requester,
+        client: NodeClient,
+        message: bytes,
+        context: TaskCall,
+    ) -> None:
         """Serve a streaming call until it ends or the caller's credentials become invalid."""
-        caller, loop = context.caller, asyncio.get_running_loop()
-        identity = self._identity(caller)
-        error: Error | None = None
-        timer: asyncio.TimerHandle
+        if self._is_stopping and method == "Watch":
+            raise ClientClosed()
+        key = (method, context.caller, requester.identity is None)
+        self._streaming.setdefault(key, {})[context] = None
+        self._schedule_check()
+        try:
+            await serve(requester, client, message, context)
+        finally:
+            del self._streaming[key][context]
+            if not self._streaming[key]:
+                del self._streaming[key]
 
-        def check() -> None:
-            nonlocal error, timer
-            error = self._refuse(f"Store/{method}", caller)
-            if error is None and identity is None and self._identity(caller) is not None:
+    def _schedule_check(self) -> None:
+        if self._timer is None and self._streaming:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_credentials)
+
+    def _check_credentials(self) -> None:
+        for (method, caller, is_anonymous), contexts in list(self._streaming.items()):
+            error = self._guard.refuse(f"Store/{method}", caller)
+            if error is None and is_anonymous and self._guard.identity(caller) is not None:
                 error = Error(code=UNAVAILABLE, message="auth was enabled; resume the call")
-            if error is None:
-                timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, check)
-            else:
-                limit.reschedule(loop.time())
-
-        async with self._store(identity, caller) as store:
-            timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, check)
-            try:
-                async with asyncio.timeout(None) as limit:
-                    await store.stream(method, request, context)
-            except TimeoutError:
-                if error is None:
-                    raise
+            if error is not None:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
-                await context.abort(status_of(error), error.message, (code,))
-            finally:
-                timer.cancel()
-
-
-def _load() -> "tuple[type[NodeClient], type[Store]]":
-    from kvorum_server.gateway.node_client import NodeClient
-    from kvorum_server.gateway.store import Store
-
-    return NodeClient, Store
+                for context in list(contexts):
+                    context.interrupt(status_of(error), error.message, [code])
+        self._timer = None
+        self._schedule_check()
 
 
 def reachable(listen: str) -> str:

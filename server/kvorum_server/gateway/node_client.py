@@ -1,23 +1,21 @@
-"""The client that a node uses on behalf of one user, with the node's own TLS settings."""
+"""The client that a node uses on behalf of one user."""
 
-import dataclasses
-from collections.abc import Callable, Mapping, Sequence
+import random
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
 from kvorum import AsyncClient
 from kvorum._core.results import Decoder
 from kvorum._core.route import Route
-from kvorum._core.subscriptions import Reader
 from kvorum._io.caller import Caller, Pending
-from kvorum._io.channel import Dialled, Stream
+from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
 from kvorum._types import Bytes
 from kvorum_proto.command_pb2 import CommandBatch, Query
-from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.origin import ORIGIN
-from kvorum_server.transport.node_tls import NodeDialler
 
 T = TypeVar("T")
 
@@ -46,31 +44,27 @@ class ForwardingCaller(Caller):
         query.origin = ORIGIN.get()
         return super().start_query(route, query, decoder, timeout)
 
-    def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch with its origin."""
-        for create in creates:
-            create.origin = ORIGIN.get()
-        return super().begin_watch(creates, now)
-
 
 class NodeClient(AsyncClient):
-    """A client that authenticates with ``token`` and ignores the process's environment variables.
-
-    ``token`` is called for each new connection, because the signing key may have changed.
-    """
+    """A client that connects with ``dial`` and ignores the process's environment variables."""
 
     _variables: Mapping[str, str] = {}
 
-    def __init__(self, address: str, dialler: NodeDialler, token: Callable[[], str]) -> None:
-        async def dial(address: str, method: str) -> Dialled:
+    def __init__(
+        self, address: str, dial: Dial, user: Identity | None, randomness: random.Random
+    ) -> None:
+        async def dial_as_user(address: str, method: str) -> Dialled:
             # The gateway has authenticated the caller. A node that rejects the token briefly has a
             # different signing key, so the client retries.
-            return LoggedIn(await dialler.open(address, method, token=token()), lambda: True)
+            return LoggedIn(await dial(address, method), lambda: True)
 
-        self._environment = dataclasses.replace(
-            Environment(), connect=partial(Stream, dial=dial), dial=dial
+        self._environment = Environment(
+            connect=partial(Stream, dial=dial_as_user), dial=dial_as_user, randomness=randomness
         )
         super().__init__(address)
+        self.caller = self._caller
+        self.user = user
+        """The user for which ``dial`` issues tokens."""
 
     @staticmethod
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:

@@ -4,7 +4,7 @@ from base64 import b64decode
 
 from aiohttp import web
 
-from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.connection import CONNECTION_INFO, Connection, FollowedProtocol
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
@@ -42,5 +42,11 @@ def password_in(request: web.Request) -> tuple[str, str] | None:
 
 def connection_of(request: web.Request) -> Connection | None:
     """Return the connection of `request`, or None if it is closed."""
-    protocol = None if request.transport is None else request.transport.get_protocol()
+    transport = request.transport
+    if transport is None:
+        return None
+    connection: Connection | None = transport.get_extra_info(CONNECTION_INFO)
+    if connection is not None:
+        return connection
+    protocol = transport.get_protocol()
     return protocol.connection if isinstance(protocol, FollowedProtocol) else None

@@ -15,7 +15,7 @@ from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
-from kvorum_server.transport.call_guard import Refuse
+from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection, FollowedProtocol
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
@@ -89,7 +89,7 @@ class HttpServer:
         metrics: Callable[[str], tuple[bytes, str]],
         pages: Sequence[web.RouteDef] = (),
         log: OperatorLog,
-        refuse: Refuse,
+        refuse: Authorize,
         logins: Logins,
     ) -> None:
         self._refuse = refuse
@@ -166,7 +166,7 @@ class HttpServer:
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Authorize the request. Log an unexpected handler error and return status 500."""
         connection = connection_of(request)
-        if connection is not None and (flaw := connection.flaw(request.path)):
+        if connection is not None and (flaw := connection.check_tls(request.path)):
             raise web.HTTPUnauthorized(text=f"{flaw}\n")
         await self._authorize(request)
         if connection is not None:

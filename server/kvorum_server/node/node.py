@@ -10,6 +10,7 @@ storage error is reported in one line, a bug with its traceback.
 
 import asyncio
 import contextlib
+import dataclasses
 import gc
 import secrets
 import signal
@@ -50,7 +51,8 @@ from kvorum_server.node.local_member import LocalMember, named_others
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps, LastBackups
 from kvorum_server.node.node_core import NodeCore
-from kvorum_server.node.routes import Server
+from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
+from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import leave_note, open_directory
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
@@ -61,8 +63,10 @@ from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.transport.call_guard import CallGuard, Note
+from kvorum_server.transport.framed_calls import Handler
+from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
-from kvorum_server.transport.tls_policy import PlainHosts
+from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
 DIRECTORY_SECONDS = 0.9
@@ -70,8 +74,6 @@ DIRECTORY_SECONDS = 0.9
 
 HEALTH_SECONDS = 0.15
 """Minimum interval between readiness checks, which run on the next tick after it."""
-
-HANDOVER_POLL_SECONDS = 0.01
 
 
 class Node:
@@ -87,6 +89,7 @@ class Node:
         self._slow_requests = SlowRequests(config.slow_request_ms / 1000, self._log)
         self._started = time.monotonic()
         self._stopped: asyncio.Future[int]
+        self._handover: asyncio.Task[None] | None = None
         self._alarm: asyncio.TimerHandle | None = None
         self._health_at = self._directory_at = 0.0
         self._revoked: object = None
@@ -150,9 +153,11 @@ class Node:
                 leave_note(self.config, error)
                 raise
             finally:
+                if self._handover is not None:
+                    self._handover.cancel()
                 await self.gateway.close()
                 await self._peers.close()
-                await server.stop(0.2)
+                await server.stop()
                 self._log.info("stopped")
 
     def _make_dialler(self, manager: ReplicaManager) -> NodeDialler:
@@ -199,40 +204,20 @@ class Node:
         self._activity = ActivityLog(self._instruments, self._loop.time())
         note = self._open_audit_log(resources)
         guard, logins = CallGuard(manager.access, note), Logins(manager.access, note)
-        self.gateway = Gateway(
-            self.config,
-            lambda: manager.directory.level,
-            dialler=self._dialler,
-            identity=guard.identity,
-            token=guard.token,
-            refuse=guard.refuse,
-        )
+        tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
+        self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
         http = self._make_http(guard, logins)
         self._server = server = Server(
             self.config,
-            ClientCalls(core.sessions, core.watches, self._fail),
-            ClusterCalls(
-                directory=manager.directory,
-                status=lambda request: node_status(self, request),
-                post=core.post,
-            ),
-            self._peers,
-            BackupService(
-                config=self.config,
-                header=lambda: backup_header(manager, self.version),
-                view=manager.view,
-                complete=lambda group: self.last_backups.note(group, time.time()),
-                fail=self._fail,
-            ),
-            http,
-            self.gateway,
-            self._fail,
-            logins,
-            guard.refuse,
-            self._tls,
-            PlainHosts(lambda host: self._log.warning("speaks no TLS yet", address=host)),
-            manager.access.is_revoked,
-            guard.note_rejection,
+            self._make_handlers(logins),
+            self.gateway.methods,
+            http=http,
+            guard=guard,
+            tls=self._tls,
+            tls_policy=self._make_tls_policy(guard),
+            replies=core.clients.replies,
+            tasks=tasks,
+            fail=self._fail,
         )
         await self._start_dns(resources)
         await http.start(self.config.http_listen)
@@ -247,6 +232,33 @@ class Node:
         self._warn_of_slowness()
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
+
+    def _make_handlers(self, logins: Logins) -> dict[str, Handler]:
+        core, manager = self.core, self.core.manager
+        cluster = ClusterCalls(
+            directory=manager.directory,
+            status=lambda request: node_status(self, request),
+            post=core.post,
+        )
+        backups = BackupService(
+            config=self.config,
+            header=lambda: backup_header(manager, self.version),
+            view=manager.view,
+            complete=lambda group: self.last_backups.note(group, time.time()),
+            fail=self._fail,
+        )
+        clients = ClientCalls(core.sessions, core.watches, self._fail)
+        return shared_handlers(clients, cluster, self._peers, backups, logins)
+
+    def _make_tls_policy(self, guard: CallGuard) -> TlsPolicy:
+        return dataclasses.replace(
+            tls_policy_of(self.config),
+            plain_hosts=PlainHosts(
+                lambda host: self._log.warning("speaks no TLS yet", address=host)
+            ),
+            is_revoked=self.core.manager.access.is_revoked,
+            rejected=guard.note_rejection,
+        )
 
     async def _start_dns(self, resources: contextlib.ExitStack) -> None:
         """Start the DNS server if it is configured."""
@@ -323,7 +335,7 @@ class Node:
 
     def _start_search(self) -> "asyncio.Task[None]":
         task = self._loop.create_task(self._search_again())
-        task.add_done_callback(self._search_ended)
+        task.add_done_callback(self._task_ended)
         return task
 
     async def _search_again(self) -> None:
@@ -338,7 +350,7 @@ class Node:
                 self._log.info("nodes changed in DNS", nodes=found.describe())
                 core.peers.refresh()
 
-    def _search_ended(self, task: "asyncio.Task[None]") -> None:
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._fail(error)
@@ -346,25 +358,16 @@ class Node:
     # --- Shutdown ---
 
     def begin_stop(self) -> None:
-        """Transfer leadership of all groups, then stop. Called on SIGTERM and SIGINT."""
-        self._log.info("stopping")
-        self.core.stop()
-        deadline = self._loop.time() + self.config.shutdown_grace_ms / 2000
-        self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_after_handover, deadline)
+        """Shut down gracefully. Called on SIGTERM and SIGINT."""
+        if self._handover is None:
+            self._log.info("stopping")
+            self._handover = self._loop.create_task(self._hand_over())
+            self._handover.add_done_callback(self._task_ended)
 
-    def _stop_after_handover(self, deadline: float) -> None:
-        if self._stopped.done():
-            return
-        manager, remaining = self.core.manager, deadline - self._loop.time()
-        # Without a leader no entry can arrive, so log time gets only a short part of the wait.
-        waited = self.config.shutdown_grace_ms / 2000 - remaining
-        has_log_time = (
-            manager.has_saved_log_time or waited >= self.config.election_timeout_ms / 1000
-        )
-        if (has_log_time and not manager.leads) or remaining <= 0:
+    async def _hand_over(self) -> None:
+        await hand_over(self.core, self._server, self.gateway)
+        if not self._stopped.done():
             self._stopped.set_result(0)
-        else:
-            self._loop.call_later(HANDOVER_POLL_SECONDS, self._stop_after_handover, deadline)
 
     def _stop_ticking(self) -> None:
         """Stop ticks and turns before resources are closed, including after a failed start."""
@@ -454,7 +457,7 @@ class Node:
 
     def _check_health(self) -> None:
         now = self._health_at = self._loop.time()
-        self._server.set_serving(self._health.look(now))
+        self._server.health.set_serving(self._health.look(now))
         self._activity.look(now)
 
     def _check_directory(self) -> None:

@@ -311,7 +311,10 @@ class NodeCore:
             if self._sent_log_end != self.wal.durable_end:
                 self._sent_log_end = self.wal.durable_end
                 self.peers.tell_log_end()
-        self.sessions.refresh_overload(engine_is_behind=self.engine.stats().pressure >= 1)
+        self.sessions.refresh_overload(
+            engine_is_behind=self.engine.stats().pressure >= 1,
+            watch_bytes=self.watches.waiting_bytes(),
+        )
         self.log_writer.tick(now)
         self._flush_if_it_fits()
         if (self._has_news or self._is_due(HELLO_TICKS)) and self._hello.refresh():

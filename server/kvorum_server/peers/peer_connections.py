@@ -5,24 +5,24 @@ import contextlib
 import random
 from collections.abc import Callable, Coroutine
 
-import grpc
-
 from kvorum_proto.peer_pb2 import PeerHello
 from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
 from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, StreamDecision
-from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.node_tls import AnyStream, NodeDialler
+from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import drive
 from kvorum_server.types import Contact, NodeId
 
 EXCHANGE = "Peer/Exchange"
 HELLO_SECONDS_MAX = 2.0
+CLOSE_SECONDS = 0.2
 REFUSAL_SECONDS_MAX = 1.0
 
-EXPECTED = (*STREAM_ERRORS, MalformedFrame, RefusedByPeer)
+EXPECTED = (StreamBroken, MalformedFrame, RefusedByPeer)
 """Exceptions that end a stream normally. Any other is a bug."""
 
 
@@ -40,6 +40,8 @@ class PeerConnections:
         self._transport = transport
         self._dialler = dialler or NodeDialler()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._accepted: set[asyncio.Task[None]] = set()
+        """The listener's tasks that serve streams from other nodes."""
         self._is_closing = False
         self._transports: dict[NodeId, AnyStream | ServicerContext] = {}
         self._only_frames: set[str] = set()
@@ -90,6 +92,8 @@ class PeerConnections:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        if self._accepted:  # let them send the reason to their peers
+            await asyncio.wait(self._accepted, timeout=CLOSE_SECONDS)
 
     # --- Dialling ---
 
@@ -148,8 +152,12 @@ class PeerConnections:
 
     # --- Accepting ---
 
-    async def accept(self, _: object, context: ServicerContext) -> None:
+    async def accept(self, context: ServicerContext) -> None:
         """Handle ``Peer.Exchange``."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._accepted.add(task)
+        task.add_done_callback(self._accepted.discard)
         first = await context.read()
         if not isinstance(first, bytes) or self._is_closing:
             return
@@ -164,7 +172,7 @@ class PeerConnections:
                 if not self._is_closing:
                     self._spawn(self._await_redial(verdict.peer.identity))
         if verdict.status:
-            await context.abort(grpc.StatusCode[verdict.status], verdict.reason)
+            await context.abort(Status[verdict.status], verdict.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
         """Report a peer as lost unless it redials within the grace period."""

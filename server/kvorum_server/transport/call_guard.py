@@ -9,8 +9,6 @@ import enum
 from collections.abc import Callable, Mapping
 from typing import Protocol, TypeAlias
 
-import grpc
-
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error
 from kvorum_proto.shorten import shorten
 from kvorum_server.auth.permission_checks import authorize_capability
@@ -18,6 +16,7 @@ from kvorum_server.auth.permissions import Capability
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.multigroup.access import Access
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 
 
 class Anybody(enum.Enum):
@@ -41,6 +40,7 @@ TAKES: Mapping[str, Capability | Anybody | None] = {
     "Auth/WhoAmI": Anybody.AT_ALL,
     "Peer/Exchange": Anybody.WITH_NODE_CERTIFICATE,
     "grpc.health.v1.Health/*": Anybody.AT_ALL,
+    "grpc.reflection.v1.ServerReflection/*": Anybody.AT_ALL,
     "grpc.reflection.v1alpha.ServerReflection/*": Anybody.AT_ALL,
     "/livez": Anybody.AT_ALL,
     "/readyz": Anybody.AT_ALL,
@@ -68,17 +68,17 @@ class Note(Protocol):
 INTERNAL_TOKEN_SECONDS = 10 * 365 * 86_400
 """Lifetime of internal tokens. They are sent only to other nodes, and end with their user."""
 
-Refuse: TypeAlias = Callable[[str, RemoteCaller], Error | None]
+Authorize: TypeAlias = Callable[[str, RemoteCaller], Error | None]
 """Returns the error for a caller that may not use a method or path, or None."""
 
 
-def status_of(error: Error) -> grpc.StatusCode:
+def status_of(error: Error) -> Status:
     """Return the gRPC status code for a rejected call."""
     known = {
-        PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
-        UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
+        PERMISSION_DENIED: Status.PERMISSION_DENIED,
+        UNAUTHENTICATED: Status.UNAUTHENTICATED,
     }
-    return known.get(error.code, grpc.StatusCode.UNAVAILABLE)
+    return known.get(error.code, Status.UNAVAILABLE)
 
 
 def requirement_of(method: str) -> Capability | Anybody | None:
@@ -97,6 +97,14 @@ class CallGuard:
     def __init__(self, access: Access, note: Note) -> None:
         self._access = access
         self._note = note
+
+    def accounts_version(self) -> object:
+        """Return a value that changes whenever a caller may have lost access.
+
+        Tokens expire in log time, so the value also changes with each second of it.
+        """
+        access = self._access
+        return access.version, access.log_time // 1000
 
     def identity(self, caller: RemoteCaller) -> Identity | None:
         """Return the authenticated user, or None if there is none."""

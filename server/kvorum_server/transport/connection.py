@@ -21,6 +21,9 @@ FIRST_WORDS_SECONDS = 5.0
 FIRST_REQUEST_SECONDS = 20.0
 """Timeout for the first HTTP or gRPC request."""
 
+CONNECTION_INFO = "kvorum.connection"
+"""The ``get_extra_info`` name under which the transport of an HTTP/2 request has its Connection."""
+
 
 class Connection:
     """Tracks the caller of a connection and the deadline for its first request.
@@ -64,7 +67,7 @@ class Connection:
         if self._admission.is_revoked(self.caller.names.serial):
             self._entry.drop()
 
-    def flaw(self, method: str) -> str:
+    def check_tls(self, method: str) -> str:
         """Return why a call is rejected, and record the rejection; empty if it is accepted."""
         flaw = self._admission.flaw(self.caller, method)
         if flaw:
@@ -90,10 +93,6 @@ class Connection:
     def buffered(self, size: int) -> None:
         """Record that `size` bytes of the first request are buffered."""
         _drop(self._unauthenticated.buffer(self._entry, size))
-
-    def hold(self, files: int) -> None:
-        """Record that the connection uses `files` file descriptors."""
-        _drop(self._unauthenticated.hold(self._entry, files))
 
     def served(self, method: str) -> None:
         """Record that a handler accepted a call. Idempotent.

@@ -1,22 +1,14 @@
 """The server-side interface of a call, as handlers see it. Frames are bytes.
 
 A handler serves both the frame protocol and gRPC without knowing which is in use. Both kinds of
-call read, write and end with a gRPC status. They raise different exceptions on disconnect, which
-``STREAM_ERRORS`` lists.
+call read, write and end with a gRPC status, and raise StreamBroken after a disconnect.
 """
 
-import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from typing import NoReturn, Protocol
 
-import grpc
-import grpc.aio
-
-from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.remote_caller import RemoteCaller
-
-STREAM_ERRORS = (StreamBroken, grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
-"""Exceptions raised when a stream ends during a read or write. Any other is a bug."""
+from kvorum_server.transport.status import Status
 
 
 class Transport(Protocol):
@@ -32,35 +24,13 @@ class Transport(Protocol):
 
 
 class ServicerContext(Transport, Protocol):
-    """A ``GrpcCall`` or a ``FramedCall``."""
+    """A ``TaskCall`` or a ``FramedCall``."""
 
     @property
     def caller(self) -> RemoteCaller:
         """The caller's address and credentials."""
         ...
 
-    async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
+    async def abort(self, code: Status, details: str, /) -> NoReturn:
         """End the call with a status code and a one-line message. Never returns."""
-        ...
-
-
-class GrpcContext(ServicerContext, Protocol):
-    """A ``GrpcCall``, for handlers that serve only gRPC."""
-
-    def peer(self) -> str:
-        """Return the name of the call's connection, which other calls may share."""
-        ...
-
-    def time_remaining(self) -> float | None:
-        """Return the seconds until the caller's deadline, or None if there is no deadline."""
-        ...
-
-    async def abort(
-        self,
-        code: grpc.StatusCode,
-        details: str,
-        trailing_metadata: Sequence[tuple[str, str]] = (),
-        /,
-    ) -> NoReturn:
-        """End the call with a status code, a message and trailing metadata. Never returns."""
         ...

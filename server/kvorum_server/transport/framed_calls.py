@@ -6,8 +6,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import NoReturn, TypeAlias
 
-import grpc
-
 from kvorum_proto.wire.stream import (
     END,
     HEAD,
@@ -15,20 +13,17 @@ from kvorum_proto.wire.stream import (
     SLOW_READER_MS_MAX,
     UNACKNOWLEDGED_MS_MAX,
     Stream,
+    StreamBroken,
 )
-from kvorum_server.transport.call_guard import Refuse, status_of
+from kvorum_server.transport.call_guard import Authorize, status_of
 from kvorum_server.transport.connection import Connection
-from kvorum_server.transport.context import STREAM_ERRORS, ServicerContext
+from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.protocol_detector import Opening
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Aborted, Status
 from kvorum_server.transport.tls_policy import PEER_SERVICE
 
-Handler: TypeAlias = Callable[[None, ServicerContext], Awaitable[None]]
-"""A stream handler. The first argument is gRPC's request iterator, which is unused."""
-
-
-class Aborted(Exception):
-    """A handler has ended its stream and sent a status to the caller."""
+Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 
 
 class FramedCall:
@@ -64,7 +59,7 @@ class FramedCall:
         """See ``Stream``."""
         return self._stream.is_full
 
-    async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
+    async def abort(self, code: Status, details: str, /) -> NoReturn:
         """End the stream with a status code and a one-line message. Never returns."""
         self._stream.end(code.name, details)
         raise Aborted(details)
@@ -79,7 +74,7 @@ class FrameServer:
         *,
         frame_bytes_max: int,
         spawn: Callable[[Coroutine[None, None, None]], object],
-        refuse: Refuse,
+        refuse: Authorize,
     ) -> None:
         self.handlers = handlers
         self._refuse = refuse
@@ -110,9 +105,9 @@ class FrameServer:
             stream, connection.calls(opening.token), partial(connection.served, opening.method)
         )
         try:
-            with contextlib.suppress(Aborted, *STREAM_ERRORS):
-                if flaw := connection.flaw(opening.method):
-                    await call.abort(grpc.StatusCode.UNAUTHENTICATED, flaw)
+            with contextlib.suppress(Aborted, StreamBroken):
+                if flaw := connection.check_tls(opening.method):
+                    await call.abort(Status.UNAUTHENTICATED, flaw)
                 if error := self._refuse(opening.method, call.caller):
                     await call.abort(status_of(error), error.message)
                 await self._handle(stream, call, opening.method)
@@ -124,8 +119,8 @@ class FrameServer:
         """Run the handler, and cancel it if the connection is lost."""
         handler = self.handlers.get(method)
         if handler is None:
-            await call.abort(grpc.StatusCode.UNIMPLEMENTED, f"no method {method!r}")
-        handling = asyncio.ensure_future(handler(None, call))
+            await call.abort(Status.UNIMPLEMENTED, f"no method {method!r}")
+        handling = asyncio.ensure_future(handler(call))
         try:
             await asyncio.wait((handling, stream.lost), return_when=asyncio.FIRST_COMPLETED)
         finally:

@@ -1,8 +1,8 @@
 """The node's listener, which serves three protocols on one address, with or without TLS.
 
 The listener accepts a connection, performs the TLS handshake if the client starts one, and routes
-the connection by its first bytes (``protocol_detector.py``). Frame streams (``framed_calls.py``)
-and HTTP/1.1 are served directly; gRPC is proxied to an internal server (``grpc_proxy.py``).
+the connection by its first bytes (``protocol_detector.py``). It serves frame streams
+(``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC (``http2``).
 Handlers work the same for frames and gRPC, including the status of an aborted call.
 
 ``connection.py`` and ``unauthenticated.py`` limit connections that have not yet sent a request.
@@ -20,12 +20,11 @@ from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
-from kvorum_server.transport.call_guard import Refuse
+from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import FIRST_WORDS_SECONDS, Connection, FollowedProtocol
 from kvorum_server.transport.framed_calls import FrameServer, Handler
-from kvorum_server.transport.grpc_proxy import GrpcProxy, ProxyConnection
+from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
-from kvorum_server.transport.socket_directory import SocketDirectory
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import (
     UnauthenticatedConnections,
@@ -64,26 +63,26 @@ class End(Protocol):
 class Listener:
     """Accepts connections and routes each to the server for its protocol.
 
-    ``handlers`` maps methods such as ``KV/Session`` to stream handlers. The gRPC server listens on
-    GRPC_SOCKET in ``sockets``. ``http`` creates the protocol for an HTTP/1.1 connection.
+    ``handlers`` maps methods such as ``KV/Session`` to the handlers of frame streams. ``http``
+    creates the protocol for an HTTP/1.1 connection.
     """
 
     def __init__(
         self,
         handlers: Mapping[str, Handler],
         *,
-        sockets: SocketDirectory,
+        http2: Http2Server,
         http: Callable[[], asyncio.Protocol],
         frame_bytes_max: int,
         fail: Callable[[BaseException], None],
         tls: Tls | None = None,
         admission: TlsPolicy | None = None,
-        refuse: Refuse = lambda method, caller: None,
+        refuse: Authorize = lambda method, caller: None,
     ) -> None:
         self._frames = FrameServer(
             handlers, frame_bytes_max=frame_bytes_max, spawn=self._spawn, refuse=refuse
         )
-        self._grpc = GrpcProxy(sockets)
+        self._http2 = http2
         self._http = http
         self._tls = tls
         self._admission = admission or TlsPolicy()
@@ -119,6 +118,7 @@ class Listener:
     async def close(self) -> None:
         """Stop accepting connections and close the established ones."""
         self.stop_accepting()
+        await asyncio.sleep(0)  # a task that has not started yet could not close its socket
         while self._tasks or self._ends:  # a pending handshake may complete meanwhile
             for task in self._tasks:
                 task.cancel()
@@ -137,10 +137,6 @@ class Listener:
         """Track `end` until its connection is lost."""
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
-
-    def connection(self, peer: str) -> Connection | None:
-        """Return the connection for a gRPC call's ``peer()``, or None if it is unknown."""
-        return self._grpc.connection(peer)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
         task = asyncio.get_running_loop().create_task(work)
@@ -187,18 +183,19 @@ class Listener:
             on_end=self._connections.discard,
         )
         self._connections.add(connection)
+        detector = ProtocolDetector(connection, self)
         try:
-            detector = await self._connect(accepted, connection)
+            await self._connect(accepted, detector)
         except OSError:  # the client disconnected, or the TLS handshake failed
             connection.ended()
         except asyncio.CancelledError:
             connection.ended()
+            detector.abort()  # the handshake may have completed just before the cancellation
             raise
         else:
             self.keep(detector)
 
-    async def _connect(self, accepted: socket.socket, connection: Connection) -> ProtocolDetector:
-        detector = ProtocolDetector(connection, self)
+    async def _connect(self, accepted: socket.socket, detector: ProtocolDetector) -> None:
         loop = asyncio.get_running_loop()
         try:
             is_plain = self._tls is None or await _first_byte(accepted) != TLS_HANDSHAKE
@@ -215,7 +212,6 @@ class Listener:
                 ssl_handshake_timeout=FIRST_WORDS_SECONDS,
                 ssl_shutdown_timeout=LEAVE_SECONDS_MAX,
             )
-        return detector
 
     # --- Routing ---
 
@@ -238,29 +234,17 @@ class Listener:
         transport.set_protocol(protocol)
         if not self._sockets:
             transport.abort()
-        elif not connection.caller.is_encrypted and (flaw := connection.flaw("/")):
+        elif not connection.caller.is_encrypted and (flaw := connection.check_tls("/")):
             transport.write(HTTP_REFUSAL.format(length=len(flaw) + 1, line=flaw).encode())
             transport.close()
         else:
             protocol.begin(transport, first)
 
-    def serve_grpc(
+    def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
         """See ``Routes``."""
-        caller = ProxyConnection()
-        caller.connection_made(transport)
-        self._follow(caller, connection)
-        transport.set_protocol(caller)
-        transport.pause_reading()
-        self._spawn(self._connect_grpc(connection, caller, first))
-
-    async def _connect_grpc(
-        self, connection: Connection, caller: ProxyConnection, first: bytes
-    ) -> None:
-        inner = await self._grpc.connect(connection, caller, first)
-        if inner is not None:
-            self.keep(inner)
+        self._follow(self._http2.serve(connection, transport, first), connection)
 
     def _follow(self, end: End, connection: Connection) -> None:
         self.keep(end)

@@ -1,8 +1,7 @@
 """Detects the protocol of a new connection from its first bytes.
 
 The frame protocol (``kvorum_proto/wire/stream.py``) starts with ``kvorum/1`` and a method name.
-Browsers, probes and Prometheus start with an HTTP/1.1 method. Anything else is treated as HTTP/2,
-that is, gRPC.
+Browsers, probes and Prometheus start with an HTTP/1.1 method. Anything else is treated as HTTP/2.
 """
 
 import asyncio
@@ -63,7 +62,7 @@ class Routes(Protocol):
         """Serve an HTTP/1.1 connection."""
         ...
 
-    def serve_grpc(
+    def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
         """Serve an HTTP/2 connection."""
@@ -116,7 +115,7 @@ class ProtocolDetector(asyncio.Protocol):
     def _can_dispatch(self, opening: Opening) -> bool:
         """Return whether the call can be started or rejected without more data."""
         first = self._first
-        if not self._routes.has(opening.method) or self._connection.flaw(opening.method):
+        if not self._routes.has(opening.method) or self._connection.check_tls(opening.method):
             return True
         if self._frame_bytes is None:
             if len(first) < HEAD.size:
@@ -140,7 +139,7 @@ class ProtocolDetector(asyncio.Protocol):
         elif not any(method.startswith(first) for method in HTTP_METHODS):
             self._detach()
             self._connection.allow(FIRST_REQUEST_SECONDS)
-            self._routes.serve_grpc(self._connection, self._transport, first)
+            self._routes.serve_http2(self._connection, self._transport, first)
 
     def _detach(self) -> None:
         if not self.lost.done():
@@ -150,6 +149,11 @@ class ProtocolDetector(asyncio.Protocol):
         """Handle a disconnect before the protocol was detected."""
         self._connection.ended()
         self._detach()
+
+    def abort(self) -> None:
+        """Close the connection, if it has been established."""
+        if hasattr(self, "_transport"):
+            self._transport.abort()
 
     async def close(self) -> None:
         """Abort the connection and wait until it is closed."""

@@ -1,6 +1,6 @@
 """Drives a ``QueuedStream`` with asyncio until the stream ends.
 
-One task reads and one writes. On a frame connection both tasks are normally idle: incoming frames
+One task reads and one writes. Except when dialling with gRPC, both are normally idle: frames
 are delivered by callback, and queued items are written at the end of the loop iteration, or
 immediately if the stream does not batch. Waking a task would add one loop iteration of latency per
 frame. The tasks take over when the peer is slow and when the stream ends.
@@ -14,8 +14,9 @@ from kvorum_proto.wire.stream import Stream
 from kvorum_server.transport.context import Transport
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import FramedCall
+from kvorum_server.transport.http2.task_call import TaskCall
 
-Direct: TypeAlias = Stream | FramedCall
+Direct: TypeAlias = Stream | FramedCall | TaskCall
 """Transports that can deliver and send frames without a task."""
 
 
@@ -51,6 +52,9 @@ class Wakeup:
         if waiting.done():
             return
         stream = self._stream
+        if transport.is_full:
+            waiting.set_result(None)
+            return
         try:
             if stream.is_due:
                 frames = iter(stream.frames())

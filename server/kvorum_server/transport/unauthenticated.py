@@ -72,17 +72,6 @@ class UnauthenticatedConnections:
             connection.buffered_bytes = size
         return self._evict()
 
-    def hold(
-        self, connection: UnauthenticatedConnection, files: int
-    ) -> list[UnauthenticatedConnection]:
-        """Set the number of file descriptors used and return the connections to evict."""
-        if connection.files:  # 0 means that it is closed
-            self.files += files - connection.files
-            if not self._is_unauthenticated(connection):
-                self._settled_files += files - connection.files
-            connection.files = files
-        return self._evict()
-
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
         """Return whether a client can settle without using the reserved file descriptors."""
         return self._settled_files + connection.files <= self._client_files_max

@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Callable
 from typing import NoReturn
 
-import grpc
-
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
@@ -16,6 +14,7 @@ from kvorum_proto.kv_pb2 import (
     ServerFrame,
     ServerHello,
 )
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.clients.request_streams import RequestStreams
@@ -29,6 +28,7 @@ from kvorum_server.events import (
 )
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 from tests.kit.access import open_access
 from tests.unit.server.multigroup.manager_setup import encoded
 
@@ -45,7 +45,7 @@ OK = wire.Result(put=wire.PutResult(revision=2)).SerializeToString()
 class Aborted(Exception):
     """A substitute for the exception that gRPC raises when a handler aborts."""
 
-    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+    def __init__(self, code: Status, details: str) -> None:
         super().__init__(details)
         self.code = code
 
@@ -75,11 +75,11 @@ class Context:
 
     async def write(self, frame: bytes, /) -> None:
         if self.fails_to_write:
-            raise asyncio.InvalidStateError("the call is over")
+            raise StreamBroken("the stream is closed")
         await self.takes_replies.wait()
         self.written.append(frame)
 
-    async def abort(self, code: grpc.StatusCode, details: str, /) -> NoReturn:
+    async def abort(self, code: Status, details: str, /) -> NoReturn:
         raise Aborted(code, details)
 
     def frames(self) -> list[ServerFrame]:
@@ -132,7 +132,7 @@ def frame(*submissions: wire.Submission, hello: bool = True, **greeting: object)
 
 async def run_session(node: Node, context: Context) -> None:
     """Run a session for a fixed number of loop iterations, then cancel it."""
-    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    task = asyncio.create_task(node.calls.session(checked(context)))
     for _ in range(50):
         await asyncio.sleep(0)
     task.cancel()

@@ -37,7 +37,7 @@ class RogueNode:
         self._messages = messages
         self._silent = silent
 
-    async def backup(self, _: object, context: ServicerContext) -> None:
+    async def backup(self, context: ServicerContext) -> None:
         """Handle ``Cluster.Backup``."""
         request = await context.read()
         assert isinstance(request, bytes)

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import grpc
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -25,6 +24,7 @@ from kvorum_server.events import (
     Proposed,
     Reply,
 )
+from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import (
     CLUSTER,
     HELLO,
@@ -79,11 +79,11 @@ async def test_invalid_frame_aborts_stream_with_reason(request_frame: bytes, rea
     node = Node()
     with pytest.raises(Aborted, match=reason) as aborted:
         await run_session(node, Context(request_frame))
-    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert aborted.value.code is Status.INVALID_ARGUMENT
     assert [type(event) for event in node.events] == [Disconnected]
     with pytest.raises(Aborted, match=reason) as aborted:
         await execute(node, request_frame)
-    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert aborted.value.code is Status.INVALID_ARGUMENT
 
 
 async def test_invalid_frame_does_not_affect_other_streams() -> None:
@@ -101,7 +101,7 @@ async def test_invalid_frame_does_not_affect_other_streams() -> None:
 async def test_arbitrary_bytes_only_abort_their_stream(data: bytes) -> None:
     with pytest.raises(Aborted) as aborted:
         await run_session(Node(), Context(frame(put(b"a")), data, b"\xff"))
-    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert aborted.value.code is Status.INVALID_ARGUMENT
 
 
 @given(st.integers(0, 200), st.integers(0, 255), st.booleans())
@@ -113,19 +113,19 @@ async def test_a_mutated_frame_is_served_or_ends_its_stream(
     mutated[place % len(mutated)] = byte
     frames = [bytes(mutated)] if first else [frame(), bytes(mutated)]
     node = Node()
-    codes: set[grpc.StatusCode] = set()
+    codes: set[Status] = set()
     try:
         await run_session(node, Context(*frames))
     except Aborted as aborted:
         codes.add(aborted.code)
-    assert codes <= {grpc.StatusCode.INVALID_ARGUMENT}
+    assert codes <= {Status.INVALID_ARGUMENT}
     assert isinstance(node.events[-1], Disconnected)
 
 
 async def test_cluster_changes_are_sent_with_replies() -> None:
     node, context = Node(), Context(frame(put(b"a")), leaves=False)
 
-    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    task = asyncio.create_task(node.calls.session(checked(context)))
     while len(context.written) < 2:
         await asyncio.sleep(0)
     node.hello = ServerHello()
@@ -147,8 +147,7 @@ async def test_cluster_changes_are_announced_to_idle_client() -> None:
     idle, silent = Context(frame(), leaves=False), Context(leaves=False)
 
     tasks = [
-        asyncio.create_task(node.calls.session(None, checked(context)))
-        for context in (idle, silent)
+        asyncio.create_task(node.calls.session(checked(context))) for context in (idle, silent)
     ]
     while not idle.written:
         await asyncio.sleep(0)
@@ -227,7 +226,7 @@ async def test_execute_with_oversized_reply_is_aborted() -> None:
     node.sessions.deliver(Reply(1, 1, [1], [OK], 3, 100, 2))
     with pytest.raises(Aborted, match="too large") as aborted:
         await task
-    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert aborted.value.code is Status.RESOURCE_EXHAUSTED
 
 
 async def test_node_without_cluster_accepts_session_and_replies() -> None:

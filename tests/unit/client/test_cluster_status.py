@@ -18,7 +18,7 @@ async def node(cluster_id: bytes, identity: int, term: int) -> AsyncIterator[str
     group = GroupStatus(group=1, role="leader", term=term)
     status = StatusResponse(cluster_id=cluster_id, identity=identity, groups=[group])
 
-    async def answer(_: object, context: ServicerContext) -> None:
+    async def answer(context: ServicerContext) -> None:
         await context.read()
         await context.write(status.SerializeToString())
 

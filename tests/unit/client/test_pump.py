@@ -52,7 +52,7 @@ class Node:
         self.first: bytes | None = None
         self.cut = asyncio.Event()
 
-    async def session(self, _: object, context: ServicerContext) -> None:
+    async def session(self, context: ServicerContext) -> None:
         """Handle ``KV.Session``."""
         self.streams += 1
         reading = asyncio.ensure_future(self._read(context))

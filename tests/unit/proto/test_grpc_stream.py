@@ -1,35 +1,20 @@
 """Tests that gRPC streams deliver frames and report errors in the same way as TCP streams."""
 
 import contextlib
-from collections.abc import AsyncIterator
 
-import grpc
-import grpc.aio
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest
 from kvorum_proto.wire.grpc_stream import dial
 from kvorum_proto.wire.stream import StreamBroken
-from tests.kit.cluster import UNREACHABLE, free_ports
+from tests.kit.cluster import UNREACHABLE
 from tests.unit.proto.test_stream import ECHO, echo
+from tests.unit.server.transport.listener_setup import listening
 
 
-@contextlib.asynccontextmanager
-async def serving() -> AsyncIterator[str]:
-    """Run a gRPC server with the `ECHO` method and yield its address."""
-    server = grpc.aio.server()
-    service, _, method = ECHO.partition("/")
-    handlers = {method: grpc.stream_stream_rpc_method_handler(echo)}
-    server.add_generic_rpc_handlers(
-        [grpc.method_handlers_generic_handler(f"kvorum.v1.{service}", handlers)]
-    )
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    server.add_insecure_port(address)
-    await server.start()
-    try:
-        yield address
-    finally:
-        await server.stop(None)
+def serving() -> contextlib.AbstractAsyncContextManager[str]:
+    """Serve the `ECHO` method and yield the address."""
+    return listening({ECHO: echo})
 
 
 async def test_frames_are_echoed_and_stream_closes_cleanly() -> None:

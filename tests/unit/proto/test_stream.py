@@ -5,7 +5,6 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
-import grpc
 import pytest
 import uvloop
 from hypothesis import given
@@ -24,6 +23,7 @@ from kvorum_proto.wire.stream import (
 from kvorum_server.transport import connection
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.frame_stream import QueuedStream
+from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import drive
 from tests.unit.server.transport.listener_setup import listening
 
@@ -31,11 +31,11 @@ ECHO = "Test/Echo"
 PIECES = 5
 
 
-async def echo(_: object, context: ServicerContext) -> None:
+async def echo(context: ServicerContext) -> None:
     """Echo every frame, but abort the stream on ``refuse``."""
     while isinstance(frame := await context.read(), bytes):
         if frame == b"refuse":
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
+            await context.abort(Status.PERMISSION_DENIED, "not for you")
         await context.write(frame)
 
 
@@ -114,7 +114,7 @@ def test_abort_reports_status_and_reason() -> None:
 def test_oversized_frame_breaks_stream_with_reason_on_both_sides() -> None:
     received: list[str] = []
 
-    async def uppercase(_: object, context: ServicerContext) -> None:
+    async def uppercase(context: ServicerContext) -> None:
         """Send an oversized frame on request, and record why the stream broke."""
         try:
             if await context.read() == b"shout":
@@ -251,7 +251,7 @@ def test_preamble_timeout_does_not_apply_to_slow_handler(
 ) -> None:
     monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
 
-    async def think(_: object, context: ServicerContext) -> None:
+    async def think(context: ServicerContext) -> None:
         await context.read()
         late = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().call_later(0.1, late.set_result, None)

@@ -3,7 +3,6 @@
 import asyncio
 import dataclasses
 
-import grpc
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -22,12 +21,13 @@ from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP, Entry, EntryKind
 from tests.unit.server.clients.test_logins import FAR, Node
 from tests.unit.server.multigroup.test_access import ANN, BOB, GUARDED, Guarded
 
 ELSEWHERE = RemoteCaller("10.0.0.8:1", is_encrypted=True)
-DELAYED = grpc.StatusCode.RESOURCE_EXHAUSTED
+DELAYED = Status.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-import grpc
 import pytest
 
 from kvorum_proto.backup_pb2 import BackupHeader
@@ -15,6 +14,7 @@ from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import Aborted, Context
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
@@ -156,7 +156,7 @@ async def test_stalled_client_is_aborted_and_view_is_closed() -> None:
     context.takes_replies.clear()
     with pytest.raises(Aborted, match="read nothing") as aborted:
         await node.serve(context)
-    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert aborted.value.code is Status.RESOURCE_EXHAUSTED
     assert_closed(node.views[-1])
     assert (await request_backup(node))[-1].last
 
@@ -202,7 +202,7 @@ async def test_unreadable_rows_stop_node() -> None:
 async def test_malformed_request_is_rejected() -> None:
     with pytest.raises(Aborted, match="not a BackupRequest") as aborted:
         await Node().backups.serve(b"\xff", checked(Context()))
-    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert aborted.value.code is Status.INVALID_ARGUMENT
 
 
 def assert_closed(view: GroupView) -> None:

@@ -1,6 +1,5 @@
 """Operator calls on a node: status, leadership transfer and state comparison."""
 
-import grpc
 import pytest
 
 from kvorum_proto.cluster_pb2 import (
@@ -12,6 +11,7 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.events import Event, StateCheckRequested, TransferRequested
+from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import Aborted, Context, checked
 from tests.unit.server.multigroup.manager_setup import GROUP, trio
 
@@ -47,19 +47,17 @@ async def test_status_transfer_and_comparison() -> None:
 @pytest.mark.parametrize(
     ("call", "request_bytes", "code"),
     [
-        ("status", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
-        ("compare", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
-        ("transfer", b"\xff", grpc.StatusCode.INVALID_ARGUMENT),
+        ("status", b"\xff", Status.INVALID_ARGUMENT),
+        ("compare", b"\xff", Status.INVALID_ARGUMENT),
+        ("transfer", b"\xff", Status.INVALID_ARGUMENT),
         (
             "transfer",
             TransferRequest(target="n9").SerializeToString(),
-            grpc.StatusCode.NOT_FOUND,
+            Status.NOT_FOUND,
         ),
     ],
 )
-async def test_invalid_request_is_rejected(
-    call: str, request_bytes: bytes, code: grpc.StatusCode
-) -> None:
+async def test_invalid_request_is_rejected(call: str, request_bytes: bytes, code: Status) -> None:
     node = Node()
     with pytest.raises(Aborted) as aborted:
         await getattr(node.calls, call)(request_bytes, checked(Context()))

@@ -1,6 +1,5 @@
 """Logins on a node: issuing tokens and throttling password guesses."""
 
-import grpc
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -14,6 +13,7 @@ from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.multigroup.test_access import Guarded
 
@@ -63,7 +63,7 @@ async def test_login_error_does_not_reveal_whether_user_exists() -> None:
     unknown = await node.refusal("dan", "wrong")
     certified = await node.refusal("ann", "wrong")
     assert str(wrong) == str(unknown) == str(certified)
-    assert wrong.status is grpc.StatusCode.UNAUTHENTICATED
+    assert wrong.status is Status.UNAUTHENTICATED
 
 
 async def test_failed_logins_throttle_only_their_source() -> None:
@@ -125,4 +125,4 @@ async def test_token_key_removed_during_login_is_retryable() -> None:
     catalog.accounts.forget_tokens()
     with pytest.raises(LoginRefused, match="try again") as refused:
         node.logins.issue(identity)
-    assert refused.value.status is grpc.StatusCode.UNAVAILABLE
+    assert refused.value.status is Status.UNAVAILABLE

@@ -33,10 +33,9 @@ from kvorum_server.events import (
     PeerDisconnected,
     Received,
 )
-from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.http.server import HttpServer
 from kvorum_server.multigroup.cluster_view import ClusterView
-from kvorum_server.node.routes import Server
+from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
 from kvorum_server.peers.codec import decode_frame
 from kvorum_server.peers.handshake import Self
 from kvorum_server.peers.peer_connections import EXCHANGE, PeerConnections
@@ -46,6 +45,7 @@ from kvorum_server.peers.peer_frames import (
     encode_packets,
 )
 from kvorum_server.peers.peer_streams import PeerStreams
+from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.listener import PortInUse
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.types import (
@@ -129,7 +129,7 @@ class Node:
         clients = ClientStreams(
             config=config, post=self._post, hello=ServerHello, access=open_access()
         )
-        self.parts = (
+        self.handlers = shared_handlers(
             ClientCalls(
                 RequestStreams(clients, lambda: False), WatchStreams(clients), self.failures.append
             ),
@@ -144,13 +144,26 @@ class Node:
                 complete=lambda group: None,
                 fail=self.failures.append,
             ),
-            self.http,
-            Gateway(config, lambda: 1),
+            no_logins(),
         )
-        guards = (self.failures.append, no_logins(), open_guard().refuse)
-        self.server = Server(config, *self.parts, *guards, tls)
+        self.replies = clients.replies
+        self.server = self.new_server(config, tls)
         await self.server.start()
         self.peers.refresh()
+
+    def new_server(self, config: Config, tls: Tls | None = None) -> Server:
+        return Server(
+            config,
+            self.handlers,
+            {},
+            http=self.http,
+            guard=open_guard(),
+            tls=tls,
+            tls_policy=tls_policy_of(config),
+            replies=self.replies,
+            tasks=Tasks(self.failures.append),
+            fail=self.failures.append,
+        )
 
     def introduction(self) -> Self:
         return self.myself
@@ -180,7 +193,7 @@ class Node:
 
     async def stop(self) -> None:
         await self.driver.close()
-        await self.server.stop(0)
+        await self.server.stop()
 
     def saw(self, event: Event) -> bool:
         return event in self.events
@@ -540,8 +553,7 @@ async def test_stopping_node_notifies_peer(identities: tuple[int, int]) -> None:
 async def test_port_in_use_is_reported() -> None:
     async with network(1, 2) as (first, _):
         config = Config(listen=first._addresses["n1"])
-        guards = (first.failures.append, no_logins(), open_guard().refuse)
-        server = Server(config, *first.parts, *guards)
+        server = first.new_server(config)
         with pytest.raises(PortInUse, match=r"cannot listen on 127.0.0.1:.*--listen"):
             await server.start()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import grpc
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -21,6 +20,7 @@ from kvorum_server.events import (
     Reply,
 )
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import (
     Aborted,
     Context,
@@ -99,7 +99,7 @@ async def test_half_closed_client_receives_pending_replies() -> None:
     late: list[Event] = []
     node.answer = lambda event: late.append(event)
 
-    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    task = asyncio.create_task(node.calls.session(checked(context)))
     while len(late) < 2:
         await asyncio.sleep(0)
     for _ in range(20):
@@ -120,8 +120,7 @@ async def test_flooding_connection_gets_busy_while_another_is_served() -> None:
     flood, quiet = Context(*[frame(put(b"a"))] * 20, leaves=False), Context(frame(), leaves=False)
 
     sessions = [
-        asyncio.create_task(node.calls.session(None, checked(context)))
-        for context in (flood, quiet)
+        asyncio.create_task(node.calls.session(checked(context))) for context in (flood, quiet)
     ]
     for _ in range(100):
         await asyncio.sleep(0)
@@ -149,7 +148,7 @@ async def test_backpressure_lasts_until_client_reads_replies() -> None:
     node = Node(Config(client_outbox_bytes_max=200))
     context = Context(frame(), *[frame(put(b"a"), hello=False)] * 4, leaves=False)
 
-    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    task = asyncio.create_task(node.calls.session(checked(context)))
     while len(context.written) < 1:
         await asyncio.sleep(0)
     context.takes_replies.clear()
@@ -172,7 +171,7 @@ async def test_client_that_reads_no_replies_is_disconnected() -> None:
     node = Node(Config(client_outbox_bytes_max=100))
     context = Context(frame(), *[frame(put(b"a"), put(b"b"))] * 30, leaves=False)
 
-    task = asyncio.create_task(node.calls.session(None, checked(context)))
+    task = asyncio.create_task(node.calls.session(checked(context)))
     while len(context.written) < 1:
         await asyncio.sleep(0)
     context.takes_replies.clear()
@@ -181,16 +180,16 @@ async def test_client_that_reads_no_replies_is_disconnected() -> None:
     context.takes_replies.set()
     with pytest.raises(Aborted, match="is not reading its replies") as aborted:
         await task
-    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert aborted.value.code is Status.RESOURCE_EXHAUSTED
 
 
 async def test_clients_over_limit_are_rejected() -> None:
     node = Node(Config(client_connections_max=1))
 
-    first = asyncio.create_task(node.calls.session(None, checked(Context(frame(), leaves=False))))
+    first = asyncio.create_task(node.calls.session(checked(Context(frame(), leaves=False))))
     await asyncio.sleep(0)
     with pytest.raises(Aborted, match="its limit of 1 clients") as aborted:
-        await node.calls.session(None, checked(Context(frame())))
+        await node.calls.session(checked(Context(frame())))
     first.cancel()
     await asyncio.wait([first])
-    assert aborted.value.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert aborted.value.code is Status.RESOURCE_EXHAUSTED

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 
-import grpc
 import pytest
 
 from kvorum_proto.command_pb2 import COMPACTED, Error, Item
@@ -24,6 +23,7 @@ from kvorum_server.events import (
     Watched,
     WatchesRequested,
 )
+from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import HELLO, Aborted, Context, Node, checked
 
 
@@ -45,7 +45,7 @@ async def yield_to_loop() -> None:
 
 async def run(node: Node, context: Context, *steps: Callable[[], None]) -> list[WatchedFrame]:
     """Run a stream through `steps` and return the frames that it wrote."""
-    task = asyncio.create_task(node.calls.watch(None, checked(context)))
+    task = asyncio.create_task(node.calls.watch(checked(context)))
     await yield_to_loop()
     for step in steps:
         step()
@@ -86,7 +86,7 @@ async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str
     node = Node()
     with pytest.raises(Aborted, match=reason) as aborted:
         await run(node, Context(frame))
-    assert aborted.value.code is grpc.StatusCode.INVALID_ARGUMENT
+    assert aborted.value.code is Status.INVALID_ARGUMENT
     assert node.events == [Disconnected(1)]
     assert not node.failures
 

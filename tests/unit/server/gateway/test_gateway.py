@@ -1,87 +1,83 @@
 """Request validation and error reporting of ``kvorum.v1.Store``, without a cluster."""
 
 import asyncio
+import contextlib
+import random
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import NoReturn
+from typing import Any
 
 import grpc
+import grpc.aio
 import pytest
 from google.protobuf.message import Message
 
-from kvorum import AsyncClient
+from kvorum import AsyncClient, Busy
 from kvorum import _errors as errors
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from kvorum_proto.wire.stream import dial
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
-from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.node_client import NodeClient
-from kvorum_server.gateway.refusals import OF_CODES, OF_ERRORS, metadata_of, refused
-from kvorum_server.gateway.store import ANSWERS, STREAMS
-from kvorum_server.transport.node_tls import NodeDialler
-from kvorum_server.transport.remote_caller import RemoteCaller
-from tests.kit.access import ANONYMOUS_CALLER
-from tests.kit.cluster import UNREACHABLE
+from kvorum_server.gateway.statuses import OF_CODES, OF_ERRORS, ending_for, error_status
+from kvorum_server.gateway.user_clients import USERS_MAX, UserClients, key_of
+from kvorum_server.node.node import Node
+from kvorum_server.transport.status import Status
+from tests.kit.cluster import UNREACHABLE, eventually
+from tests.kit.local_node import local_node
 
 PAGE = Path(__file__).resolve().parents[4] / "docs/guide/other-languages.md"
 
 
-class Ended(Exception):
-    """A substitute for the exception that gRPC raises when a handler aborts its call."""
+class Caller:
+    """Calls a node that has no cluster, so every call fails."""
+
+    def __init__(self, node: Node, channel: grpc.aio.Channel) -> None:
+        self.node = node
+        self._channel = channel
+
+    def start(
+        self, request: Message | bytes, method: str = "", timeout: float | None = None
+    ) -> Any:
+        method = method or type(request).__name__.removesuffix("Request")
+        encoded = request if isinstance(request, bytes) else request.SerializeToString()
+        return self._channel.unary_stream(f"/kvorum.v1.Store/{method}")(encoded, timeout=timeout)
+
+    async def error(self, request: Message | bytes, method: str = "") -> tuple[str, str]:
+        """Return the error code and message with which the call ends."""
+        call = self.start(request, method, timeout=1)
+        assert await call.code() is not grpc.StatusCode.OK
+        return (await call.trailing_metadata())["kvorum-error"], await call.details()
+
+    async def wait_for_pending(self, count: int) -> None:
+        """Wait until the gateway's client has `count` unanswered requests."""
+        pending = self.node.gateway._clients.get(None, None).caller.dispatcher.pending
+
+        async def has_count() -> bool:
+            return len(pending.calls) == count
+
+        await eventually(has_count, f"{count} requests are pending")
 
 
-class Call:
-    """A fake gRPC servicer context."""
-
-    caller = RemoteCaller("10.0.0.7:52114")
-
-    def __init__(self, seconds: float | None = 0.1, connection: str = "one") -> None:
-        self.seconds = seconds
-        self.connection = connection
-        self.written: list[bytes] = []
-        self.ended: tuple[grpc.StatusCode, str, dict[str, str]] | None = None
-
-    def peer(self) -> str:
-        return self.connection
-
-    def time_remaining(self) -> float | None:
-        return self.seconds
-
-    async def read(self) -> object:
-        return b""
-
-    async def write(self, frame: bytes) -> None:
-        self.written.append(frame)
-
-    async def abort(
-        self, code: grpc.StatusCode, details: str, metadata: Sequence[tuple[str, str]] = ()
-    ) -> NoReturn:
-        self.ended = code, details, dict(metadata)
-        raise Ended(details)
+@contextlib.asynccontextmanager
+async def calling(directory: Path, **options: Any) -> AsyncIterator[Caller]:
+    async with (
+        local_node(directory, has_cluster=False, shutdown_grace_ms=100, **options) as node,
+        grpc.aio.insecure_channel(node.config.listen) as channel,
+    ):
+        yield Caller(node, channel)
 
 
-async def refusal(gateway: Gateway, request: Message | bytes, method: str = "") -> tuple[str, str]:
-    """Return the error code and message with which the call is aborted."""
-    method = method or type(request).__name__.removesuffix("Request")
-    encoded = request if isinstance(request, bytes) else request.SerializeToString()
-    call = Call()
-    handlers = gateway.answers | gateway.downloads
-    with pytest.raises(Ended):
-        await handlers[f"Store/{method}"](encoded, call)
-    assert call.ended is not None
-    status, line, metadata = call.ended
-    assert status is not grpc.StatusCode.OK
-    return metadata["kvorum-error"], line
-
-
-def test_every_method_has_a_handler_for_its_request() -> None:
+async def test_every_method_has_a_handler(tmp_path: Path) -> None:
     methods = api.DESCRIPTOR.services_by_name["Store"].methods
-    handlers = ANSWERS | STREAMS
-    assert {method.name for method in methods} == set(handlers)
-    for method in methods:
-        assert handlers[method.name][0].DESCRIPTOR is method.input_type
+    async with calling(tmp_path) as caller:
+        assert set(caller.node.gateway.methods) == {f"/kvorum.v1.Store/{m.name}" for m in methods}
+        for method in methods:
+            _, message = await caller.error(b"\xff", method.name)
+            assert message.startswith(f"not a {method.input_type.name}")
 
 
 def test_the_manual_has_every_status_and_code() -> None:
@@ -93,13 +89,13 @@ def test_the_manual_has_every_status_and_code() -> None:
 
 
 def test_error_maps_to_closest_code() -> None:
-    assert refused(errors.LockLost("gone")).code == "UNSPECIFIED"
-    assert refused(errors.from_wire(wire.Error(code=wire.WINDOW_EXCEEDED))).code == "BUSY"
-    assert refused(errors.from_wire(wire.Error(code=wire.REQUEST_IDS_FULL))).status is (
-        grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert error_status(errors.LockLost("gone")).code == "UNSPECIFIED"
+    assert error_status(errors.from_wire(wire.Error(code=wire.WINDOW_EXCEEDED))).code == "BUSY"
+    assert error_status(errors.from_wire(wire.Error(code=wire.REQUEST_IDS_FULL))).status is (
+        Status.RESOURCE_EXHAUSTED
     )
     compacted = errors.from_wire(wire.Error(code=wire.COMPACTED, oldest_revision=7))
-    assert dict(metadata_of(compacted)) == {
+    assert dict(ending_for(compacted)[2]) == {
         "kvorum-error": "COMPACTED",
         "kvorum-oldest-revision": "7",
     }
@@ -138,58 +134,84 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
     ],
 )
 async def test_invalid_request_is_rejected_without_cluster(
-    request_: Message | bytes, method: str, reason: str
+    tmp_path: Path, request_: Message | bytes, method: str, reason: str
 ) -> None:
-    gateway = Gateway(Config(listen=UNREACHABLE), lambda: 1)
-    code, line = await refusal(gateway, request_, method)
+    async with calling(tmp_path) as caller:
+        code, message = await caller.error(request_, method)
     assert code in {"INVALID_REQUEST", "LIMIT_EXCEEDED"}
-    assert reason in line
-    await gateway.close()
+    assert reason in message
 
 
-async def test_unreachable_cluster_and_shutdown_are_reported() -> None:
-    gateway = Gateway(Config(listen=UNREACHABLE), lambda: 1)
-    assert (await refusal(gateway, api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
-    assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
-    await gateway.close()
-    code, line = await refusal(gateway, api.PutRequest(key=b"k"))
-    assert (code, line) == ("STOPPING", "the node is stopping; ask another one")
-    late = Gateway(Config(listen=UNREACHABLE), lambda: 1)
-    await late.close()
-    assert (await refusal(late, api.PutRequest(key=b"k")))[0] == "STOPPING"
+async def test_missing_cluster_and_shutdown_are_reported(tmp_path: Path) -> None:
+    async with calling(tmp_path) as caller:
+        assert (await caller.error(api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
+        assert (await caller.error(api.ScanRequest()))[0] == "UNAVAILABLE"
+        await caller.node.gateway.close()
+        for request in (api.PutRequest(key=b"k"), api.WatchRequest(), api.LeaseInfoRequest()):
+            assert await caller.error(request) == (
+                "STOPPING",
+                "the node is stopping; ask another one",
+            )
 
 
-async def test_client_over_pending_limit_is_rejected_except_for_leases() -> None:
-    gateway = Gateway(Config(listen=UNREACHABLE, pending_commands_max=2), lambda: 1)
-    async with gateway.client(ANONYMOUS_CALLER) as client:
-        pass  # the client stays cached
+async def test_client_over_pending_limit_is_rejected_except_for_leases(tmp_path: Path) -> None:
     put, keep = api.PutRequest(key=b"k"), api.LeaseKeepAliveRequest(lease=1)
-    waiting = asyncio.ensure_future(
-        gateway.answers["Store/Put"](put.SerializeToString(), Call(seconds=None))
-    )
-    while not client._caller.dispatcher.pending.calls:
-        await asyncio.sleep(0)
-    assert (await refusal(gateway, put))[0] == "BUSY"
-    assert (await refusal(gateway, keep))[0] == "UNAVAILABLE"
-    waiting.cancel()
-    await asyncio.wait((waiting,))
-    assert not client._caller.dispatcher.pending.calls, "a cancelled call must not stay pending"
-    assert (await refusal(gateway, put))[0] == "UNAVAILABLE"
-    await gateway.close()
+    async with calling(tmp_path, pending_commands_max=2) as caller:
+        waiting = caller.start(put, timeout=100)
+        await caller.wait_for_pending(1)
+        assert (await caller.error(put))[0] == "BUSY"
+        assert (await caller.error(keep))[0] == "UNAVAILABLE"
+        waiting.cancel()
+        await caller.wait_for_pending(0)
+        assert (await caller.error(put))[0] == "UNAVAILABLE"
 
 
-async def test_streams_have_a_limit() -> None:
-    gateway = Gateway(Config(listen=UNREACHABLE, client_connections_max=1), lambda: 1)
-    async with gateway.client(ANONYMOUS_CALLER):
-        pass  # create the client in advance, because that is slow
-    watch = api.WatchRequest().SerializeToString()
-    waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
-    await asyncio.sleep(0)
-    assert (await refusal(gateway, api.ScanRequest()))[0] == "BUSY"
-    waiting.cancel()
-    await asyncio.wait((waiting,))
-    assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
-    await gateway.close()
+@pytest.mark.parametrize(
+    ("option", "limited", "other"),
+    [
+        ("client_connections_max", api.ScanRequest(), api.WatchRequest()),
+        ("watches_max", api.WatchRequest(), api.ScanRequest()),
+        ("client_watches_max", api.WatchRequest(), api.ScanRequest()),
+    ],
+)
+async def test_scans_and_watches_have_separate_limits(
+    tmp_path: Path, option: str, limited: Message, other: Message
+) -> None:
+    async with calling(tmp_path, **{option: 1}) as caller:
+        waiting = caller.start(limited)
+        await caller.wait_for_pending(1)
+        code, message = await caller.error(limited)
+        assert (code, option in message) == ("BUSY", True)
+        assert (await caller.error(other))[0] == "UNAVAILABLE"
+        waiting.cancel()
+        await caller.wait_for_pending(0)
+        assert (await caller.error(limited))[0] == "UNAVAILABLE"
+
+
+def test_one_connection_cannot_take_all_watches() -> None:
+    watches = Limits(Config(watches_max=10)).watches
+    with contextlib.ExitStack() as held:
+        for _ in range(5):
+            held.enter_context(watches.hold("greedy", None))
+        with pytest.raises(Busy, match="share of the node's watches_max"):
+            held.enter_context(watches.hold("greedy", None))
+        held.enter_context(watches.hold("other", None))
+
+
+def test_user_limit_applies_across_credentials_and_connections() -> None:
+    scans = Limits(Config(user_connections_max=1)).scans
+    with scans.hold("one", Identity(1, "dan", password_version=5)):
+        with (
+            pytest.raises(Busy, match="user_connections_max"),
+            scans.hold("two", Identity(1, "dan")),
+        ):
+            pass
+        with scans.hold("two", Identity(2, "eve")):
+            pass
+
+
+def new_client(user: Identity | None) -> NodeClient:
+    return NodeClient(UNREACHABLE, dial, user, random.Random(1))
 
 
 async def test_gateway_client_ignores_environment_variables(
@@ -198,26 +220,25 @@ async def test_gateway_client_ignores_environment_variables(
     monkeypatch.setenv("KVORUM_TLS_CA", "/of/the/node")
     with pytest.raises(errors.InvalidRequest, match="/of/the/node"):
         AsyncClient(UNREACHABLE)
-    async with NodeClient(UNREACHABLE, NodeDialler(), lambda: "token") as kv:
+    async with new_client(None) as kv:
         with pytest.raises(errors.Unavailable, match=UNREACHABLE):
             await kv.get("a", timeout=0.1)
 
 
-async def test_user_with_other_credentials_keeps_its_client_and_stream_count() -> None:
-    identities = [Identity(1, "dan", password_version=5)]
-    config = Config(listen=UNREACHABLE, user_connections_max=1)
-    gateway = Gateway(config, lambda: 1, identity=lambda _: identities[-1])
-    async with gateway.client(ANONYMOUS_CALLER) as first:
-        pass
-    watch = api.WatchRequest().SerializeToString()
-    waiting = asyncio.ensure_future(gateway.downloads["Store/Watch"](watch, Call(seconds=None)))
-    await asyncio.sleep(0)
-    identities.append(Identity(1, "dan", password_version=6))
-    async with gateway.client(ANONYMOUS_CALLER) as second:
-        assert second is first
-    identities.append(Identity(1, "dan"))
-    assert (await refusal(gateway, api.ScanRequest()))[0] == "BUSY"
-    waiting.cancel()
-    await asyncio.wait((waiting,))
-    assert (await refusal(gateway, api.ScanRequest()))[0] == "UNAVAILABLE"
-    await gateway.close()
+async def test_user_keeps_its_client_after_a_password_change() -> None:
+    clients, changed = UserClients(new_client), Identity(1, "dan", password_version=6)
+    with clients.using(Identity(1, "dan", password_version=5)) as first:
+        assert clients.get(key_of(changed), changed) is first
+    assert first.user == changed
+    await clients.close()
+
+
+async def test_only_idle_clients_are_closed_for_new_users() -> None:
+    clients = UserClients(new_client)
+    users = [Identity(number, f"user {number}") for number in range(1, USERS_MAX + 2)]
+    with clients.using(users[0]) as busy:
+        idle, *others = [clients.get(key_of(user), user) for user in users[1:]]
+        await asyncio.sleep(0)
+        assert idle.caller.connections.unusable is not None
+        assert not any(client.caller.connections.unusable for client in (busy, *others))
+    await clients.close()

@@ -6,11 +6,45 @@ from collections.abc import AsyncIterator, Mapping
 
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
+from kvorum_server.node.routes import task_method
 from kvorum_server.transport.framed_calls import Handler
+from kvorum_server.transport.http2.budgets import ReplyBudget
+from kvorum_server.transport.http2.call import STREAMING
+from kvorum_server.transport.http2.router import PACKAGE
+from kvorum_server.transport.http2.server import Http2Server
+from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.listener import Listener
-from kvorum_server.transport.socket_directory import SocketDirectory
 from kvorum_server.transport.tls_policy import TlsPolicy
+from tests.kit.access import open_guard
 from tests.kit.cluster import free_ports
+
+
+def new_listener(
+    handlers: Mapping[str, Handler],
+    failures: list[BaseException],
+    *,
+    tls: Tls | None = None,
+    admission: TlsPolicy | None = None,
+) -> Listener:
+    """Return a listener that serves `handlers` over frames and as bidirectional gRPC methods."""
+    tasks, guard = Tasks(failures.append), open_guard()
+    http2 = Http2Server(
+        {f"/{PACKAGE}{name}": task_method(one, tasks, STREAMING) for name, one in handlers.items()},
+        authorize=guard.refuse,
+        accounts_version=guard.accounts_version,
+        http=asyncio.Protocol,
+        streams_max=100,
+        replies=ReplyBudget(bytes_max=64 << 20, connection_bytes_max=8 << 20),
+    )
+    return Listener(
+        handlers,
+        http2=http2,
+        frame_bytes_max=MESSAGE_BYTES_MAX,
+        http=asyncio.Protocol,
+        tls=tls,
+        admission=admission,
+        fail=failures.append,
+    )
 
 
 @contextlib.asynccontextmanager
@@ -22,23 +56,12 @@ async def listening(
 ) -> AsyncIterator[str]:
     """Serve `handlers` and yield the address; re-raise the first handler exception."""
     failures: list[BaseException] = []
-    (port,) = free_ports(1)
-    sockets = SocketDirectory()
-    listener = Listener(
-        handlers,
-        sockets=sockets,
-        frame_bytes_max=MESSAGE_BYTES_MAX,
-        http=asyncio.Protocol,
-        tls=tls,
-        admission=admission,
-        fail=failures.append,
-    )
-    address = f"127.0.0.1:{port}"
+    listener = new_listener(handlers, failures, tls=tls, admission=admission)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
     await listener.start(address)
     try:
         yield address
     finally:
         await listener.close()
-        sockets.close()
     if failures:
         raise failures[0]

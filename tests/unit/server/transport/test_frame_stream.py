@@ -2,6 +2,7 @@
 
 import asyncio
 
+from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.stream_tasks import drive
 from tests.unit.client.client_calls_setup import Context
@@ -66,7 +67,7 @@ async def test_stream_end_is_reported_with_its_error() -> None:
     stream.put(1, 10)
     errors = await drive(stream, context, told.append)
     assert told == errors
-    assert [type(error) for error in errors] == [asyncio.InvalidStateError]
+    assert [type(error) for error in errors] == [StreamBroken]
 
 
 async def test_half_closed_peer_receives_queued_items() -> None:

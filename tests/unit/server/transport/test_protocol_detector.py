@@ -59,7 +59,7 @@ class Conversation:
     ) -> None:
         self.led.append(("http", None, first))
 
-    def serve_grpc(
+    def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
         self.led.append(("grpc", None, first))

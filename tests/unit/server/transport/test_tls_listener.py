@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import grpc
@@ -12,7 +12,6 @@ import grpc.aio
 import pytest
 from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from kvorum_proto.net.certificate_names import Names
@@ -21,7 +20,6 @@ from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken, TlsNotSupported
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.grpc_proxy import GRPC_SOCKET
 from kvorum_server.transport.node_tls import DIALS
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
@@ -148,34 +146,12 @@ async def test_health_check_needs_no_client_certificate(authority: Authority) ->
             assert answer.status == health_pb2.HealthCheckResponse.NOT_SERVING
 
 
-async def test_internal_grpc_server_rejects_direct_connections(authority: Authority) -> None:
-    """Connect like a local process of the same user that knows the socket path."""
-    async with serving(authority.node("n1"), tls_plain="accepted") as node:
-        path = node.server._sockets.socket(GRPC_SOCKET)
-        async with grpc.aio.insecure_channel(f"unix:{path}") as channel:
-            calls: list[Callable[[], object]] = [
-                lambda: channel.unary_unary(f"/kvorum.v1.{STATUS}", None, None)(QUESTION),
-                lambda: health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest()),
-                lambda: (
-                    reflection_pb2_grpc.ServerReflectionStub(channel)
-                    .ServerReflectionInfo(
-                        iter([reflection_pb2.ServerReflectionRequest(list_services="")])
-                    )
-                    .read()
-                ),
-            ]
-            for call in calls:
-                with pytest.raises(grpc.aio.AioRpcError, match="port of this node") as refused:
-                    await call()  # type: ignore[misc]
-                assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
-
-
 async def test_renewed_certificates_are_loaded_without_closing_streams(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum_proto.net.tls.RELOAD_CHECK_SECONDS", 0.0)
 
-    async def tell(_: object, call: ServicerContext) -> None:
+    async def tell(call: ServicerContext) -> None:
         seen.append(call.caller)
         while isinstance(frame := await call.read(), bytes):
             await call.write(frame)
@@ -238,7 +214,7 @@ async def test_intermediate_ca_as_trust_anchor_excludes_its_siblings(
 
 
 async def test_each_plaintext_host_is_reported_once(authority: Authority) -> None:
-    async def tell(_: object, call: ServicerContext) -> None:
+    async def tell(call: ServicerContext) -> None:
         await call.read()
         await call.write(b"done")
 

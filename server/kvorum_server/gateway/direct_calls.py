@@ -1,0 +1,304 @@
+"""Serves Get and the writes of ``kvorum.v1.Store`` without a task, future or timer per call.
+
+A call becomes a request in the dispatcher of its user's client, and is itself that request's
+promise. At the end of the loop iteration the dispatcher sends one frame per leader, for all
+connections. It also retries until the deadline, within a session, so a write is applied once.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from kvorum import KvorumError, UnknownOutcome
+from kvorum._core.call import CommandCall, QueryCall, Request
+from kvorum._core.route import Route
+from kvorum._io.caller import Caller
+from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import store_pb2 as api
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.origin import on_behalf_of
+from kvorum_server.gateway.requests import (
+    GET,
+    WriteMethod,
+    add_request_id,
+    cluster_timeout,
+    get_query,
+    parse,
+)
+from kvorum_server.gateway.statuses import LevelTooLow, ending_for
+from kvorum_server.gateway.user_clients import UserClients, key_of
+from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
+from kvorum_server.transport.http2.call import NEVER, Call
+from kvorum_server.transport.http2.task_call import Tasks
+
+TXN_RESULT_BYTES_MAX: Final = 4 << 20
+"""The default limit of gRPC clients for a received message."""
+
+CANCELLED_SECONDS: Final = 2.0
+"""How long a cancelled call keeps its share while it waits for the leader's response."""
+
+
+class Requester:
+    """One user on one connection, and the parts of the gateway that serve its calls."""
+
+    def __init__(
+        self,
+        connection: str,
+        identity: Identity | None,
+        origin: str,
+        *,
+        clients: UserClients,
+        limits: Limits,
+        tasks: Tasks,
+        level: Callable[[], int],
+    ) -> None:
+        self.connection = connection
+        self.identity = identity
+        self.origin = origin
+        self.clients = clients
+        self.limits = limits
+        self.tasks = tasks
+        self.level = level
+        self._key = key_of(identity)
+
+    def caller(self) -> Caller:
+        """Return the caller of the user's client. Raise ClientClosed."""
+        return self.clients.get(self._key, self.identity).caller
+
+
+class DirectCall(ABC):
+    """The handler of a call and the promise of its request. It holds a share until it is done."""
+
+    def __init__(self, requester: Requester, call: Call) -> None:
+        self._requester = requester
+        self._call = call
+        self._has_share = self._is_done = False
+        self._caller: Caller | None = None
+        self._request: Request | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    @abstractmethod
+    def _parse(self, message: bytes) -> None:
+        """Validate the request and keep what :meth:`_submit` needs."""
+
+    @abstractmethod
+    def _submit(self, caller: Caller) -> None:
+        """Hand the request to the dispatcher, whose partition table is known."""
+
+    def _is_ready(self, caller: Caller) -> bool:
+        return caller.dispatcher.table is not None
+
+    async def _get_ready(self, caller: Caller) -> None:
+        await caller.table("the call", self._timeout(asyncio.get_running_loop().time()))
+
+    # --- CallHandler ---
+
+    def received(self, message: bytes) -> None:
+        """Start the request."""
+        requester = self._requester
+        try:
+            requester.limits.start_call(requester.connection, len(message))
+            self._has_share = True
+            self._parse(message)
+            caller = self._caller = requester.caller()
+            if self._is_ready(caller):
+                self._submit(caller)
+            else:
+                self._continue_in_task(self._submit_when_ready(caller))
+        except KvorumError as error:
+            self.set_exception(error)
+
+    def half_closed(self) -> None:  # noqa: B027 - optional
+        """See ``CallHandler``. Not called, because the request is not a stream."""
+
+    def writable(self) -> None:  # noqa: B027 - optional
+        """See ``CallHandler``."""
+
+    def cancelled(self) -> None:
+        """Abandon the request. If it has been sent, it keeps its share until it is answered."""
+        request = self._request
+        if request is not None and not self._is_done and request.carriers:
+            now = asyncio.get_running_loop().time()
+            request.deadline = min(request.deadline, now + CANCELLED_SECONDS)
+            return
+        if request is not None and self._caller is not None:
+            self._caller.dispatcher.give_up(request)
+        if self._task is not None:
+            self._task.cancel()
+        self._release()
+
+    # --- Promise ---
+
+    def done(self) -> bool:
+        """Return whether the request needs no result any more."""
+        return self._is_done
+
+    def set_result(self, response: Message) -> None:
+        """Send the response."""
+        self._release()
+        self._call.respond(response.SerializeToString())
+
+    def set_exception(self, error: KvorumError) -> None:
+        """End the call with the status for `error`."""
+        self._release()
+        self._call.finish(*ending_for(error))
+
+    # --- Shared steps ---
+
+    def _release(self) -> None:
+        self._is_done, self._request = True, None
+        if self._has_share:
+            self._has_share = False
+            self._requester.limits.end_call(self._requester.connection)
+
+    def _timeout(self, now: float) -> float:
+        deadline = self._call.deadline
+        return cluster_timeout(None if deadline == NEVER else deadline - now)
+
+    def _dispatch(self, caller: Caller, request: Request) -> None:
+        self._request = request
+        caller.submit(request)
+
+    async def _submit_when_ready(self, caller: Caller) -> None:
+        await self._get_ready(caller)
+        self._submit(caller)
+
+    def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
+        """Run a rare step that must wait for other requests."""
+        requester = self._requester
+
+        async def run() -> None:
+            try:
+                with requester.clients.using(requester.identity), on_behalf_of(requester.origin):
+                    await step
+            except KvorumError as error:
+                self.set_exception(error)
+            except Exception:
+                self._release()
+                raise
+
+        self._task = requester.tasks.start(self._call, run())
+        self._task.add_done_callback(lambda _: step.close())  # it may never have started
+
+
+class GetCall(DirectCall):
+    """A call of Get."""
+
+    def __init__(self, requester: Requester, call: Call) -> None:
+        super().__init__(requester, call)
+        self._message = b""
+        self._query: wire.Query
+
+    def _parse(self, message: bytes) -> None:
+        self._message = message
+        self._query = get_query(parse(api.GetRequest, message))
+        if self._requester.origin:
+            self._query.origin = self._requester.origin
+
+    def _submit(self, caller: Caller) -> None:
+        query, table = self._query, caller.dispatcher.table
+        assert table is not None
+        route = caller.route(table, query.get.key, stale=query.consistency == wire.Query.STALE)
+        now = caller.connections.pump().loop.time()
+        timeout = self._timeout(now)
+        self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
+
+    def set_result(self, response: Message) -> None:
+        """Send the response, or drop it and read again when the connection has capacity."""
+        encoded, call = response.SerializeToString(), self._call
+        if call.is_over or call.can_respond(len(encoded)):
+            self._release()
+            call.respond(encoded)
+        else:
+            self._is_done, self._request = True, None
+            call.wait_for_capacity(len(encoded))
+
+    def writable(self) -> None:
+        """Read again. The dispatcher may still refer to this promise, so a new one is needed."""
+        self._release()
+        again = self._call.handler = GetCall(self._requester, self._call)
+        again.received(self._message)
+
+
+class WriteCall(DirectCall):
+    """A call of one of the ``WRITE_METHODS``."""
+
+    def __init__(self, method: WriteMethod, requester: Requester, call: Call) -> None:
+        super().__init__(requester, call)
+        self._method = method
+        self._batch = wire.CommandBatch()
+        self._key: bytes | None = None
+        self._has_request_id = False
+
+    def _parse(self, message: bytes) -> None:
+        request: Any = parse(self._method.request, message)
+        command = self._batch.submissions.add()
+        self._key = self._method.fill(command, request)
+        if request.request_id:
+            self._has_request_id = True
+            add_request_id(command, request.request_id)
+        if self._requester.origin:
+            command.origin = self._requester.origin
+
+    def _is_ready(self, caller: Caller) -> bool:
+        lacks_level = self._has_request_id and self._requester.level() < REQUEST_IDS_LEVEL
+        return caller.dispatcher.table is not None and not lacks_level
+
+    async def _get_ready(self, caller: Caller) -> None:
+        await super()._get_ready(caller)
+        if self._is_ready(caller):
+            return
+        # This node's view of the feature level may be stale, so query the catalog.
+        with self._requester.clients.using(self._requester.identity) as client:
+            timeout = self._timeout(asyncio.get_running_loop().time())
+            level = (await client.membership(timeout=timeout)).level
+        if level < REQUEST_IDS_LEVEL:
+            raise LevelTooLow(
+                f"request ids need feature level {REQUEST_IDS_LEVEL}, this cluster has {level}; "
+                f"when all nodes are upgraded: kvorum cluster level {REQUEST_IDS_LEVEL}"
+            )
+
+    def _submit(self, caller: Caller) -> None:
+        table, key = caller.dispatcher.table, self._key
+        assert table is not None
+        txn = self._batch.submissions[0].txn if key is None else None
+        group = table.group_of(key or b"") if txn is None else table.group_of_txn(txn)
+        now = caller.connections.pump().loop.time()
+        route, timeout = caller.dispatcher.route(group), self._timeout(now)
+        command = CommandCall(
+            route, self._batch, self._method.decoder, self, now + timeout, timeout
+        )
+        if self._has_request_id:
+            command.encode_alone(repeatable=True)
+        self._dispatch(caller, command)
+
+    def set_result(self, response: Message) -> None:
+        """Send the response, after completing the reads of a txn that did not fit in it."""
+        request = self._request
+        if self._key is None and request is not None and not self._call.is_over:
+            assert isinstance(response, wire.TxnResult)
+            if has_truncated_reads(self._batch.submissions[0].txn, response):
+                self._is_done, self._request = True, None
+                self._continue_in_task(self._complete(request.route, response, request.deadline))
+                return
+        super().set_result(response)
+
+    async def _complete(self, route: Route, response: wire.TxnResult, deadline: float) -> None:
+        assert self._caller is not None
+        txn = self._batch.submissions[0].txn
+        await complete_reads(
+            self._caller, route, txn, response, deadline=deadline, bytes_max=TXN_RESULT_BYTES_MAX
+        )
+        self._release()
+        self._call.respond(response.SerializeToString())
+
+    def set_exception(self, error: KvorumError) -> None:
+        """End the call with the status for `error`."""
+        if self._has_request_id and isinstance(error, UnknownOutcome) and not self._is_done:
+            error = UnknownOutcome(f"{error}; retry it with the same request_id")
+        super().set_exception(error)

@@ -1,0 +1,84 @@
+"""The limits on the gateway's calls, scans and watches, each shared fairly between connections."""
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator
+
+from kvorum import Busy
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients.load_shedding import FairShareLimiter
+from kvorum_server.config import Config
+
+
+class StreamLimit:
+    """A limit on streaming calls. Each argument is an option name and its value; 0 = no limit."""
+
+    def __init__(
+        self,
+        noun: str,
+        *,
+        node: tuple[str, int],
+        user: tuple[str, int],
+        connection: tuple[str, int] = ("", 0),
+    ) -> None:
+        self._noun = noun
+        self._node, self._user, self._connection = node, user, connection
+        self._shares = FairShareLimiter(requests_max=node[1], bytes_max=1)
+        self._by_user: Counter[int] = Counter()
+
+    @contextlib.contextmanager
+    def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Iterator[None]:
+        """Count `count` streams while the block runs. Raise Busy if they exceed a limit."""
+        user = 0 if identity is None else identity.number
+        self._check("this connection", self._connection, self._shares.held(connection) + count)
+        if identity is not None:
+            self._check("this user", self._user, self._by_user[user] + count)
+        if not self._shares.take(connection, count, 0):
+            option, limit = self._node
+            raise Busy(
+                f"this connection has its share of the node's {option} ({limit}) {self._noun}; "
+                "close some or use another node"
+            )
+        self._by_user[user] += count
+        try:
+            yield
+        finally:
+            self._shares.give_back(connection, count)
+            self._by_user[user] -= count
+            if not self._by_user[user]:
+                del self._by_user[user]
+
+    def _check(self, holder: str, option: tuple[str, int], wanted: int) -> None:
+        name, limit = option
+        if 0 < limit < wanted:
+            raise Busy(f"{holder} has {name} ({limit}) {self._noun} on this node; close some")
+
+
+class Limits:
+    """The limits of one node's gateway."""
+
+    def __init__(self, config: Config) -> None:
+        self._calls = FairShareLimiter(
+            requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
+        )
+        self.scans = StreamLimit(
+            "scans",
+            node=("client_connections_max", config.client_connections_max),
+            user=("user_connections_max", config.user_connections_max),
+        )
+        self.watches = StreamLimit(
+            "watches",
+            node=("watches_max", config.watches_max),
+            user=("user_watches_max", config.user_watches_max),
+            connection=("client_watches_max", config.client_watches_max),
+        )
+
+    def start_call(self, connection: str, size_bytes: int, urgent: bool = False) -> None:
+        """Count a unary call as in flight. Raise Busy if its connection has used up its share."""
+        if not self._calls.take(connection, 1, size_bytes, urgent=urgent):
+            pause_ms = self._calls.send_away(1, size_bytes)
+            raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
+
+    def end_call(self, connection: str) -> None:
+        """Undo :meth:`start_call`."""
+        self._calls.give_back(connection, 1)

@@ -1,0 +1,182 @@
+"""Validates the requests of ``kvorum.v1.Store`` and converts them to commands and queries."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from hashlib import blake2b
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from kvorum import InvalidRequest, LimitExceeded
+from kvorum._core.results import Decoder
+from kvorum._operations import RESERVED, TXN_DEPTH_MAX, as_key
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import store_pb2 as api
+from kvorum_server.kv.request_ids import DIGEST_BYTES
+
+M = TypeVar("M", bound=Message)
+
+DEFAULT_SECONDS: Final = 5.0
+"""How long the cluster may spend on a call without a deadline."""
+RESPONSE_SECONDS_MIN: Final = 0.1
+RESPONSE_SECONDS_MAX: Final = 1.0
+"""A fifth of the caller's deadline, within these bounds, is reserved for the response."""
+
+
+def cluster_timeout(remaining: float | None) -> float:
+    """Return the cluster's timeout for a call with `remaining` seconds until its deadline.
+
+    The difference lets the caller receive the error in time, even from a busy node.
+
+    >>> [cluster_timeout(remaining) for remaining in (30.0, 2.0, 0.1, None)]
+    [29.0, 1.6, 0.05, 5.0]
+    """
+    if remaining is None:
+        return DEFAULT_SECONDS
+    reserve = min(max(remaining / 5, RESPONSE_SECONDS_MIN), RESPONSE_SECONDS_MAX)
+    return int(max(remaining - reserve, remaining / 2, 0.01) * 100 + 0.5) / 100
+
+
+def parse(kind: type[M], request: bytes) -> M:
+    """Parse a request. Raise InvalidRequest if it is malformed or has unknown fields."""
+    try:
+        message = kind.FromString(request)
+    except DecodeError:
+        raise InvalidRequest(f"not a {kind.__name__}, or nested too deeply") from None
+    message.DiscardUnknownFields()
+    size = message.ByteSize()
+    # The sizes also differ if the client encodes a message differently.
+    if size != len(request) and size != kind.FromString(request).ByteSize():
+        raise InvalidRequest(
+            f"the {kind.__name__} has fields that this node does not know: upgrade kvorum-server"
+        )
+    return message
+
+
+def checked_key(key: bytes) -> bytes:
+    """Return `key`, or raise InvalidRequest if it is reserved."""
+    return as_key(key) if key.startswith(RESERVED) else key
+
+
+def get_query(request: api.GetRequest) -> wire.Query:
+    """Return the query for a Get."""
+    query = wire.Query()
+    query.get.key = checked_key(request.key)
+    if request.revision:
+        query.get.revision = request.revision
+    if request.HasField("max_staleness_ms"):
+        query.consistency = wire.Query.STALE
+        query.staleness_ms_max = request.max_staleness_ms
+    return query
+
+
+def add_request_id(command: wire.Submission, request_id: str) -> None:
+    """Make `command` idempotent. Call this before setting fields that differ between retries."""
+    digest = blake2b(command.SerializeToString(), digest_size=DIGEST_BYTES).digest()
+    command.request.id, command.request.digest = request_id.encode(), digest
+
+
+def _fill_put(command: wire.Submission, request: api.PutRequest) -> bytes:
+    put, key = command.put, checked_key(request.key)
+    put.key, put.value = key, request.value
+    if request.lease or request.ttl_ms or request.previous:
+        put.lease, put.ttl_ms, put.previous = request.lease, request.ttl_ms, request.previous
+    return key
+
+
+def _fill_delete(command: wire.Submission, request: api.DeleteRequest) -> bytes:
+    command.delete.key, command.delete.previous = checked_key(request.key), request.previous
+    return request.key
+
+
+def _fill_increment(command: wire.Submission, request: api.IncrementRequest) -> bytes:
+    increment = command.increment
+    increment.key = checked_key(request.key)
+    increment.by = request.by if request.HasField("by") else 1
+    if request.HasField("minimum"):
+        increment.minimum = request.minimum
+    if request.HasField("maximum"):
+        increment.maximum = request.maximum
+    return request.key
+
+
+def _fill_compare_and_set(command: wire.Submission, request: api.CompareAndSetRequest) -> bytes:
+    key = checked_key(request.key)
+    expected = command.txn.compares.add(key=key)
+    if request.HasField("expected_value"):
+        expected.value = request.expected_value
+    elif request.expected_revision:
+        expected.mod_revision = request.expected_revision
+    else:
+        expected.version = 0
+    command.txn.success.add().put.CopyFrom(wire.Put(key=key, value=request.value))
+    command.txn.failure.add().range.key = key
+    return key
+
+
+def _compare_and_set_result(result: wire.Result) -> Message:
+    txn = result.txn
+    response = api.CompareAndSetResult(succeeded=txn.succeeded, revision=txn.revision)
+    if not txn.succeeded and txn.results[0].range.items:
+        response.current.CopyFrom(txn.results[0].range.items[0])
+    return response
+
+
+def _fill_txn(command: wire.Submission, request: api.TxnRequest) -> None:
+    command.txn.compares.extend(request.compares)
+    command.txn.success.extend(request.success)
+    command.txn.failure.extend(request.failure)
+    check_txn(command.txn)
+
+
+def check_txn(txn: wire.Txn, depth: int = 1) -> None:
+    """Raise an error for a txn that the client library would not allow."""
+    if depth > TXN_DEPTH_MAX:
+        raise LimitExceeded(f"txns are nested more than {TXN_DEPTH_MAX} deep")
+    keys = [compare.key for compare in txn.compares]
+    for operation in (*txn.success, *txn.failure):
+        kind = operation.WhichOneof("operation")
+        if kind is None:
+            raise InvalidRequest("an operation of the txn is empty")
+        if kind.startswith("lease_"):
+            raise InvalidRequest(
+                "a lease spans all partitions and cannot be changed in a txn: use the lease calls"
+            )
+        if kind == "txn":
+            check_txn(operation.txn, depth + 1)
+        else:
+            keys.append(getattr(operation, kind).key)
+    if not all(map(checked_key, keys)):
+        raise InvalidRequest(
+            "a key of the txn is empty; the smallest valid key is the single byte 0x01"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class WriteMethod:
+    """A method that becomes one command.
+
+    ``fill`` copies the request into the command and returns its key, or None for a txn. ``decoder``
+    converts the command's result to the response.
+    """
+
+    request: type[Message]
+    fill: Callable[[wire.Submission, Any], bytes | None]
+    decoder: Decoder[Message]
+
+
+GET: Final[Decoder[Message]] = Decoder("get", lambda result: result.get)
+
+WRITE_METHODS: Final[Mapping[str, WriteMethod]] = {
+    "Put": WriteMethod(api.PutRequest, _fill_put, Decoder("put", lambda result: result.put)),
+    "Delete": WriteMethod(
+        api.DeleteRequest, _fill_delete, Decoder("delete", lambda result: result.delete)
+    ),
+    "Increment": WriteMethod(
+        api.IncrementRequest, _fill_increment, Decoder("increment", lambda result: result.increment)
+    ),
+    "CompareAndSet": WriteMethod(
+        api.CompareAndSetRequest, _fill_compare_and_set, Decoder("txn", _compare_and_set_result)
+    ),
+    "Txn": WriteMethod(api.TxnRequest, _fill_txn, Decoder("txn", lambda result: result.txn)),
+}

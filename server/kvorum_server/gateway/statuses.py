@@ -1,0 +1,78 @@
+"""Maps client errors to a gRPC status, a message and a machine-readable code.
+
+The code comes from ``command.proto`` if a node rejected the request, and from the name of the
+library's error otherwise. ``docs/guide/other-languages.md`` has the table.
+"""
+
+from typing import NamedTuple
+
+from kvorum import _errors as errors
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.transport.status import ERROR_KEY, Metadata, Status
+
+OLDEST_REVISION_KEY = "kvorum-oldest-revision"
+"""Metadata sent with COMPACTED: the oldest revision that can still be read."""
+
+
+class LevelTooLow(errors.KvorumError):
+    """The cluster has not been raised to the feature level that a request needs."""
+
+
+class ErrorStatus(NamedTuple):
+    """The gRPC status and error code for an error."""
+
+    status: Status
+    code: str
+
+
+OF_CODES = {
+    wire.REQUEST_ID_REUSED: ErrorStatus(Status.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
+    wire.REQUEST_IDS_FULL: ErrorStatus(Status.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
+}
+"""Rejections that have no error class of their own in the library."""
+
+OF_ERRORS = {
+    errors.InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
+    errors.Malformed: ErrorStatus(Status.INVALID_ARGUMENT, "MALFORMED"),
+    errors.LimitExceeded: ErrorStatus(Status.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
+    errors.SeveralPartitions: ErrorStatus(Status.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
+    errors.KeyNotFound: ErrorStatus(Status.NOT_FOUND, "KEY_NOT_FOUND"),
+    errors.LeaseNotFound: ErrorStatus(Status.NOT_FOUND, "LEASE_NOT_FOUND"),
+    errors.LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS"),
+    errors.NotAnInteger: ErrorStatus(Status.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
+    errors.RangeTooLarge: ErrorStatus(Status.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
+    LevelTooLow: ErrorStatus(Status.FAILED_PRECONDITION, "LEVEL_TOO_LOW"),
+    errors.Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED"),
+    errors.PermissionDenied: ErrorStatus(Status.PERMISSION_DENIED, "PERMISSION_DENIED"),
+    errors.OutOfBounds: ErrorStatus(Status.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
+    errors.Compacted: ErrorStatus(Status.OUT_OF_RANGE, "COMPACTED"),
+    errors.FutureRevision: ErrorStatus(Status.OUT_OF_RANGE, "FUTURE_REVISION"),
+    errors.Locked: ErrorStatus(Status.ABORTED, "LOCKED"),
+    errors.Busy: ErrorStatus(Status.RESOURCE_EXHAUSTED, "BUSY"),
+    errors.DiskFull: ErrorStatus(Status.RESOURCE_EXHAUSTED, "DISK_FULL"),
+    errors.Unavailable: ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE"),
+    errors.TooStale: ErrorStatus(Status.UNAVAILABLE, "TOO_STALE"),
+    errors.WrongGroup: ErrorStatus(Status.UNAVAILABLE, "WRONG_GROUP"),
+    errors.ClientClosed: ErrorStatus(Status.UNAVAILABLE, "STOPPING"),
+    errors.DeadlineExceeded: ErrorStatus(Status.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED"),
+    errors.UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
+    errors.KvorumError: ErrorStatus(Status.UNKNOWN, "UNSPECIFIED"),
+}
+"""An error that is not listed uses the entry of its nearest base class."""
+
+
+def error_status(error: errors.KvorumError) -> ErrorStatus:
+    """Return the gRPC status and error code for `error`."""
+    if error._code in OF_CODES:
+        return OF_CODES[error._code]
+    return next(OF_ERRORS[kind] for kind in type(error).__mro__ if kind in OF_ERRORS)
+
+
+def ending_for(error: errors.KvorumError) -> tuple[Status, str, Metadata]:
+    """Return the status, message and trailing metadata of a call that fails with `error`."""
+    status, code = error_status(error)
+    metadata = [(ERROR_KEY, code)]
+    if isinstance(error, errors.Compacted):
+        metadata.append((OLDEST_REVISION_KEY, str(error.oldest_revision)))
+    is_stopping = isinstance(error, errors.ClientClosed)
+    return status, "the node is stopping; ask another one" if is_stopping else str(error), metadata

@@ -1,0 +1,255 @@
+"""Delivers the events of a key range to a callback, once and in order, without buffering them.
+
+The node's own replicas serve a subscription directly, and all subscribers of an event share its
+encoding. A partition that this node does not hold, or holds only in a stale replica, is relayed
+from another node through the client library.
+
+A subscriber that cannot accept a batch is *detached*, and keeps only its position. When it attaches
+again, the events are read from the history.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Protocol, cast
+
+from kvorum import KvorumError
+from kvorum._core.watch_registry import RETRYABLE_CODES
+from kvorum._errors import from_wire
+from kvorum._io.caller import Caller
+from kvorum_proto.command_pb2 import BUSY
+from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.events import Watched
+from kvorum_server.transport.remote_caller import RemoteCaller
+
+RELAYED_BATCH_BYTES: Final = 256 << 10
+
+
+class EventBatch:
+    """Consecutive events of one partition. ``encoded`` is their form for subscribers."""
+
+    def __init__(self, events: list[WatchEvent], encoded: bytes) -> None:
+        self.events = events
+        self.encoded = encoded
+        self.last_revision = events[-1].item.mod_revision
+        self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
+        """The number of events that have the last revision."""
+
+
+class EventEncoder:
+    """Converts batches with ``encode``, once for all subscribers in the same loop iteration."""
+
+    def __init__(self, encode: Callable[[list[WatchEvent]], bytes]) -> None:
+        self._encode = encode
+        self._recent: dict[bytes, EventBatch] = {}
+
+    def batch_of(self, events: list[WatchEvent]) -> EventBatch:
+        """Return the batch for `events`."""
+        return EventBatch(events, self._encode(events))
+
+    def shared_batch_of(self, watch_events: bytes) -> EventBatch:
+        """Return the batch for an encoded WatchEvents message."""
+        batch = self._recent.get(watch_events)
+        if batch is None:
+            if not self._recent:
+                asyncio.get_running_loop().call_soon(self._recent.clear)
+            batch = self.batch_of(WatchEvents.FromString(watch_events).events[:])
+            self._recent[watch_events] = batch
+        return batch
+
+
+class Subscriber(Protocol):
+    """Receives the events of a subscription."""
+
+    def can_accept(self, size: int) -> bool:
+        """Return whether a batch of `size` bytes may be delivered. If not, it is detached."""
+        ...
+
+    def deliver(self, batch: EventBatch) -> None:
+        """Handle events. The subscription's positions already include them."""
+        ...
+
+    def failed(self, error: KvorumError) -> None:
+        """Handle the end of the subscription."""
+        ...
+
+
+class Position:
+    """The progress in one partition: all before ``revision``, and ``seen`` events of it."""
+
+    def __init__(self, group: int, revision: int) -> None:
+        self.group = group
+        self.revision = revision
+        self.seen = 0
+        self.to_skip = 0
+        """The number of events that the current source will repeat."""
+
+    def advance(self, next_revision: int) -> None:
+        """Record that all events before `next_revision` were delivered."""
+        if next_revision > self.revision:
+            self.revision, self.seen, self.to_skip = next_revision, 0, 0
+
+
+class Relay:
+    """Receives the events of one partition from any node. It is its reader's promise."""
+
+    def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
+        self._pump = caller.connections.watch_pump()
+        self._registry = caller.connections.watches
+        self._reader = self._registry.begin([create], self._pump.loop.time())
+        self._reader.event_of = lambda message: cast(Any, message)  # keep the messages as they are
+        self._reader.wanted = self
+        self._wake = wake
+        self._is_woken = False
+        self._pump.flush_soon()
+
+    def done(self) -> bool:
+        """See ``Promise``."""
+        return self._is_woken
+
+    def set_result(self, result: object, /) -> None:
+        """See ``Promise``."""
+        self._is_woken = True
+        self._pump.loop.call_soon(self._wake)
+
+    def set_exception(self, exception: KvorumError, /) -> None:
+        """See ``Promise``. The reader keeps the error."""
+        self.set_result(None)
+
+    def take(self) -> list[WatchEvent]:
+        """Return the next received events, or none. Raise the error that has ended the watch."""
+        self._is_woken = False
+        reader, events = self._reader, list[WatchEvent]()
+        floor = reader.size_bytes - RELAYED_BATCH_BYTES
+        while reader.size_bytes > floor and self._registry.take(reader, 1):
+            events.append(cast(WatchEvent, reader.taken.popleft()[1]))
+        if not events and reader.error is not None:
+            raise reader.error
+        self._pump.flush_soon()  # a reader that was full resumes
+        return events
+
+    def next_revision(self) -> int:
+        """Return a revision before which all events have been taken."""
+        (feed,) = self._reader.feeds
+        if feed.carrier is not None:
+            feed.carrier.apply_progress(feed)
+        return 0 if self._reader.events else feed.revision
+
+    def close(self) -> None:
+        """End the watch."""
+        self._reader.wanted = None
+        self._registry.end(self._reader)
+        self._pump.flush_soon()
+
+
+class Subscription:
+    """The range `wanted`, from the first revision in `starts` of each partition."""
+
+    def __init__(
+        self,
+        subscriber: Subscriber,
+        wanted: WatchCreate,
+        starts: Mapping[int, int],
+        *,
+        encoder: EventEncoder,
+        watches: WatchStreams,
+        remote: RemoteCaller,
+        identity: Identity | None,
+        caller: Caller,
+    ) -> None:
+        self._subscriber = subscriber
+        self._wanted = wanted
+        self.positions = [Position(group, revision) for group, revision in starts.items()]
+        """Each position's index plus one is its watch id."""
+        self._encoder = encoder
+        self._watches = watches
+        self._remote = remote
+        self._identity = identity
+        self._caller = caller
+        self._stream: int | None = None
+        """The stream number of this subscription while it is attached."""
+        self._relays: dict[Position, Relay] = {}
+
+    def attach(self) -> None:
+        """Start or resume delivering events."""
+        creates = [self._create(position) for position in self.positions]
+        for number, create in enumerate(creates, 1):
+            create.watch = number
+        self._stream = self._watches.subscribe(self._remote, self._identity, creates, self._receive)
+
+    def detach(self) -> None:
+        """Stop delivering events. Idempotent."""
+        if self._stream is not None:
+            self._watches.unsubscribe(self._stream)
+            self._stream = None
+        for relay in self._relays.values():
+            relay.close()
+        self._relays.clear()
+
+    def refresh_positions(self) -> None:
+        """Include the progress notifications of other nodes in the positions."""
+        for position, relay in self._relays.items():
+            position.advance(relay.next_revision())
+
+    def _create(self, position: Position) -> WatchCreate:
+        create = WatchCreate()
+        create.CopyFrom(self._wanted)
+        create.group, create.from_revision = position.group, position.revision
+        position.to_skip = position.seen
+        return create
+
+    def _receive(self, watched: Watched) -> None:
+        """Handle the output of a turn."""
+        for number, events in watched.events:
+            if not self._deliver(self.positions[number - 1], self._encoder.shared_batch_of(events)):
+                return
+        for number, error in watched.ended:
+            if error.code not in RETRYABLE_CODES or error.code == BUSY:
+                self._fail(from_wire(error))
+            else:
+                self._start_relay(self.positions[number - 1])
+            if self._stream is None:
+                return
+        if watched.progress:
+            for position in self.positions:
+                # A notification says nothing about a watch that the replica has ended.
+                if position.group in watched.progress and position not in self._relays:
+                    position.advance(watched.progress[position.group][0] + 1)
+
+    def _deliver(self, position: Position, batch: EventBatch) -> bool:
+        """Pass a batch to the subscriber. Return False if it was detached instead."""
+        if position.to_skip:
+            events = batch.events[position.to_skip :]
+            position.to_skip -= len(batch.events) - len(events)
+            if not events:
+                return True
+            batch = self._encoder.batch_of(events)
+        if not self._subscriber.can_accept(len(batch.encoded)):
+            self.detach()
+            return False
+        if batch.last_revision == position.revision:
+            position.seen += batch.last_count
+        else:
+            position.revision, position.seen = batch.last_revision, batch.last_count
+        self._subscriber.deliver(batch)
+        return True
+
+    def _start_relay(self, position: Position) -> None:
+        try:
+            relay = Relay(self._caller, self._create(position), lambda: self._relay(position))
+        except KvorumError as error:
+            self._fail(error)
+        else:
+            self._relays[position] = relay
+
+    def _relay(self, position: Position) -> None:
+        try:
+            while (relay := self._relays.get(position)) is not None and (events := relay.take()):
+                self._deliver(position, self._encoder.batch_of(events))
+        except KvorumError as error:
+            self._fail(error)
+
+    def _fail(self, error: KvorumError) -> None:
+        self.detach()
+        self._subscriber.failed(error)

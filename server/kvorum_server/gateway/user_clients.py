@@ -1,0 +1,79 @@
+"""One client for each user of the gateway, so that the normal permission checks apply."""
+
+import asyncio
+import contextlib
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
+
+from kvorum import ClientClosed
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.gateway.node_client import NodeClient
+
+USERS_MAX = 64
+"""Idle clients are closed when there are more clients than this."""
+
+ClientKey: TypeAlias = tuple[int, bool] | None
+"""A user's number and whether it logged in with a password; None while auth is disabled.
+
+Password logins have their own client, so that the serving node verifies the password version too.
+"""
+
+
+def key_of(identity: Identity | None) -> ClientKey:
+    """Return the key of the client that serves `identity`."""
+    return None if identity is None else (identity.number, bool(identity.password_version))
+
+
+class UserClients:
+    """Creates clients on demand with ``create``, and closes the least recently used idle ones."""
+
+    def __init__(self, create: Callable[[Identity | None], NodeClient]) -> None:
+        self._create = create
+        self._clients: OrderedDict[ClientKey, NodeClient] = OrderedDict()
+        self._in_use: Counter[NodeClient] = Counter()
+        self._closing: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
+        """Return the client of a user, valid until the next await. Raise ClientClosed."""
+        client = self._clients.get(key)
+        if client is None:
+            if self._is_closed:
+                raise ClientClosed("the node is stopping")
+            self._close_idle()
+            client = self._clients[key] = self._create(identity)
+        self._clients.move_to_end(key)
+        # After a password change the client reconnects with the new version and keeps its sessions.
+        # A replaced client could not close them, because its token is invalid.
+        client.user = identity
+        return client
+
+    @contextlib.contextmanager
+    def using(self, identity: Identity | None) -> Iterator[NodeClient]:
+        """Yield the client of a user, and keep it open meanwhile. Raise ClientClosed."""
+        client = self.get(key_of(identity), identity)
+        self._in_use[client] += 1
+        try:
+            yield client
+        finally:
+            self._in_use[client] -= 1
+            if not self._in_use[client]:
+                del self._in_use[client]
+
+    def _close_idle(self) -> None:
+        idle = [
+            key
+            for key, client in self._clients.items()
+            if client not in self._in_use and not client.caller.dispatcher.pending.calls
+        ]
+        for key in idle[: max(0, len(self._clients) + 1 - USERS_MAX)]:
+            closing = asyncio.ensure_future(self._clients.pop(key).close())
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
+
+    async def close(self) -> None:
+        """Close all clients, which fails their pending calls."""
+        self._is_closed = True
+        clients, self._clients = self._clients, OrderedDict()
+        await asyncio.gather(*self._closing, *(client.close() for client in clients.values()))

@@ -1,0 +1,87 @@
+"""Serves ``kvorum.v1.Store/Watch`` from a subscription."""
+
+import asyncio
+from collections.abc import Callable
+from functools import lru_cache
+
+from kvorum import KvorumError
+from kvorum_proto import store_pb2 as api
+from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_server.gateway.subscription import EventBatch, Subscriber, Subscription
+from kvorum_server.transport.http2.task_call import TaskCall
+
+
+def encode_changes(events: list[WatchEvent]) -> bytes:
+    """Return an encoded Changes message without ``resume``."""
+    message = api.Changes()
+    for event in events:
+        kind = api.Change.PUT if event.item.version else api.Change.DELETE
+        change = message.changes.add(kind=kind, item=event.item)
+        if event.HasField("previous"):
+            change.previous.CopyFrom(event.previous)
+    return message.SerializeToString()
+
+
+@lru_cache(maxsize=1024)
+def _encode_resume(group: int, revision: int) -> bytes:
+    """Return one entry of ``Changes.resume``. Concatenated messages parse as one message."""
+    return api.Changes(resume={group: revision}).SerializeToString()
+
+
+class WatchCall:
+    """The subscriber that sends changes to a caller. Its task runs only while it has to wait."""
+
+    def __init__(self, context: TaskCall, subscribe: Callable[[Subscriber], Subscription]) -> None:
+        self._context = context
+        self._call = context.call
+        self._subscription = subscribe(self)
+        self._detached: asyncio.Future[int | KvorumError]
+        """Receives the size of the batch that did not fit, or the error that ends the watch."""
+        self._is_quiet = False
+
+    async def run(self, progress_seconds: float) -> None:
+        """Send changes until the call is cancelled, and progress if there are none for a while.
+
+        Raise the KvorumError that ends the watch.
+        """
+        self._call.send(self._resume())
+        while True:
+            self._detached = asyncio.get_running_loop().create_future()
+            self._subscription.attach()
+            try:
+                while not self._detached.done():
+                    self._send_progress_if_quiet()
+                    await asyncio.wait((self._detached,), timeout=progress_seconds / 2)
+            finally:
+                self._subscription.detach()
+            reason = self._detached.result()
+            if isinstance(reason, KvorumError):
+                raise reason
+            self._is_quiet = False
+            await self._context.wait_for_capacity(reason)
+
+    def _send_progress_if_quiet(self) -> None:
+        if self._is_quiet and self._call.can_send(0):
+            self._subscription.refresh_positions()
+            self._call.send(self._resume())
+        self._is_quiet = True
+
+    def _resume(self) -> bytes:
+        positions = self._subscription.positions
+        return b"".join([_encode_resume(one.group, one.revision) for one in positions])
+
+    def can_accept(self, size: int) -> bool:
+        """See ``Subscriber``."""
+        if self._call.can_send(size):
+            return True
+        self._detached.set_result(size)
+        return False
+
+    def deliver(self, batch: EventBatch) -> None:
+        """See ``Subscriber``."""
+        self._is_quiet = False
+        self._call.send(batch.encoded, self._resume())
+
+    def failed(self, error: KvorumError) -> None:
+        """See ``Subscriber``."""
+        self._detached.set_result(error)

@@ -1,0 +1,40 @@
+"""The graceful shutdown of a node, which takes at most ``shutdown_grace_ms``."""
+
+import asyncio
+from collections.abc import Callable
+
+from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.node.node_core import NodeCore
+from kvorum_server.node.routes import Server
+
+POLL_SECONDS = 0.01
+
+
+async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
+    """Finish the running gRPC calls and transfer the leadership of all groups.
+
+    This takes at most three quarters of the grace period. The rest is for closing the node.
+    """
+    config, manager = core.config, core.manager
+    loop, grace = asyncio.get_running_loop(), config.shutdown_grace_ms / 1000
+    server.begin_shutdown()
+    gateway.begin_shutdown()
+    # A stopping core rejects requests, and there may be no other node that could serve them.
+    await _wait_until(lambda: server.http2.is_drained, grace / 4)
+    core.stop()
+    # Without a leader no entry can arrive, so log time gets only a short part of the wait.
+    log_time_deadline = loop.time() + config.election_timeout_ms / 1000
+
+    def is_done() -> bool:
+        has_log_time = manager.has_saved_log_time or loop.time() >= log_time_deadline
+        return has_log_time and not manager.leads and server.http2.is_drained
+
+    await asyncio.sleep(POLL_SECONDS)  # the core learns of the shutdown in its next turn
+    await _wait_until(is_done, grace / 2)
+
+
+async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + seconds
+    while not condition() and loop.time() < deadline:
+        await asyncio.sleep(POLL_SECONDS)

@@ -1,0 +1,110 @@
+"""The memory that all HTTP/2 connections of a node may use for requests and replies."""
+
+from typing import Final, Protocol
+
+from kvorum_server.transport.http2.messages import (
+    MESSAGE_BYTES_MAX,
+    decompress,
+    overloaded,
+    too_large,
+)
+
+REQUEST_BYTES_MAX: Final = 64 << 20
+SLOW_REQUEST_SECONDS: Final = 2.0
+"""A request that has been incomplete for this long is the first to lose its memory."""
+
+INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
+"""Decompression blocks the event loop, and a small request can expand a thousandfold."""
+FREE_INFLATION_FACTOR: Final = 16
+"""Messages that expand by at most this factor are accepted even after the allowance is used up."""
+
+SMALL_REPLY_BYTES: Final = 16 << 10
+
+
+class PendingRequest(Protocol):
+    """A call that uses memory which no service has accounted for yet."""
+
+    def evict(self) -> None:
+        """End the call as overloaded and release its memory."""
+        ...
+
+
+class RequestBudget:
+    """Bounds the calls whose request is incomplete or unread, and the work of decompression."""
+
+    def __init__(self, bytes_max: int = REQUEST_BYTES_MAX) -> None:
+        self.bytes_max = bytes_max
+        self.used_bytes = 0
+        self._started_at: dict[PendingRequest, float] = {}
+        """The calls that use memory, oldest first."""
+        self._inflatable_bytes = INFLATED_BYTES_PER_TICK
+
+    def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
+        """Account for more memory, and evict calls if the budget is exceeded.
+
+        Slow requests are evicted first, so stalled clients cannot lock others out. If there are
+        none, `request` itself is evicted, so that the others can complete.
+        """
+        self.used_bytes += added_bytes
+        self._started_at.setdefault(request, now)
+        while self.used_bytes > self.bytes_max and request in self._started_at:
+            oldest, started_at = next(iter(self._started_at.items()))
+            (oldest if now - started_at >= SLOW_REQUEST_SECONDS else request).evict()
+
+    def release(self, request: PendingRequest, held_bytes: int) -> None:
+        """Release all the memory of a call."""
+        self.used_bytes -= held_bytes
+        del self._started_at[request]
+
+    def inflate(self, data: bytes, encoding: bytes) -> bytes:
+        """Return a decompressed message. Raise BadRequest if it is invalid or too expensive."""
+        allowed = max(self._inflatable_bytes, FREE_INFLATION_FACTOR * len(data))
+        limit = min(allowed, MESSAGE_BYTES_MAX)
+        # Charge the worst case first, because invalid data may fail only at its end.
+        self._inflatable_bytes -= limit
+        message = decompress(data, encoding, limit)
+        if message is None:
+            raise too_large() if limit == MESSAGE_BYTES_MAX else overloaded("compressed requests")
+        self._inflatable_bytes += limit - len(message)
+        return message
+
+    def tick(self) -> None:
+        """Renew the allowance for decompression."""
+        self._inflatable_bytes = INFLATED_BYTES_PER_TICK
+
+
+class ReplyBudget:
+    """Accounts for the replies that a node has not sent yet, on all protocols.
+
+    Large replies and streamed messages wait while HTTP/2 connections hold ``limit`` bytes. Replies
+    that cannot wait may use as much again; beyond that, a connection is closed.
+    """
+
+    def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._connection_bytes_max = connection_bytes_max
+        self.limit = bytes_max // 2
+        self.unsent_bytes = 0
+        """The unsent bytes of all HTTP/2 connections."""
+        self.backlogged_connections = 0
+
+    def set_frame_bytes(self, frame_bytes: int) -> None:
+        """Record the unsent bytes of all frame streams, which leave less for HTTP/2."""
+        self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether large replies must wait."""
+        return self.unsent_bytes >= self.limit
+
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether a connection must be closed."""
+        return self.unsent_bytes > 2 * self.limit
+
+    def admits(self, connection_bytes: int, reply_bytes: int) -> bool:
+        """Return whether a connection with `connection_bytes` unsent may queue another reply."""
+        if reply_bytes > SMALL_REPLY_BYTES and self.unsent_bytes >= self.limit:
+            return False
+        share = self.limit // (self.backlogged_connections + 1)
+        return connection_bytes < min(share, self._connection_bytes_max)

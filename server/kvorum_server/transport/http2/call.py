@@ -1,0 +1,389 @@
+"""One call on an HTTP/2 connection: its request messages, its response and its memory."""
+
+from typing import Final, Protocol
+
+from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
+from kvorum_server.transport.http2.engine import NO_ERROR, Engine, EngineError
+from kvorum_server.transport.http2.messages import (
+    MESSAGE_BYTES_MAX,
+    OK_TRAILERS,
+    PREFIX,
+    PREFIX_BYTES,
+    RESPONSE_HEADERS,
+    BadRequest,
+    Headers,
+    overloaded,
+    too_large,
+    trailers_for,
+)
+from kvorum_server.transport.http2.outbox import Outbox
+from kvorum_server.transport.status import Metadata, Status
+
+NEVER: Final = float("inf")
+
+CALL_BYTES: Final = 1 << 10
+"""The approximate memory of an open stream, in this module and in the engine."""
+
+UNARY: Final = 0
+"""The request is exactly one message, which is delivered when the client half-closes."""
+UNARY_OPEN: Final = 1
+"""Like UNARY, but the message is delivered when it is complete. The client library uses one kind
+of stream for all methods, and never half-closes it first.
+"""
+STREAMING: Final = 2
+"""The request is any number of messages, each delivered when it is complete."""
+PLAIN: Final = 3
+"""The request is not gRPC. Its whole body is delivered as one message."""
+
+
+class CallHandler(Protocol):
+    """Serves one call. No method is called after the call has been finished or cancelled."""
+
+    def received(self, message: bytes) -> None:
+        """Handle a request message."""
+        ...
+
+    def half_closed(self) -> None:
+        """Handle the end of a STREAMING request."""
+        ...
+
+    def writable(self) -> None:
+        """Continue after :meth:`Call.wait_for_capacity`."""
+        ...
+
+    def cancelled(self) -> None:
+        """Stop, because the client or the connection has ended the call."""
+        ...
+
+
+class CallContext:
+    """The state that the calls of one connection share."""
+
+    def __init__(self, engine: Engine, outbox: Outbox, requests: RequestBudget) -> None:
+        self.engine = engine
+        self.outbox = outbox
+        self.requests = requests
+        self.now = 0.0
+        """The time of the latest read or tick, in seconds."""
+        self.request_bytes = 0
+        """The connection's part of the request budget."""
+        self.unsent_responses = 0
+        """The finished calls whose streams are still open."""
+        self.half_open: list[Call] = []
+        """The finished calls whose clients are still sending."""
+
+
+class Call:
+    """A call, from its request headers until its stream is closed.
+
+    The methods that send do nothing once the call is over, so a handler needs no checks.
+    """
+
+    def __init__(self, context: CallContext, stream_id: int) -> None:
+        self._context = context
+        self.stream_id = stream_id
+        self.handler: CallHandler | None = None
+        """None before the call is routed and after it is over."""
+        self.kind = UNARY
+        self.deadline = NEVER
+        self.encoding = b""
+        self.pinned_bytes = 0
+        """Memory that counts against the request budget for as long as the call runs."""
+        self.is_over = False
+        self.is_half_closed = False
+        self.has_request = False
+        """Whether a message has been delivered to the handler."""
+        self.received_at = context.now
+        self._buffer: bytearray | None = None
+        self._held_bytes = 0
+        self._unacknowledged_bytes = 0
+        self._is_paused = False
+        self._has_sent_headers = False
+
+    # --- Receiving ---
+
+    def receive(self, data: bytes, is_last: bool) -> None:
+        """Handle the payload of a DATA frame."""
+        self.is_half_closed = is_last
+        size = len(data)
+        if self._is_paused:
+            self._unacknowledged_bytes += size
+        elif size:
+            self._acknowledge(size)
+        handler = self.handler
+        if handler is None or (self.has_request and self.kind != STREAMING):
+            return
+        if is_last and self._buffer is None and self.kind == UNARY and _is_one_message(data):
+            self.has_request = True
+            if self._held_bytes:
+                self.account()
+            handler.received(data[PREFIX_BYTES:])
+            return
+        self.received_at = self._context.now
+        if self._buffer is None:
+            self._buffer = bytearray()
+        self._buffer.extend(data)
+        self._deliver()
+
+    def pause_reading(self) -> None:
+        """Stop delivering messages, and stop returning the receive window to the client."""
+        self._is_paused = True
+
+    def resume_reading(self) -> None:
+        """Undo :meth:`pause_reading`."""
+        self._is_paused = False
+        if self._unacknowledged_bytes:
+            self._acknowledge(self._unacknowledged_bytes)
+            self._unacknowledged_bytes = 0
+            self._context.outbox.added(0)
+        self._deliver()
+
+    def _acknowledge(self, size: int) -> None:
+        try:
+            self._context.engine.acknowledge_received_data(size, self.stream_id)
+        except EngineError:  # the connection is closing
+            return
+
+    def _deliver(self) -> None:
+        """Pass the complete messages in the buffer to the handler."""
+        buffer = self._buffer
+        if buffer is None:
+            return
+        try:
+            if self.kind == STREAMING:
+                self._deliver_stream(buffer)
+            else:
+                self._deliver_single(buffer)
+        except BadRequest as error:
+            self.fail(error)
+        self.account()
+
+    def _deliver_stream(self, buffer: bytearray) -> None:
+        while self.handler is not None and not self._is_paused:
+            end = _end_of_message(buffer)
+            if end <= len(buffer):
+                message = self._take_message(buffer, end)
+                self.has_request = True
+                self.handler.received(message)
+            elif self.is_half_closed:
+                if buffer:
+                    raise _truncated()
+                self._buffer = None
+                self.handler.half_closed()
+                return
+            else:
+                return
+
+    def _deliver_single(self, buffer: bytearray) -> None:
+        end = len(buffer) if self.kind == PLAIN else _end_of_message(buffer)
+        if end > PREFIX_BYTES + MESSAGE_BYTES_MAX:
+            raise too_large()
+        if self.kind != PLAIN and (end < len(buffer) or (self.is_half_closed and not buffer)):
+            raise BadRequest(Status.UNIMPLEMENTED, "this method needs exactly one request message")
+        is_complete = self.is_half_closed or (self.kind == UNARY_OPEN and end == len(buffer))
+        if not is_complete or self.handler is None:
+            return
+        if end > len(buffer):
+            raise _truncated()
+        message = bytes(buffer) if self.kind == PLAIN else self._take_message(buffer, end)
+        self._buffer, self.has_request = None, True
+        self.handler.received(message)
+
+    def _take_message(self, buffer: bytearray, end: int) -> bytes:
+        is_compressed = buffer[0]
+        message = bytes(memoryview(buffer)[PREFIX_BYTES:end])
+        del buffer[:end]
+        return self._context.requests.inflate(message, self.encoding) if is_compressed else message
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the client owes the rest of a message."""
+        if self.is_over or self._is_paused:
+            return False
+        return bool(self._buffer) if self.kind == STREAMING else not self.has_request
+
+    # --- Memory ---
+
+    def account(self) -> None:
+        """Update the call's part of the request budget, which may evict it.
+
+        Once a service has received a request, the service's own limits apply instead.
+        """
+        size = 0
+        if not self.is_over:
+            size = self.pinned_bytes + (0 if self.has_request else CALL_BYTES)
+            size += 0 if self._buffer is None else len(self._buffer)
+        context, held = self._context, self._held_bytes
+        if size == held:
+            return
+        self._held_bytes = size
+        context.request_bytes += size - held
+        if size < held:
+            context.requests.release(self, held)
+            held = 0
+        if size:
+            context.requests.grow(self, size - held, context.now)
+            if context.request_bytes > context.requests.bytes_max // 2:
+                self.evict()
+
+    def evict(self) -> None:
+        """See ``PendingRequest``."""
+        self.fail(overloaded("incomplete requests"))
+
+    # --- Responding ---
+
+    def can_respond(self, size: int) -> bool:
+        """Return whether the connection has capacity for a unary response of `size` bytes."""
+        return self._context.outbox.admits(size)
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the call has capacity for a streamed message of `size` bytes."""
+        return self._context.outbox.has_capacity(self.stream_id, size)
+
+    def wait_for_capacity(self, size: int) -> None:
+        """Call the handler's ``writable`` when a message of `size` bytes may be sent."""
+        if not self.is_over:
+            self._context.outbox.wait(self.stream_id, size)
+
+    def respond(self, message: bytes) -> None:
+        """Send the only response message and finish the call with OK."""
+        if self.is_over:
+            return
+        engine, stream_id = self._context.engine, self.stream_id
+        self._end(len(message))
+        try:
+            engine.send_response(stream_id, RESPONSE_HEADERS)
+            engine.send_data(stream_id, PREFIX.pack(0, len(message)) + message)
+            engine.send_trailers(stream_id, OK_TRAILERS)
+        except EngineError:  # the client has reset the stream, and the event is still queued
+            return
+
+    def send(self, message: bytes, suffix: bytes = b"") -> None:
+        """Send `message` followed by `suffix` as one streamed message.
+
+        A large `message` is not copied, so calls that send the same object share its memory.
+        """
+        if not self._has_sent_headers:
+            self.send_headers(RESPONSE_HEADERS)
+        prefix = PREFIX.pack(0, len(message) + len(suffix))
+        if len(message) <= SMALL_REPLY_BYTES:
+            self.send_body(prefix + message + suffix)
+        else:
+            self.send_body(prefix)
+            self.send_body(message)
+            self.send_body(suffix)
+
+    def send_headers(self, headers: Headers) -> None:
+        """Send the response headers."""
+        if self.is_over:
+            return
+        self._has_sent_headers = True
+        self._context.outbox.added(0)
+        try:
+            self._context.engine.send_response(self.stream_id, headers)
+        except EngineError:
+            return
+
+    def send_body(self, data: bytes) -> None:
+        """Send a part of the response body."""
+        if self.is_over or not data:
+            return
+        self._context.outbox.added(len(data))
+        try:
+            self._context.engine.send_data(self.stream_id, data)
+        except EngineError:
+            return
+
+    def finish(self, status: Status, message: str = "", metadata: Metadata = ()) -> None:
+        """End a gRPC call with a status, after the messages that are already queued."""
+        trailers = trailers_for(status, message, metadata)
+        self.finish_with(trailers if self._has_sent_headers else RESPONSE_HEADERS + trailers)
+
+    def finish_with(self, headers: Headers) -> None:
+        """End the response with trailers, or with its only headers if none were sent."""
+        if self.is_over:
+            return
+        engine = self._context.engine
+        self._end(0)
+        try:
+            if not self._has_sent_headers:
+                engine.send_response(self.stream_id, headers, end_stream=True)
+            elif headers:
+                engine.send_trailers(self.stream_id, headers)
+            else:
+                engine.end_stream(self.stream_id)
+        except EngineError:
+            return
+
+    def fail(self, error: BadRequest) -> None:
+        """End the call with an error of this layer, and cancel its handler."""
+        handler = self.handler
+        if self.kind != PLAIN:
+            # After a message was delivered, the error must not claim that the call had no effect.
+            self.finish(error.status, str(error), () if self.has_request else error.metadata)
+        elif not self._has_sent_headers:
+            is_too_large = error.metadata == too_large().metadata
+            self.finish_with([(b":status", b"413" if is_too_large else b"503")])
+        else:
+            self.reset(NO_ERROR)
+            return
+        if handler is not None:
+            handler.cancelled()
+
+    def reset(self, error_code: int) -> None:
+        """Send RST_STREAM, which discards the queued messages, and cancel the handler."""
+        self._context.outbox.added(0)
+        try:
+            self._context.engine.reset_stream(self.stream_id, error_code)
+        except EngineError:
+            return
+        finally:
+            self._cancel()
+
+    def closed(self) -> None:
+        """Handle the end of the stream or of its connection."""
+        if not self.is_over:
+            self._cancel()
+        self._context.unsent_responses -= 1
+
+    def _cancel(self) -> None:
+        if not self.is_over:
+            handler, self.is_half_closed = self.handler, True
+            self._end(0)
+            if handler is not None:
+                handler.cancelled()
+
+    def _end(self, queued_bytes: int) -> None:
+        """Detach the handler and release the memory of the request."""
+        context = self._context
+        self.is_over, self.handler, self._buffer = True, None, None
+        context.unsent_responses += 1
+        context.outbox.added(queued_bytes)
+        if not self.is_half_closed:
+            context.half_open.append(self)
+        if self._held_bytes:
+            self.account()
+        if self._is_paused:
+            self.resume_reading()
+
+
+def _is_one_message(data: bytes) -> bool:
+    """Return whether `data` is exactly one uncompressed message."""
+    size = len(data) - PREFIX_BYTES
+    return size >= 0 and data[:PREFIX_BYTES] == PREFIX.pack(0, size)
+
+
+def _end_of_message(buffer: bytearray) -> int:
+    """Return where the first message ends, or a position beyond `buffer` if it is incomplete."""
+    if len(buffer) < PREFIX_BYTES:
+        return PREFIX_BYTES
+    is_compressed, size = PREFIX.unpack_from(buffer)
+    if is_compressed > 1:
+        raise BadRequest(Status.INTERNAL, "the request body is not a sequence of gRPC messages")
+    if size > MESSAGE_BYTES_MAX:
+        raise too_large()
+    return PREFIX_BYTES + int(size)
+
+
+def _truncated() -> BadRequest:
+    return BadRequest(Status.INTERNAL, "the request ends in the middle of a message")

@@ -1,0 +1,271 @@
+"""The server side of one HTTP/2 connection, without I/O.
+
+The driver passes in received bytes and ticks, and writes what :meth:`Http2Connection.data_to_send`
+returns. The engine does framing, HPACK and flow control. This module turns its events into calls,
+and enforces deadlines, keepalive and graceful shutdown. Times are monotonic seconds.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
+from kvorum_server.transport.http2.call import CALL_BYTES, STREAMING, Call, CallContext
+from kvorum_server.transport.http2.engine import (
+    ENHANCE_YOUR_CALM,
+    NO_ERROR,
+    ConnectionClosed,
+    DataReceived,
+    EngineError,
+    PingAcknowledged,
+    RequestReceived,
+    SettingsReceived,
+    StreamClosed,
+    TrailersReceived,
+    WindowUpdated,
+    start_engine,
+)
+from kvorum_server.transport.http2.messages import BadRequest
+from kvorum_server.transport.http2.outbox import Outbox
+from kvorum_server.transport.status import Status
+
+Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
+"""Gives a new call a handler, or finishes it. Receives the request headers; raises BadRequest."""
+
+TICK_SECONDS: Final = 0.25
+STALL_TICKS: Final = 4
+"""Ticks between checks for replies that the client does not read."""
+PING_TICKS: Final = 40
+"""Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
+SILENCE_TICKS_MAX: Final = 120
+"""Ticks without any sign of life after which the connection is closed."""
+INCOMPLETE_SECONDS_MAX: Final = 20.0
+"""How long a client may pause in the middle of a request."""
+
+SLICE_BYTES: Final = 32 << 10
+"""Input is processed in slices, because compressed headers expand a few hundred times."""
+WRITE_BYTES_MAX: Final = 128 << 10
+SHUTDOWN_PING: Final = b"shutdown"
+
+
+class Http2Connection:
+    """One connection. ``wake`` is called when :meth:`data_to_send` has something to return."""
+
+    def __init__(
+        self,
+        route: Route,
+        wake: Callable[[], None],
+        *,
+        streams_max: int,
+        requests: RequestBudget,
+        replies: ReplyBudget,
+    ) -> None:
+        self._route = route
+        self._engine = start_engine(streams_max)
+        self._replies = replies
+        self.outbox = Outbox(self._engine, replies, wake)
+        self._context = CallContext(self._engine, self.outbox, requests)
+        self._calls: dict[int, Call] = {}
+        self.is_closed = False
+        """Whether the driver must close the transport after writing the remaining output."""
+        self.is_broken = False
+        """Whether the driver must abort the transport."""
+        self._ticks = self._silent_ticks = 0
+        self._has_sent_data = False
+        """Whether the backlog has shrunk since the last check for stalls."""
+        self._had_backlog = self._is_transport_full = False
+        self._needs_shutdown_ping = self._has_sent_notice = self._has_sent_goaway = False
+
+    # --- Input ---
+
+    def receive(self, data: bytes, now: float) -> int:
+        """Process received bytes and return the number of calls that they start."""
+        self._context.now, self._silent_ticks = now, 0
+        started: list[Call] = []
+        for offset in range(0, len(data), SLICE_BYTES):
+            if self.is_closed:
+                break
+            try:
+                self._engine.receive_data(data[offset : offset + SLICE_BYTES])
+            except EngineError:
+                self._break()
+                break
+            self._handle_events(started)
+        for call in started:
+            # Most requests arrive whole, and never count against the request budget.
+            if not call.has_request:
+                call.account()
+        self.outbox.added(0)
+        return len(started)
+
+    def _handle_events(self, started: list[Call]) -> None:
+        calls = self._calls
+        for event in self._engine.events():
+            if isinstance(event, StreamClosed):
+                closed = calls.pop(event.stream_id, None)
+                if closed is not None:
+                    closed.closed()
+                    self.outbox.forget(closed.stream_id)
+            elif isinstance(event, DataReceived):
+                calls[event.stream_id].receive(event.data, event.end_stream)
+            elif isinstance(event, RequestReceived):
+                started.append(self._start(event))
+            elif isinstance(event, WindowUpdated):
+                self.outbox.window_opened(event.stream_id)
+            elif isinstance(event, TrailersReceived):
+                calls[event.stream_id].receive(b"", True)
+            elif isinstance(event, SettingsReceived):
+                self.outbox.windows_changed()
+            elif isinstance(event, PingAcknowledged):
+                if event.opaque_data == SHUTDOWN_PING and self._has_sent_notice:
+                    self.stop_accepting_calls()
+            elif isinstance(event, ConnectionClosed):
+                self.is_closed = True
+
+    def _start(self, request: RequestReceived) -> Call:
+        call = Call(self._context, request.stream_id)
+        self._calls[call.stream_id] = call
+        call.is_half_closed = request.end_stream
+        try:
+            self._route(call, request.headers)
+        except BadRequest as error:
+            call.fail(error)
+        if call.is_half_closed:
+            call.receive(b"", True)
+        return call
+
+    # --- Output ---
+
+    def data_to_send(self) -> bytes:
+        """Return the next bytes to write. More may follow if there are WRITE_BYTES_MAX."""
+        if self.is_broken:
+            return b""
+        try:
+            data = self._drain_engine()
+            if len(data) < WRITE_BYTES_MAX and not self.is_closed and self._queue_follow_ups():
+                data += self._drain_engine()
+        except EngineError:
+            self._break()
+            return b""
+        return data
+
+    def _drain_engine(self) -> bytes:
+        queued = self._engine.queued_body_size()
+        data = self._engine.data_to_send(WRITE_BYTES_MAX)
+        if data:
+            self._has_sent_data |= self._engine.queued_body_size() < queued
+            self._handle_events([])
+        return data
+
+    def _queue_follow_ups(self) -> bool:
+        """Queue the frames that the engine would send ahead of those they must follow."""
+        if not (self._needs_shutdown_ping or self._context.half_open):
+            return False
+        if self._needs_shutdown_ping:
+            self._needs_shutdown_ping = False
+            self._engine.ping(SHUTDOWN_PING)
+        half_open, self._context.half_open = self._context.half_open, []
+        for call in half_open:
+            # A client that is still sending is told to stop once it has the whole response.
+            if call.stream_id in self._calls and not self._engine.queued_body_size(call.stream_id):
+                call.reset(NO_ERROR)
+        return True
+
+    def flushed(self, buffered_bytes: int) -> None:
+        """End a flush, after which the transport buffers `buffered_bytes`; wake waiting calls."""
+        outbox, self._is_transport_full = self.outbox, buffered_bytes > 0
+        overhead = CALL_BYTES * self._context.unsent_responses
+        outbox.flushed(self._engine.queued_body_size() + buffered_bytes + overhead)
+        for stream_id in outbox.take_writable():
+            handler = self._calls[stream_id].handler
+            if handler is not None:
+                handler.writable()
+
+    def transport_drained(self) -> None:
+        """Record that the client has read from a full transport, which is a sign of life."""
+        self._silent_ticks, self._has_sent_data = 0, True
+
+    # --- Time ---
+
+    def tick(self, now: float) -> None:
+        """Enforce the timeouts. The driver calls this every TICK_SECONDS, and then flushes."""
+        if self.is_closed:
+            return
+        self._context.now = now
+        self._ticks += 1
+        self._silent_ticks += 1
+        if self._silent_ticks >= SILENCE_TICKS_MAX:
+            self._break()
+            return
+        if self._silent_ticks == PING_TICKS:
+            self._queue(self._engine.ping)
+        if self._ticks % STALL_TICKS == 0:
+            self._end_overdue_calls(now)
+            self._end_stalled_calls()
+
+    def _end_overdue_calls(self, now: float) -> None:
+        for call in self._calls.values():
+            if call.is_over:
+                if not call.is_half_closed:
+                    self._context.half_open.append(call)
+            elif call.deadline <= now:
+                message = "the deadline of the call has expired"
+                call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
+            elif now - call.received_at > INCOMPLETE_SECONDS_MAX and call.is_incomplete:
+                message = f"the rest of the request did not arrive in {INCOMPLETE_SECONDS_MAX:g} s"
+                call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
+
+    def _end_stalled_calls(self) -> None:
+        """Discard the replies that the client does not read, if the node needs their memory."""
+        stalled = self.outbox.find_stalled(self._calls)
+        is_stuck = self._had_backlog and not self._has_sent_data
+        self._had_backlog, self._has_sent_data = self.outbox.unsent_bytes > 0, False
+        if not self._replies.is_full:
+            return
+        if stalled and not self._is_transport_full:
+            for stream_id in stalled:
+                self._calls[stream_id].reset(ENHANCE_YOUR_CALM)
+        elif is_stuck and self.outbox.unsent_bytes:
+            self._break()
+
+    # --- Shutdown ---
+
+    def begin_shutdown(self) -> None:
+        """Ask the client to start no more calls. Those that are already in flight are served.
+
+        The client acknowledges the ping after it has seen the first GOAWAY, so every call that it
+        started has arrived by then.
+        """
+        if not (self.is_closed or self._has_sent_notice):
+            self._has_sent_notice = self._needs_shutdown_ping = True
+            self._queue(self._engine.send_shutdown_notice)
+
+    def stop_accepting_calls(self) -> None:
+        """Send the final GOAWAY. The client may safely retry any later call on another node."""
+        if not (self.is_closed or self._has_sent_goaway):
+            self._has_sent_goaway = True
+            self._queue(self._engine.send_goaway)
+
+    def _queue(self, send_frame: Callable[[], None]) -> None:
+        try:
+            send_frame()
+        except EngineError:  # the engine is already terminating the connection
+            return
+        self.outbox.added(0)
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether no call can start and only bidirectional streams are still open."""
+        return self.is_closed or (
+            self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())
+        )
+
+    def _break(self) -> None:
+        self.is_closed = self.is_broken = True
+
+    def lost(self) -> None:
+        """Cancel all calls and release their memory, because the transport is closed."""
+        self._break()
+        calls, self._calls = self._calls, {}
+        for call in calls.values():
+            call.closed()
+        self.outbox.flushed(0)

@@ -1,0 +1,101 @@
+"""The gRPC wire format above HTTP/2: length-prefixed messages, timeouts and trailers."""
+
+import struct
+import zlib
+from typing import Final, TypeAlias
+from urllib.parse import quote
+
+from kvorum_server.transport.status import ERROR_KEY, Metadata, Status
+
+Headers: TypeAlias = list[tuple[bytes, bytes]]
+
+PREFIX_BYTES: Final = 5
+PREFIX: Final = struct.Struct(">BI")
+"""Precedes each message: whether it is compressed, and its length."""
+
+MESSAGE_BYTES_MAX: Final = 16 << 20
+"""The limit for a received message, also after decompression. Peers send the largest ones."""
+
+RESPONSE_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
+
+STATUS_MESSAGE_BYTES_MAX: Final = 2000
+"""Percent-encoding triples this at most, and clients accept 8 KiB of metadata by default."""
+UNESCAPED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+
+WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
+"""The ``wbits`` argument of zlib, by the name of the compression in ``grpc-encoding``."""
+
+UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+TIMEOUT_DIGITS_MAX: Final = 18
+"""The specification allows 8 digits, but some clients send more."""
+
+
+class BadRequest(Exception):
+    """A request violates the gRPC protocol or a limit. The call ends with this status."""
+
+    def __init__(self, status: Status, message: str, code: str = "MALFORMED") -> None:
+        super().__init__(message)
+        self.status = status
+        self.metadata: Metadata = [(ERROR_KEY, code)]
+
+
+def overloaded(resource: str) -> BadRequest:
+    """Return the error for a request that is rejected because a node-wide budget is used up."""
+    message = f"the node is overloaded with {resource}; try again shortly"
+    return BadRequest(Status.RESOURCE_EXHAUSTED, message, "BUSY")
+
+
+def too_large() -> BadRequest:
+    """Return the error for a message above MESSAGE_BYTES_MAX."""
+    message = f"the request message is larger than {MESSAGE_BYTES_MAX} bytes; send less data"
+    return BadRequest(Status.RESOURCE_EXHAUSTED, message, "LIMIT_EXCEEDED")
+
+
+def parse_timeout(value: bytes) -> float:
+    """Return the seconds in a ``grpc-timeout`` header. Raise BadRequest if it is malformed.
+
+    >>> parse_timeout(b"250m"), parse_timeout(b"2M")
+    (0.25, 120.0)
+    """
+    digits, unit = value[:-1], UNIT_SECONDS.get(value[-1:])
+    if unit is None or not digits.isdigit() or len(digits) > TIMEOUT_DIGITS_MAX:
+        message = f"grpc-timeout is {value[:40]!r}; it must be an integer and a unit, such as 500m"
+        raise BadRequest(Status.INTERNAL, message)
+    return int(digits) * unit
+
+
+def trailers_for(status: Status, message: str, metadata: Metadata) -> Headers:
+    """Return the trailers that end a call.
+
+    >>> trailers_for(Status.NOT_FOUND, "no café", ())
+    [(b'grpc-status', b'5'), (b'grpc-message', b'no caf%C3%A9')]
+    """
+    trailers = [(b"grpc-status", str(status.value).encode())]
+    # Cutting may split a character, and HTTP/2 forbids whitespace around a header value.
+    text = message.encode(errors="replace")[:STATUS_MESSAGE_BYTES_MAX].decode(errors="ignore")
+    if text := text.strip():
+        trailers.append((b"grpc-message", quote(text, UNESCAPED).encode()))
+    return trailers + [(key.encode(), value.encode()) for key, value in metadata]
+
+
+def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
+    """Return a decompressed message, or None if it exceeds `bytes_max`. Raise BadRequest."""
+    if encoding in (b"", b"identity"):
+        raise BadRequest(Status.INTERNAL, "a message is compressed, but grpc-encoding is not set")
+    if encoding not in WINDOW_BITS:
+        error = BadRequest(
+            Status.UNIMPLEMENTED, f"compression {encoding[:40]!r} is not supported; use gzip"
+        )
+        error.metadata = [*error.metadata, ("grpc-accept-encoding", "identity,deflate,gzip")]
+        raise error
+    decompressor = zlib.decompressobj(WINDOW_BITS[encoding])
+    try:
+        message = decompressor.decompress(data, bytes_max + 1)
+    except zlib.error:
+        message = b""
+    if len(message) > bytes_max:
+        return None
+    if not decompressor.eof or decompressor.unused_data:
+        raise BadRequest(Status.INTERNAL, f"a message is not valid {encoding.decode()} data")
+    return message

@@ -1,0 +1,123 @@
+"""Backpressure for the replies of one HTTP/2 connection.
+
+The engine queues whatever it is given, so senders ask :meth:`Outbox.has_capacity` first and
+otherwise wait. A stream whose client has stopped reading is *stalled*. Its queue counts against the
+node's budget, but not against the connection's share, so the connection's other calls continue.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from kvorum_server.transport.http2.budgets import ReplyBudget
+from kvorum_server.transport.http2.engine import Engine, EngineError
+
+STREAM_BYTES_MAX: Final = 64 << 10
+"""A stream with more than this in its queue accepts no further message."""
+
+
+class Outbox:
+    """Tracks the unsent bytes of a connection and the streams that wait for capacity."""
+
+    def __init__(self, engine: Engine, budget: ReplyBudget, wake: Callable[[], None]) -> None:
+        self._engine = engine
+        self._budget = budget
+        self._wake = wake
+        self.is_flush_due = False
+        self.unsent_bytes = 0
+        self._is_backlogged = False
+        self._waiting: dict[int, int] = {}
+        """The size of the next message, by stream id, in the order in which to wake the streams."""
+        self._blocked: dict[int, int] = {}
+        """Like ``_waiting``, for streams that need a WINDOW_UPDATE first."""
+        self._queue_sizes: dict[int, int] = {}
+        """The non-empty queues at the last :meth:`find_stalled`."""
+        self._stalled: dict[int, int] = {}
+        self._stalled_bytes = 0
+
+    def added(self, size: int) -> None:
+        """Record that `size` bytes were queued in the engine, and request a flush."""
+        self.unsent_bytes += size
+        self._budget.unsent_bytes += size
+        if not self.is_flush_due:
+            self.is_flush_due = True
+            self._wake()
+
+    def flushed(self, unsent_bytes: int) -> None:
+        """Record how much is still unsent after a flush."""
+        self._budget.unsent_bytes += unsent_bytes - self.unsent_bytes
+        self.unsent_bytes = unsent_bytes
+        if self._is_backlogged != (unsent_bytes > 0):
+            self._is_backlogged = unsent_bytes > 0
+            self._budget.backlogged_connections += 1 if self._is_backlogged else -1
+
+    def admits(self, size: int) -> bool:
+        """Return whether the connection may queue a message of `size` bytes."""
+        return self._budget.admits(self.unsent_bytes - self._stalled_bytes, size)
+
+    def has_capacity(self, stream_id: int, size: int) -> bool:
+        """Return whether a stream may queue a message of `size` bytes."""
+        return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
+
+    def wait(self, stream_id: int, size: int) -> None:
+        """Make :meth:`take_writable` return the stream when it may queue `size` bytes."""
+        self._waiting[stream_id] = size
+        self.added(0)
+
+    def take_writable(self) -> list[int]:
+        """Return as many of the waiting streams as the connection has capacity for."""
+        if not self._waiting:
+            return []
+        writable: list[int] = []
+        blocked: list[int] = []
+        planned = self.unsent_bytes - self._stalled_bytes
+        for stream_id, size in self._waiting.items():
+            if not self._budget.admits(planned, 0):
+                break
+            if self._engine.queued_body_size(stream_id) > STREAM_BYTES_MAX:
+                if self._is_window_closed(stream_id):
+                    blocked.append(stream_id)
+            elif self._budget.admits(planned, size):
+                writable.append(stream_id)
+                planned += size
+        for stream_id in blocked:
+            self._blocked[stream_id] = self._waiting.pop(stream_id)
+        for stream_id in writable:
+            del self._waiting[stream_id]
+        return writable
+
+    def window_opened(self, stream_id: int) -> None:
+        """Record that the client accepts more data on a stream."""
+        if stream_id in self._blocked:
+            self._waiting[stream_id] = self._blocked.pop(stream_id)
+        self._stalled_bytes -= self._stalled.pop(stream_id, 0)
+        self._queue_sizes.pop(stream_id, None)
+
+    def windows_changed(self) -> None:
+        """Record that a SETTINGS frame may have enlarged the window of every stream."""
+        self._waiting.update(self._blocked)
+        self._blocked.clear()
+
+    def forget(self, stream_id: int) -> None:
+        """Remove a closed stream."""
+        if self._waiting or self._blocked or self._queue_sizes:
+            self.window_opened(stream_id)
+            self._waiting.pop(stream_id, None)
+
+    def find_stalled(self, stream_ids: Iterable[int]) -> list[int]:
+        """Return the streams whose client has not read from them since the previous call."""
+        before, self._queue_sizes, self._stalled = self._queue_sizes, {}, {}
+        if self._engine.queued_body_size():
+            for stream_id in stream_ids:
+                size = self._engine.queued_body_size(stream_id)
+                if size and self._is_window_closed(stream_id):
+                    self._queue_sizes[stream_id] = size
+                    if stream_id in before:
+                        self._stalled[stream_id] = size
+        self._stalled_bytes = sum(self._stalled.values())
+        return list(self._stalled)
+
+    def _is_window_closed(self, stream_id: int) -> bool:
+        try:
+            return self._engine.stream_remote_window_size(stream_id) <= 0
+        except EngineError:  # the stream has just been closed
+            return False

@@ -1,0 +1,148 @@
+"""Serves an HTTP/2 request that is not gRPC, by passing it to the node's HTTP/1.1 server.
+
+Browsers, curl, Prometheus and gRPC proxies all offer both HTTP/2 and HTTP/1.1 in the TLS handshake.
+The node must choose HTTP/2 for the sake of gRPC, so it must serve the others over HTTP/2 too.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from kvorum_server.transport.connection import CONNECTION_INFO, Connection
+from kvorum_server.transport.http2.call import Call
+from kvorum_server.transport.http2.engine import INTERNAL_ERROR
+from kvorum_server.transport.http2.messages import Headers
+
+END_OF_HEAD = b"\r\n\r\n"
+REPLACED_REQUEST_HEADERS = frozenset({b"content-length", b"cookie", b"expect", b"host", b"te"})
+HOP_BY_HOP_HEADERS = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
+TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "peercert"})
+
+
+def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """Return the request line and headers, except ``Content-Length``, as HTTP/1.0.
+
+    In HTTP/1.0 the response body is never chunked, and it ends when the server closes. The engine
+    has already rejected names and values that contain line breaks.
+    """
+    fields = list(headers)
+    named = dict(fields)
+    lines = [b"%s %s HTTP/1.0" % (named[b":method"], named.get(b":path", b"*"))]
+    lines.append(b"host: " + named.get(b":authority", named.get(b"host", b"")))
+    if cookies := [value for name, value in fields if name == b"cookie"]:
+        lines.append(b"cookie: " + b"; ".join(cookies))
+    for name, value in fields:
+        if not name.startswith(b":") and name not in REPLACED_REQUEST_HEADERS:
+            lines.append(b"%s: %s" % (name, value))
+    return b"\r\n".join(lines)
+
+
+def response_headers(head: bytes) -> Headers:
+    """Convert the status line and headers of an HTTP/1 response."""
+    status_line, *lines = head.split(b"\r\n")
+    headers = [(b":status", status_line.split(b" ")[1])]
+    for line in lines:
+        name, _, value = line.partition(b":")
+        if name.lower() not in HOP_BY_HOP_HEADERS:
+            headers.append((name.lower(), value.strip()))
+    return headers
+
+
+class PlainCall(asyncio.Transport):
+    """The handler of one HTTP/2 request, and the HTTP/1.1 server's transport for it."""
+
+    def __init__(
+        self,
+        call: Call,
+        head: bytes,
+        *,
+        connection: Connection,
+        transport: asyncio.BaseTransport,
+        http: Callable[[], asyncio.Protocol],
+    ) -> None:
+        super().__init__()
+        self._call = call
+        self._request_head = head
+        self._connection = connection
+        self._transport = transport
+        self._http = http
+        self._protocol: asyncio.Protocol | None = None
+        self._response_head: bytes | None = b""
+        """The response so far; None once its headers have been sent."""
+        self._is_closing = self._is_paused = False
+
+    # --- CallHandler ---
+
+    def received(self, message: bytes) -> None:
+        """Pass the complete request to the HTTP server."""
+        self._protocol = protocol = self._http()
+        protocol.connection_made(self)
+        if not self._is_closing:
+            length = b"\r\ncontent-length: %d" % len(message)
+            protocol.data_received(self._request_head + length + END_OF_HEAD + message)
+
+    def half_closed(self) -> None:
+        """See ``CallHandler``. Not called, because the request is not a stream."""
+
+    def writable(self) -> None:
+        """See ``CallHandler``."""
+        if self._is_paused and self._protocol is not None:
+            self._is_paused = False
+            self._protocol.resume_writing()
+
+    def cancelled(self) -> None:
+        """See ``CallHandler``."""
+        self._disconnect()
+
+    # --- asyncio.Transport ---
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Send a part of the HTTP/1 response."""
+        body = bytes(data)
+        if self._response_head is not None:
+            head, is_complete, body = (self._response_head + body).partition(END_OF_HEAD)
+            if not is_complete:
+                self._response_head = head
+                return
+            self._response_head = None
+            self._call.send_headers(response_headers(head))
+        self._call.send_body(body)
+        if not (self._is_paused or self._call.can_send(0)) and self._protocol is not None:
+            self._is_paused = True
+            self._call.wait_for_capacity(0)
+            self._protocol.pause_writing()
+
+    def close(self) -> None:
+        """End the response."""
+        if self._response_head is None:
+            self._call.finish_with([])
+            self._disconnect()
+        else:
+            self.abort()
+
+    def abort(self) -> None:
+        """Reset the stream."""
+        if not self._call.is_over:
+            self._call.reset(INTERNAL_ERROR)
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        if not self._is_closing and self._protocol is not None:
+            asyncio.get_running_loop().call_soon(self._protocol.connection_lost, None)
+        self._is_closing = True
+
+    def is_closing(self) -> bool:
+        """Return whether the response has ended."""
+        return self._is_closing
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Describe the HTTP/2 connection, but do not expose its socket."""
+        if name == CONNECTION_INFO:
+            return self._connection
+        return self._transport.get_extra_info(name, default) if name in TRANSPORT_INFO else default
+
+    def pause_reading(self) -> None:
+        """Do nothing, because the whole request has been delivered."""
+
+    def resume_reading(self) -> None:
+        """Do nothing, because the whole request has been delivered."""

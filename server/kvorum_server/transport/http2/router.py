@@ -1,0 +1,159 @@
+"""Selects the handler of each call on a connection, and authorizes the caller."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
+from kvorum_proto.shorten import shorten
+from kvorum_server.transport.call_guard import Anybody, Authorize, requirement_of, status_of
+from kvorum_server.transport.connection import Connection
+from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallHandler
+from kvorum_server.transport.http2.messages import parse_timeout
+from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import ERROR_KEY, Status
+
+HeaderFields: TypeAlias = tuple[tuple[bytes, bytes], ...]
+OpenCall: TypeAlias = Callable[[Call], CallHandler]
+
+PACKAGE: Final = "kvorum.v1."
+"""Omitted from the method names in ``call_guard``, which frame streams share."""
+BEARER: Final = "Bearer "
+CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
+
+AUTHORIZATIONS_MAX: Final = 256
+UNLIMITED_CALL_BYTES: Final = 16 << 10
+"""The memory charged for a call that anybody may make, since no service limits their number."""
+
+
+@dataclass(frozen=True, slots=True)
+class Method:
+    """A gRPC method. ``bind`` is called once per caller, and its result once per call."""
+
+    bind: Callable[[RemoteCaller], OpenCall]
+    kind: int = UNARY
+
+
+@dataclass(frozen=True, slots=True)
+class Authorization:
+    """A caller's permission to call a method."""
+
+    open_call: OpenCall
+    kind: int
+    pinned_bytes: int
+
+
+class Rejection:
+    """Rejects a call when its first message arrives.
+
+    Some clients lose a status that arrives while they are still writing that message.
+    """
+
+    def __init__(self, call: Call, error: Error) -> None:
+        self._call = call
+        self._error = error
+
+    def received(self, message: bytes) -> None:
+        """See ``CallHandler``."""
+        self.half_closed()
+
+    def half_closed(self) -> None:
+        """See ``CallHandler``."""
+        error = self._error
+        code = (ERROR_KEY, ErrorCode.Name(error.code))
+        self._call.finish(status_of(error), error.message, [code])
+
+    def writable(self) -> None:
+        """See ``CallHandler``."""
+
+    def cancelled(self) -> None:
+        """See ``CallHandler``."""
+
+
+class Router:
+    """Routes the calls of one connection.
+
+    ``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not gRPC.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        methods: Mapping[bytes, Method],
+        authorize: Authorize,
+        open_plain: Callable[[Call, HeaderFields], CallHandler],
+    ) -> None:
+        self._connection = connection
+        self._methods = methods
+        self._authorize = authorize
+        self._open_plain = open_plain
+        self._authorizations: dict[tuple[bytes, bytes], Authorization] = {}
+        """Keyed by the path and the ``authorization`` header."""
+        self._accounts_version: object = None
+
+    def set_accounts_version(self, version: object) -> None:
+        """Discard the cached authorizations if `version` has changed."""
+        if version != self._accounts_version:
+            self._accounts_version = version
+            self._authorizations.clear()
+
+    def route(self, call: Call, fields: HeaderFields) -> None:
+        """See ``Route``."""
+        headers = dict(fields)
+        path, content_type = headers.get(b":path", b""), headers.get(b"content-type", b"")
+        if not _is_grpc(content_type):
+            self._route_plain(call, path, fields)
+            return
+        if headers[b":method"] != b"POST":
+            call.finish_with([(b":status", b"405"), (b"allow", b"POST")])
+            return
+        key = (path, headers.get(b"authorization", b""))
+        authorization = self._authorizations.get(key) or self._admit(call, key)
+        if authorization is None:
+            return
+        timeout = headers.get(b"grpc-timeout")
+        if timeout is not None:
+            call.deadline = call.received_at + parse_timeout(timeout)
+        call.encoding = headers.get(b"grpc-encoding", b"")
+        call.kind, call.pinned_bytes = authorization.kind, authorization.pinned_bytes
+        call.handler = authorization.open_call(call)
+        if call.pinned_bytes:
+            call.account()
+
+    def _route_plain(self, call: Call, path: bytes, fields: HeaderFields) -> None:
+        if path in self._methods:
+            call.finish_with([(b":status", b"415")])
+            return
+        call.kind = PLAIN
+        call.pinned_bytes = UNLIMITED_CALL_BYTES + sum(len(value) for _, value in fields)
+        call.handler = self._open_plain(call, fields)
+        call.account()
+
+    def _admit(self, call: Call, key: tuple[bytes, bytes]) -> Authorization | None:
+        """Authorize the caller. Return None after arranging for the call to be rejected."""
+        path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
+        method = self._methods.get(key[0])
+        if method is None:
+            call.finish(Status.UNIMPLEMENTED, f"this node has no method {shorten(path)!r}")
+            return None
+        name, connection = path[1:].removeprefix(PACKAGE), self._connection
+        token = credentials.removeprefix(BEARER) if credentials.startswith(BEARER) else ""
+        caller = connection.calls(token)
+        reason = connection.check_tls(name)
+        error = Error(code=UNAUTHENTICATED, message=reason) if reason else None
+        if error := error or self._authorize(name, caller):
+            call.kind, call.handler = method.kind, Rejection(call, error)
+            return None
+        connection.served(name)
+        required = requirement_of(name)
+        pinned_bytes = UNLIMITED_CALL_BYTES if required is Anybody.AT_ALL else 0
+        authorization = Authorization(method.bind(caller), method.kind, pinned_bytes)
+        if not isinstance(required, str):  # the use of a capability is audited for each call
+            if len(self._authorizations) >= AUTHORIZATIONS_MAX:
+                self._authorizations.clear()
+            self._authorizations[key] = authorization
+        return authorization
+
+
+def _is_grpc(content_type: bytes) -> bool:
+    return content_type in CONTENT_TYPES or content_type.partition(b";")[0] in CONTENT_TYPES

@@ -1,0 +1,224 @@
+"""Connects HTTP/2 connections to asyncio transports, and shuts them down gracefully."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import cast
+
+from kvorum_server.transport.call_guard import Authorize
+from kvorum_server.transport.connection import Connection
+from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
+from kvorum_server.transport.http2.call import Call
+from kvorum_server.transport.http2.connection import (
+    TICK_SECONDS,
+    WRITE_BYTES_MAX,
+    Http2Connection,
+)
+from kvorum_server.transport.http2.plain_call import PlainCall, request_head
+from kvorum_server.transport.http2.router import HeaderFields, Method, Router
+
+CALLS_PER_ITERATION = 1024
+"""A connection that starts more calls in one read lets the rest of the node run before the next."""
+LINGER_SECONDS = 1.0
+"""How long to wait for the client to close. Closing first could discard the last responses."""
+SHUTDOWN_PING_SECONDS = 0.5
+"""How long a client may take to acknowledge the shutdown notice."""
+
+
+class Http2Server:
+    """All HTTP/2 connections of a node.
+
+    ``methods`` maps paths such as ``/kvorum.v1.Store/Get`` to gRPC methods, and ``http`` creates
+    the protocol that serves all other requests. A result of ``authorize`` is reused for as long as
+    ``accounts_version`` returns the same value.
+    """
+
+    def __init__(
+        self,
+        methods: Mapping[str, Method],
+        *,
+        authorize: Authorize,
+        accounts_version: Callable[[], object],
+        http: Callable[[], asyncio.Protocol],
+        streams_max: int,
+        replies: ReplyBudget,
+    ) -> None:
+        self.methods = {path.encode(): method for path, method in methods.items()}
+        self.authorize = authorize
+        self.accounts_version = accounts_version
+        self.http = http
+        self.streams_max = streams_max
+        self.requests = RequestBudget()
+        self.replies = replies
+        self._protocols: dict[Http2Protocol, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopping = False
+
+    def serve(
+        self, connection: Connection, transport: asyncio.Transport, first: bytes
+    ) -> "Http2Protocol":
+        """Take over a connection. `first` holds the bytes that were already received."""
+        protocol = Http2Protocol(self, connection)
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        if self._is_stopping:
+            # Without a SETTINGS frame, clients count the connection as failed and try elsewhere.
+            transport.abort()
+            return protocol
+        self._protocols[protocol] = None
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
+        protocol.data_received(first)
+        return protocol
+
+    def forget(self, protocol: "Http2Protocol") -> None:
+        """Remove a closed connection."""
+        self._protocols.pop(protocol, None)
+        if not self._protocols and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _tick(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(TICK_SECONDS, self._tick)
+        self.requests.tick()
+        for protocol in list(self._protocols):
+            protocol.http2.tick(loop.time())
+            protocol.flush()
+
+    def enforce_reply_budget(self) -> None:
+        """Abort the connections with the most unsent replies until the rest fit in the budget."""
+        while self.replies.is_exceeded:
+            max(self._protocols, key=lambda one: one.http2.outbox.unsent_bytes).abort()
+
+    def begin_shutdown(self) -> None:
+        """Send GOAWAY on every connection and reject new ones. Running calls continue."""
+        if self._is_stopping:
+            return
+        self._is_stopping = True
+        for protocol in self._protocols:
+            protocol.http2.begin_shutdown()
+        asyncio.get_running_loop().call_later(SHUTDOWN_PING_SECONDS, self._stop_accepting_calls)
+
+    def _stop_accepting_calls(self) -> None:
+        for protocol in self._protocols:
+            protocol.http2.stop_accepting_calls()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether every call with a single request has been answered after the shutdown began."""
+        return all(protocol.http2.is_drained for protocol in self._protocols)
+
+    async def wait_closed(self, seconds: float) -> None:
+        """Give the clients `seconds` to receive their last responses and disconnect."""
+        if self._protocols:
+            await asyncio.wait([protocol.lost for protocol in self._protocols], timeout=seconds)
+
+
+class Http2Protocol(asyncio.Protocol):
+    """One HTTP/2 connection. Everything that a loop iteration sends leaves in one write."""
+
+    def __init__(self, server: Http2Server, connection: Connection) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._server = server
+        self._connection = connection
+        self._router = Router(connection, server.methods, server.authorize, self._open_plain)
+        self.http2 = Http2Connection(
+            self._router.route,
+            self._flush_soon,
+            streams_max=server.streams_max,
+            requests=server.requests,
+            replies=server.replies,
+        )
+        self._transport: asyncio.Transport
+        self._is_full = False
+        self._linger: asyncio.TimerHandle | None = None
+        self.lost: asyncio.Future[None] = self._loop.create_future()
+
+    def _open_plain(self, call: Call, fields: HeaderFields) -> PlainCall:
+        return PlainCall(
+            call,
+            request_head(fields),
+            connection=self._connection,
+            transport=self._transport,
+            http=self._server.http,
+        )
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Store the transport."""
+        self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
+
+    def data_received(self, data: bytes) -> None:
+        """Start the calls in `data` and send what can be answered immediately."""
+        self.http2.outbox.is_flush_due = True  # the flush below makes a scheduled one unnecessary
+        self._router.set_accounts_version(self._server.accounts_version())
+        if self.http2.receive(data, self._loop.time()) > CALLS_PER_ITERATION:
+            self._transport.pause_reading()
+            self._loop.call_soon(self._resume_reading)
+        self.flush()
+
+    def _resume_reading(self) -> None:
+        if not (self._is_full or self._transport.is_closing()):
+            self._transport.resume_reading()
+
+    def _flush_soon(self) -> None:
+        self._loop.call_soon(self.flush)
+
+    def flush(self) -> None:
+        """Write the pending output until the transport is full."""
+        http2, transport = self.http2, self._transport
+        http2.outbox.is_flush_due = False
+        if self._linger is not None or transport.is_closing():
+            return
+        while not self._is_full and (data := http2.data_to_send()):
+            transport.write(data)
+            if len(data) < WRITE_BYTES_MAX or transport.is_closing():
+                break
+        if http2.is_broken:
+            self.abort()
+        elif http2.is_closed:
+            self._close_gracefully()
+        else:
+            http2.flushed(transport.get_write_buffer_size())
+            self._server.enforce_reply_budget()
+
+    def pause_writing(self) -> None:
+        """Stop reading too, because every request, even a ping, adds to the output."""
+        self._is_full = True
+        self._transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        """Continue in both directions."""
+        self._is_full = False
+        self.http2.transport_drained()
+        self._resume_reading()
+        self._flush_soon()
+
+    def _close_gracefully(self) -> None:
+        self.http2.lost()
+        self._linger = self._loop.call_later(LINGER_SECONDS, self.abort)
+        if self._transport.can_write_eof():
+            with contextlib.suppress(OSError):  # the client has already disconnected
+                self._transport.write_eof()
+        else:
+            self._transport.close()
+
+    def abort(self) -> None:
+        """Cancel all calls and close the connection immediately."""
+        self.http2.lost()
+        self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """Cancel all calls."""
+        if self._linger is not None:
+            self._linger.cancel()
+        self.http2.lost()
+        self._server.forget(self)
+        if not self.lost.done():
+            self.lost.set_result(None)
+
+    async def close(self) -> None:
+        """Abort the connection and wait until it is closed."""
+        self.abort()
+        await asyncio.shield(self.lost)

@@ -1,0 +1,180 @@
+"""Runs a coroutine handler for a gRPC call, with the same interface as a frame stream."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import NoReturn, TypeAlias
+
+from kvorum_proto.wire.stream import StreamBroken
+from kvorum_server.transport.http2.call import NEVER, STREAMING, Call
+from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.status import Aborted, Metadata, Status
+
+Serve: TypeAlias = Callable[["TaskCall"], Awaitable[None]]
+
+
+class Tasks:
+    """The tasks that serve gRPC calls. ``report`` logs an unexpected exception."""
+
+    def __init__(self, report: Callable[[Exception], object]) -> None:
+        self._report = report
+        self._running: set[asyncio.Task[None]] = set()
+
+    def start(self, call: Call, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
+        """Run `work` for `call`."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._running.add(task)
+
+        def ended(task: "asyncio.Task[None]") -> None:
+            self._running.discard(task)
+            error = None if task.cancelled() else task.exception()
+            if isinstance(error, Exception):
+                self.failed(call, error)
+
+        task.add_done_callback(ended)
+        return task
+
+    def failed(self, call: Call, error: Exception) -> None:
+        """End a call whose handler has a bug. No request may stop the node in this way."""
+        self._report(error)
+        call.finish(Status.UNKNOWN, "the call failed unexpectedly; see the log of the node")
+
+    async def close(self) -> None:
+        """Cancel all tasks and wait for them."""
+        for task in self._running:
+            task.cancel()
+        if self._running:
+            await asyncio.wait(self._running)
+
+
+class TaskCall:
+    """A call whose handler runs in a task. It starts with the first request message.
+
+    The task is cancelled when the call is. At most one message waits to be read; until then, the
+    client's flow-control window stays closed.
+    """
+
+    def __init__(self, call: Call, caller: RemoteCaller, serve: Serve, tasks: Tasks) -> None:
+        self.call = call
+        self.caller = caller
+        self._serve = serve
+        self._tasks = tasks
+        self._task: asyncio.Task[None] | None = None
+        self._message: bytes | None = None
+        self._has_ended = False
+        """Whether the request has no further messages."""
+        self._consumer: Callable[[bytes], None] | None = None
+        self._failure: BaseException | None = None
+        """The exception that the consumer raised."""
+        self._reader: asyncio.Future[None] | None = None
+        self._writer: asyncio.Future[None] | None = None
+
+    # --- For the handler ---
+
+    async def read(self) -> bytes | None:
+        """Return the next message, or None at the end of the request."""
+        while self._message is None:
+            if self._failure is not None:
+                raise self._failure
+            if self._has_ended:
+                return None
+            self._reader = asyncio.get_running_loop().create_future()
+            await self._reader
+        message, self._message = self._message, None
+        self.call.resume_reading()
+        return message
+
+    def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
+        """See ``Stream``."""
+        self._consumer = consumer
+        if consumer is not None and self._message is not None:
+            message, self._message = self._message, None
+            self.received(message)
+            self.call.resume_reading()
+
+    async def write(self, message: bytes, /) -> None:
+        """Send a message, and wait until the call has capacity for another."""
+        self.post(message)
+        await self.wait_for_capacity(0)
+
+    def post(self, message: bytes, /) -> None:
+        """See ``Stream``."""
+        if self.call.is_over:
+            raise StreamBroken("the stream is closed")
+        self.call.send(message)
+
+    @property
+    def is_full(self) -> bool:
+        """See ``Stream``."""
+        return not self.call.can_send(0)
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until a message of `size` bytes may be sent."""
+        while not self.call.can_send(size):
+            self._writer = asyncio.get_running_loop().create_future()
+            self.call.wait_for_capacity(size)
+            await self._writer
+
+    def time_remaining(self) -> float | None:
+        """Return the seconds until the caller's deadline, or None if there is no deadline."""
+        deadline = self.call.deadline
+        return None if deadline == NEVER else deadline - asyncio.get_running_loop().time()
+
+    async def abort(self, status: Status, message: str, metadata: Metadata = (), /) -> NoReturn:
+        """End the call with a status, a message and trailing metadata. Never returns."""
+        self.call.finish(status, message, metadata)
+        raise Aborted(message)
+
+    def interrupt(self, status: Status, message: str, metadata: Metadata) -> None:
+        """End the call from outside its task."""
+        self.call.finish(status, message, metadata)
+        self.cancelled()
+
+    # --- CallHandler ---
+
+    def received(self, message: bytes) -> None:
+        """See ``CallHandler``."""
+        if self._failure is not None:
+            return
+        if self._consumer is not None:
+            try:
+                self._consumer(message)
+            except BaseException as error:  # noqa: BLE001 - re-raised by read
+                self._failure = error
+                _wake(self._reader)
+            return
+        self._message = message
+        if self.call.kind == STREAMING:
+            self.call.pause_reading()
+        else:
+            self._has_ended = True
+        self._continue_reading()
+
+    def half_closed(self) -> None:
+        """See ``CallHandler``."""
+        self._has_ended = True
+        self._continue_reading()
+
+    def writable(self) -> None:
+        """See ``CallHandler``."""
+        _wake(self._writer)
+
+    def cancelled(self) -> None:
+        """See ``CallHandler``."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def _continue_reading(self) -> None:
+        if self._task is None:
+            self._task = self._tasks.start(self.call, self._run())
+        _wake(self._reader)
+
+    async def _run(self) -> None:
+        with contextlib.suppress(Aborted, StreamBroken):
+            await self._serve(self)
+        self.call.finish(Status.OK)
+
+
+def _wake(waiter: "asyncio.Future[None] | None") -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)
