@@ -456,7 +456,11 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
             2,
             "apply only to a local cluster",
         ),
-        (["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t"], 2, "does not name"),
+        (
+            ["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t"],
+            2,
+            "is not listed in --initial-cluster",
+        ),
     ],
 )
 def test_restore_with_invalid_options_is_rejected(

@@ -274,7 +274,7 @@ def test_newer_log_format_is_rejected(node: NodeProcess) -> None:
     prefix = encode_prefix(int(path.stem), len(data), version=newer)
     path.write_bytes(prefix + data[PREFIX_BYTES:])
     node.start()
-    line = f"{path.name} has format {newer}, this program knows formats up to {LOG_FORMAT}"
+    line = f"{path.name} has format {newer}, but this release supports formats up to {LOG_FORMAT}"
     assert line in startup_error(node)
 
 
@@ -285,7 +285,7 @@ def test_newer_state_format_is_rejected(node: NodeProcess) -> None:
     engine.close()
     node.start()
     line = startup_error(node)
-    assert "state has format 2, this program knows formats up to 1" in line
+    assert "state has format 2, but this release supports formats up to 1" in line
     assert "upgrade" in line
 
 
@@ -293,7 +293,7 @@ def test_deleted_state_is_reported(node: NodeProcess) -> None:
     shutil.rmtree(node.data / "state")
     node.start()
     assert re.search(
-        r"the state of group \d ends at entry 0, but a checkpoint at", startup_error(node)
+        r"the state of group \d ends at entry 0, but the log records", startup_error(node)
     )
 
 
@@ -335,7 +335,7 @@ async def test_node_exits_when_initial_clusters_differ(tmp_path: Path) -> None:
         for node in nodes:
             node.start()
         stopped = await one_stops(nodes)
-        assert "were started with different --initial-cluster texts; give all" in startup_error(
+        assert "were started with different --initial-cluster values; use the" in startup_error(
             stopped
         )
     finally:
@@ -388,7 +388,7 @@ async def test_emptied_member_and_member_of_another_cluster_are_rejected(
         shutil.move(lost.data, tmp_path / "lost")
         lost.start()
         line = await asyncio.to_thread(startup_error, lost)
-        assert "was it emptied or lost?" in line
+        assert "if the directory was emptied or lost" in line
         assert f"`kvorum member replace {lost.name}`" in line
         await client.put("meanwhile", "2")
 

@@ -81,7 +81,7 @@ async def test_unmounted_log_directory_stops_the_node_without_data_loss(cluster:
         (node.data / "log").mkdir()
         node.start()
     for node in cluster.nodes:
-        assert "has no write-ahead log: is a disk not mounted" in last_log_line(node)
+        assert "has no write-ahead log; check that the correct disk" in last_log_line(node)
         (node.data / "log").rmdir()
         node.data.with_suffix(".away").rename(node.data / "log")
     cluster.start()

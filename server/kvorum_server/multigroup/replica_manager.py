@@ -51,11 +51,11 @@ from kvorum_server.replica.batching import error_result
 from kvorum_server.replica.outbox import Outbox, TurnBudget
 from kvorum_server.replica.replica import Replica
 from kvorum_server.replica.requests import NODES
+from kvorum_server.storage.disk_space import resume_bytes
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import BootstrapRecord
 from kvorum_server.storage.recovery import Recovered
-from kvorum_server.storage.room import resume_bytes
 from kvorum_server.types import (
     CATALOG_GROUP,
     Envelope,

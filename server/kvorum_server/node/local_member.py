@@ -16,7 +16,7 @@ from kvorum_server.node.startup_checks import (
     check_restart,
     moved_members,
 )
-from kvorum_server.peers.handshake import Self
+from kvorum_server.peers.handshake import LocalNode
 from kvorum_server.placement.bootstrap import choices_of, choices_told, common_level, make_bootstrap
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
@@ -78,7 +78,7 @@ class LocalMember:
 
     # --- Used by peer streams ---
 
-    def introduction(self) -> Self:
+    def introduction(self) -> LocalNode:
         """Return this node's side of the handshake."""
         config, manager = self._config, self._manager
         directory = manager.directory
@@ -86,7 +86,7 @@ class LocalMember:
         roster = None if catalog is None else catalog.roster
         bootstrap = manager.bootstrap if manager.has_bootstrapped else None
         configured = choices_told(config, founds=self._is_bootstrapper)
-        return Self(
+        return LocalNode(
             name=config.name,
             identity=manager.identity,
             boot=manager.boot,

@@ -58,7 +58,7 @@ from kvorum_server.node.state_opening import leave_note, open_directory
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
 from kvorum_server.node.worker import Worker
 from kvorum_server.peers.peer_connections import PeerConnections
-from kvorum_server.storage.data_directory import Anchors, OpenLog, must_join
+from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
@@ -175,9 +175,11 @@ class Node:
         )
         resources.callback(opened.close)
         resources.callback(self._close_engine, engine)
-        self._anchors = Anchors(self.config.data)
+        self._directory_monitor = DirectoryMonitor(self.config.data)
         if opened.damage is not None:
-            self._log.error("quarantined", damage=opened.damage.found, moved_to=str(opened.place))
+            self._log.error(
+                "quarantined", damage=opened.damage.found, moved_to=str(opened.moved_to)
+            )
         if opened.recovered.torn_bytes:
             self._log.info("torn tail cut", bytes=opened.recovered.torn_bytes)
         return opened, engine, manager
@@ -462,7 +464,7 @@ class Node:
 
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
-        self._anchors.check()
+        self._directory_monitor.check()
         self.absences.look(self.core.manager.peers, now)
         if step := self.clock_steps.look(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))

@@ -310,7 +310,7 @@ class NodeCore:
             self._leaderless.look(now)
             if self._sent_log_end != self.wal.durable_end:
                 self._sent_log_end = self.wal.durable_end
-                self.peers.tell_log_end()
+                self.peers.send_log_end()
         self.sessions.refresh_overload(
             engine_is_behind=self.engine.stats().pressure >= 1,
             watch_bytes=self.watches.waiting_bytes(),
@@ -338,7 +338,7 @@ class NodeCore:
         if self._is_due(SHORTAGE_TICKS if is_short else SECOND_TICKS):
             self.free_bytes = self._disk.free_bytes()
             self._volume_bytes = self._disk.total_bytes()
-            self._usable_bytes = self.engine.take_room(self.free_bytes)
+            self._usable_bytes = self.engine.usable_bytes(self.free_bytes)
 
     def _check_addresses(self) -> None:
         """Report this node's address if it has changed, and dial members that have moved."""

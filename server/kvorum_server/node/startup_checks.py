@@ -29,7 +29,9 @@ def check_first_start(config: Config, initial_cluster: InitialCluster | None) ->
             "--join HOST:PORT,..."
         )
     if config.name not in initial_cluster.addresses:
-        raise ConfigError(f"name is {config.name!r}, which initial_cluster does not name")
+        raise ConfigError(
+            f"--name {config.name!r} is not listed in --initial-cluster; use a listed name"
+        )
     replicas = min(config.replicas, len(initial_cluster.members))
     problem = write_quorum_problem(config.write_quorum, replicas=replicas, protocol=config.protocol)
     if problem:

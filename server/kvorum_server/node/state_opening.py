@@ -25,19 +25,19 @@ from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,
     OpenLog,
     check_owner,
-    check_state_is_there,
+    check_state_not_empty,
     make_state_directory,
-    note_damage,
-    note_owner,
-    noted_damage,
+    mark_state_corrupt,
     open_log,
     quarantine_state,
+    record_owner,
+    recorded_corruption,
     replace_log,
 )
 from kvorum_server.storage.errors import (
     DirectoryUnusable,
+    DiskTooFull,
     EngineDamage,
-    NoRoom,
     StateBeyondRepair,
     StateDamaged,
     StorageError,
@@ -52,7 +52,7 @@ from kvorum_server.storage.rows import DamagedRows
 def is_state_damage(error: Exception) -> bool:
     """Return whether `error` means that the rows, and only the rows, are corrupt."""
     if isinstance(error, EngineDamage):
-        return error.is_rot
+        return error.is_corruption
     return isinstance(error, StateDamaged | DamagedRows)
 
 
@@ -99,8 +99,8 @@ def _open_with_reserve(
     """Open the state. If the disk is full, delete a spare log segment and retry once."""
     try:
         return open_state(config, opened.recovered, moved)
-    except NoRoom:
-        if not opened.log.give_up_spare():
+    except DiskTooFull:
+        if not opened.log.release_spare():
             raise
     return open_state(config, opened.recovered, moved)
 
@@ -119,9 +119,9 @@ def open_state(
     """
     check_owner(config.data, recovered.identity)
     if any(not replica.state_lost for replica in recovered.replicas.values()):
-        check_state_is_there(config.data)
+        check_state_not_empty(config.data)
     try:
-        noted = noted_damage(config.data)
+        noted = recorded_corruption(config.data)
         if noted:
             directory = str(config.data / STATE_DIRECTORY)
             raise EngineDamage("use", directory, f"it was found damaged: {noted}")
@@ -145,13 +145,13 @@ def leave_note(config: Config, error: StorageError) -> None:
     if is_state_damage(error):
         # If the note cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):
-            note_damage(config.data, error)
+            mark_state_corrupt(config.data, error)
 
 
 def _open(config: Config, recovered: Recovered) -> tuple[RocksEngine, ReplicaManager]:
     make_state_directory(config.data, recovered.identity)
     engine = RocksEngine(config.data / STATE_DIRECTORY, config)
-    note_owner(config.data, recovered.identity)
+    record_owner(config.data, recovered.identity)
     try:
         manager = ReplicaManager(
             config=config, engine=engine, recovered=recovered, randomness=random.SystemRandom()

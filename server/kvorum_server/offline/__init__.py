@@ -31,7 +31,7 @@ TOOLS = {
 """The module of each subcommand. It is imported on demand, because a node needs none of them."""
 
 
-class ToolRefused(Exception):
+class ToolError(Exception):
     """The operation is not possible on this directory. The message gives reason and remedy."""
 
 
@@ -51,7 +51,7 @@ def path_of(word: str) -> Path:
     return expand_home(word, lambda line: print(f"kvorum-server: {line}", file=sys.stderr))
 
 
-def refuse(line: str, code: int) -> int:
+def report_error(line: str, code: int) -> int:
     """Print `line` as a one-line error and return the exit code `code`."""
     print(f"kvorum-server: {shorten(' '.join(line.split()))}", file=sys.stderr, flush=True)
     return code
@@ -59,15 +59,15 @@ def refuse(line: str, code: int) -> int:
 
 def run(tool: str, arguments: Sequence[str]) -> int:
     """Run a tool from ``TOOLS`` and return its exit code."""
-    refused = 2 if tool == "verify" else 1
+    failure_code = 2 if tool == "verify" else 1
     try:
         code = importlib.import_module(TOOLS[tool]).main(arguments)
     except ConfigError as error:
-        return refuse(str(error), 2)
-    except (StorageError, ToolRefused) as error:
-        return refuse(str(error), refused)
+        return report_error(str(error), 2)
+    except (StorageError, ToolError) as error:
+        return report_error(str(error), failure_code)
     except OSError as error:
         place = f" {error.filename}" if error.filename else ""
-        return refuse(f"cannot read or write{place}: {error.strerror or error}", refused)
+        return report_error(f"cannot read or write{place}: {error.strerror or error}", failure_code)
     assert isinstance(code, int), f"{tool} must return an exit code"
     return code

@@ -44,13 +44,13 @@ Report = Callable[[int, int], None]
 """A progress callback that receives the items restored and the file bytes read."""
 
 
-class RestoreRefused(Exception):
+class RestoreError(Exception):
     """The backup cannot be restored into this directory. The message gives reason and remedy."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A restored group on this node: its local replica, if any, and the space of its rows.
+    """A group being restored: its local replica, if any, and the key prefix of its rows.
 
     ``meta`` is the group's starting position. The catalog has none.
     """
@@ -61,8 +61,8 @@ class RestoredGroup:
     meta: MetaRow | None = None
 
 
-class Loading:
-    """Reads a backup into a new engine and sets the starting position of each of ``places``."""
+class BackupLoader:
+    """Loads a backup into a new engine, and sets the starting position of each restored group."""
 
     def __init__(
         self,
@@ -70,11 +70,11 @@ class Loading:
         reader: BackupReader,
         revision_bump: int,
         revision_min: int,
-        places: dict[GroupId, RestoredGroup],
+        groups: dict[GroupId, RestoredGroup],
         report: Report,
         last_user: int,
     ) -> None:
-        self.places = dict(places)
+        self.groups = dict(groups)
         self._last_user = last_user
         """The highest user number that the new cluster has assigned; 0 without users."""
         self._path = path
@@ -82,9 +82,9 @@ class Loading:
         self._bump = revision_bump
         self._revision_min = revision_min
         self._report = report
-        self._partitions = len(places) - 1
+        self._partitions = len(groups) - 1
         self._is_same = self._partitions == reader.header.partitions
-        """Whether every key stays in its original group."""
+        """Whether the number of partitions is unchanged, so that every key keeps its group."""
         self._unflushed_bytes = 0
         self._reported_bytes = 0
         self._items = 0
@@ -93,7 +93,7 @@ class Loading:
         """The backup's groups that have been read so far."""
         self._old_leases: dict[int, BackupLease] = {}
         """The leases of the group being read."""
-        self._leases: dict[GroupId, dict[int, BackupLease]] = {group: {} for group in places}
+        self._leases: dict[GroupId, dict[int, BackupLease]] = {group: {} for group in groups}
         """The leases of each new group."""
 
     def run(self) -> int:
@@ -104,7 +104,7 @@ class Loading:
                 self._finish_groups(engine)
                 engine.flush()
         except EngineDamage as error:
-            raise RestoreRefused(f"cannot write {self._path}: {error.reason}") from error
+            raise RestoreError(f"cannot write {self._path}: {error.reason}") from error
         return self._items
 
     def _load(self, engine: RocksEngine) -> None:
@@ -122,11 +122,13 @@ class Loading:
                 self._report(self._items, self._reader.offset)
         for group in range(1, self._reader.header.partitions + 1):
             if group not in self._saved:
-                raise self._damaged(f"it lacks group {group}")
+                raise self._damaged(f"the file has no data for group {group}")
 
     def _start_group(self, saved: BackupGroup) -> None:
         if not CATALOG_GROUP < saved.group <= self._reader.header.partitions:
-            raise self._damaged(f"it has a group {saved.group}, which is not in its header")
+            raise self._damaged(
+                f"the file has data for group {saved.group}, which its header does not list"
+            )
         reason = impossible(saved)
         if reason is not None:
             raise self._damaged(reason)
@@ -156,9 +158,9 @@ class Loading:
             return
         self._last_key = items[-1].key
         for group, its_items in self._spread(saved.group, items).items():
-            place = self.places[group]
-            if place.replica is not None:
-                engine.write(restored_items(place.space, its_items))
+            restored = self.groups[group]
+            if restored.replica is not None:
+                engine.write(restored_items(restored.space, its_items))
                 self._items += len(its_items)
         self._unflushed_bytes += len(block.payload)
         if self._unflushed_bytes >= FLUSH_BYTES:
@@ -195,15 +197,15 @@ class Loading:
             term=max(saved.term for saved in self._saved.values()),
             log_time=max(saved.log_time for saved in self._saved.values()),
         )
-        for group, place in self.places.items():
+        for group, restored in self.groups.items():
             if group == CATALOG_GROUP:
                 continue
             saved = self._saved[group] if self._is_same else farthest
             meta = restored_meta(saved, self._bump, self._revision_min)
-            self.places[group] = dataclasses.replace(place, meta=meta)
-            if place.replica is not None:
-                engine.write({MetaRow.key(place.space): meta.encode()})
-                engine.write(restored_leases(place.space, meta, self._leases[group].values()))
+            self.groups[group] = dataclasses.replace(restored, meta=meta)
+            if restored.replica is not None:
+                engine.write({MetaRow.key(restored.space): meta.encode()})
+                engine.write(restored_leases(restored.space, meta, self._leases[group].values()))
 
     def _damaged(self, reason: str) -> CorruptBackup:
         return CorruptBackup(self._reader.name, self._reader.offset, reason)

@@ -1,7 +1,7 @@
 """Verifies every segment, write, record and entry of the write-ahead log of a stopped node.
 
 The check uses the same pass as startup (``storage/recovery.py``), so it reports the corruption that
-startup would reject: bad checksums, a broken chain of writes, unmet claims, a wrong live state at
+startup would reject: bad checksums, a broken chain of writes, lost synced data, wrong metadata at
 the start of a segment, contradictory records and missing entries. It also checks what startup
 leaves until apply: that each entry parses according to its kind, and that terms and log time never
 decrease.
@@ -21,7 +21,7 @@ from kvorum_server.storage.data_directory import LOG_DIRECTORY
 from kvorum_server.storage.disk import LogDirectory
 from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.record import EntriesAppended, Record
-from kvorum_server.storage.recovery import FoundLog, LogReading, RecoveredReplica
+from kvorum_server.storage.recovery import FoundLog, LogReader, RecoveredReplica
 from kvorum_server.storage.segment import PREFIX_BYTES, SegmentFile
 from kvorum_server.types import FEATURE_LEVEL, Configuration, Entry, EntryKind, GroupId
 
@@ -31,16 +31,16 @@ class LogCheck:
     """The contents of a log and the problems found in it.
 
     ``replicas`` is empty if the log is corrupt, because the replica states are then unknown.
-    ``places`` maps each entry to the file and offset of its record.
+    ``locations`` maps each entry to the file and offset of its record.
     """
 
     findings: Findings
     notes: list[str]
-    reading: LogReading = field(default_factory=LogReading)
+    reading: LogReader = field(default_factory=LogReader)
     records: Counter[str] = field(default_factory=Counter)
     files: list[SegmentFile] = field(default_factory=list)
     replicas: dict[GroupId, RecoveredReplica] = field(default_factory=dict)
-    places: dict[tuple[GroupId, int], tuple[str, int]] = field(default_factory=dict)
+    locations: dict[tuple[GroupId, int], tuple[str, int]] = field(default_factory=dict)
     entries: int = 0
 
     def run(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> None:
@@ -74,18 +74,19 @@ class LogCheck:
         self.records[type(record).__name__] += 1
         if not isinstance(record, EntriesAppended):
             return
-        place = f"{LOG_DIRECTORY}/{file}", offset
+        location = f"{LOG_DIRECTORY}/{file}", offset
         self.entries += len(record.entries)
         for entry in record.entries:
-            self.places[record.group, entry.index] = place
+            self.locations[record.group, entry.index] = location
             reason = entry_fault(entry)
             if reason is not None:
                 message = f"entry {entry.index} of group {record.group} {reason}"
-                self.findings.add(*place, message)
+                self.findings.add(*location, message)
             if entry.level > FEATURE_LEVEL:
                 self.notes.append(
                     f"entry {entry.index} of group {record.group} needs feature level "
-                    f"{entry.level}, this program knows {FEATURE_LEVEL}: upgrade before starting"
+                    f"{entry.level}, but this release supports only {FEATURE_LEVEL}; upgrade "
+                    "before starting the node"
                 )
 
     def _check_order(self, group: GroupId, replica: RecoveredReplica) -> None:
@@ -93,9 +94,10 @@ class LogCheck:
         for entry in replica.entries:
             if entry.term < term or entry.stamp < stamp:
                 self.findings.add(
-                    *self.places[group, entry.index],
-                    f"entry {entry.index} of group {group} has term {entry.term} and log time "
-                    f"{entry.stamp}, the one before it term {term} and log time {stamp}",
+                    *self.locations[group, entry.index],
+                    f"term or log time decreases at entry {entry.index} of group {group}: it has "
+                    f"term {entry.term} and log time {entry.stamp}, but the previous entry has "
+                    f"term {term} and log time {stamp}",
                 )
             term, stamp = entry.term, entry.stamp
 
@@ -108,8 +110,9 @@ class LogCheck:
             torn = file.file.read(start, file.size_bytes - start).rstrip(b"\0")
             if torn:
                 self.notes.append(
-                    f"{LOG_DIRECTORY}/{file.name} at byte {start}: a torn tail of {len(torn)} "
-                    "bytes that were never acknowledged; the next start truncates it"
+                    f"{LOG_DIRECTORY}/{file.name} at byte {start}: a torn tail (an interrupted "
+                    f"write) of {len(torn)} bytes that were never acknowledged; the next start "
+                    "truncates it"
                 )
 
 

@@ -30,7 +30,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import revision_after
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.offline import ToolRefused
+from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of, verify
@@ -66,13 +66,16 @@ TRANSACTIONS_SHOWN_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class SurvivorState:
-    """The survivor's data. ``founded`` holds the lost partitions, which are recreated empty."""
+    """The data of the node from which a new cluster is created.
+
+    ``recreated`` holds empty replicas for the partitions that this node does not have.
+    """
 
     survivor: MemberInfo
     others: Sequence[str]
     level: int
     held: Mapping[GroupId, RecoveredReplica]
-    founded: Mapping[GroupId, RecoveredReplica]
+    recreated: Mapping[GroupId, RecoveredReplica]
     transactions: Sequence[str]
     """A line for each transaction whose atomicity is affected by the loss."""
     revision: int
@@ -85,30 +88,34 @@ def force_new_cluster(
     """Make the node the first member of a new cluster, and return instructions for the operator.
 
     The partitions continue at `revision` or later. `confirm` receives the warning and returns the
-    operator's input. Raise ToolRefused if that input is not the old cluster id or the directory is
+    operator's input. Raise ToolError if that input is not the old cluster id or the directory is
     unsuitable, or StorageError if the storage fails.
     """
     report = verify(data, lambda what, done, count: None)
     if not report.is_clean:
-        raise ToolRefused(
+        raise ToolError(
             f"{data} is damaged ({report.findings.kept[0].line()}): choose another survivor, or "
             "restore a backup; 'kvorum-server verify' lists the damage"
         )
     with stopped_node(data) as (disk, check):
         state = check.reading.state
         if state.bootstrap is None:
-            raise ToolRefused(f"the node in {data} belongs to no cluster yet: start it instead")
+            raise ToolError(
+                f"the node in {data} belongs to no cluster yet, so there is nothing to recover; "
+                "start it normally"
+            )
         old = Bootstrap.FromString(state.bootstrap)
         holding = _inspect_survivor(data, old, check)
         typed = confirm(warning_text(old, holding))
         if typed.strip() != old.cluster_id.hex():
-            raise ToolRefused(
-                f"{typed.strip()!r} is not the id of the cluster; nothing was changed"
+            raise ToolError(
+                f"{typed.strip()!r} is not the id of the cluster ({old.cluster_id.hex()}); "
+                "nothing was changed"
             )
-        records = _replacement_records(holding.founded, check)
+        records = _replacement_records(holding.recreated, check)
         # The clock may be behind the one used by an earlier recovery.
         revision = revision_after(holding.revision, revision)
-        replicas = {**holding.held, **holding.founded}
+        replicas = {**holding.held, **holding.recreated}
         records += recovery(old, holding.survivor, replicas, new_cluster_id, revision)
         write_records(disk, records)
     write_lost_nodes(data, holding.others)
@@ -123,29 +130,33 @@ def force_new_cluster(
 
 
 def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
-    """Return the survivor's state. Raise ToolRefused if it cannot start a new cluster."""
+    """Return the survivor's state. Raise ToolError if it cannot start a new cluster."""
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
-        raise ToolRefused(
+        raise ToolError(
             f"the state of group {lost[0]} is lost on this node: choose another survivor, or "
             "restore a backup"
         )
     held = {g: replica for g, replica in sorted(check.replicas.items()) if _holds_any(replica)}
     if CATALOG_GROUP not in held:
-        raise ToolRefused("this node has no catalog yet: choose another survivor")
+        raise ToolError(
+            "this node has not received the cluster's membership data (the catalog); choose "
+            "another surviving node"
+        )
     with state_of(data) as engine:
         machine = catalog_of(engine, old, held[CATALOG_GROUP])
         members, level = machine.roster.members, machine.level
         survivor = members.pop(check.reading.state.identity, None)
         if survivor is None:
-            raise ToolRefused(
-                "the catalog of this node does not know the node itself: choose another survivor"
+            raise ToolError(
+                "this node is not listed in its own copy of the cluster membership; choose "
+                "another surviving node"
             )
         missing = [group for group in range(1, old.partitions + 1) if group not in held]
         first_space = 1 + max([*engine.spaces(), *(one.space for one in check.replicas.values())])
         partitions = _partitions(engine, old, held)
         transactions = {group: _open_transactions(one) for group, one in partitions.items()}
-        founded = {
+        recreated = {
             group: _empty_replica(
                 group,
                 check,
@@ -161,7 +172,7 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
     others = [member.name for member in members.values()]
     torn = list(_torn_transactions(transactions, missing))
     revision = max((one.status().revision for one in partitions.values()), default=0)
-    return SurvivorState(survivor, others, level, held, founded, torn, revision)
+    return SurvivorState(survivor, others, level, held, recreated, torn, revision)
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
@@ -247,15 +258,15 @@ def _torn_transactions(
             name = f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
             if one.outcome == PENDING and identity.primary in lost:
                 yield (
-                    f"transaction {name}: group {identity.primary} knew its outcome; what it would "
-                    f"write in group {group} is dropped, unless another group knows that it was "
-                    "committed"
+                    f"transaction {name}: its outcome was lost with group {identity.primary}; its "
+                    f"writes in group {group} are discarded, unless another group has recorded "
+                    "the commit"
                 )
             elif one.outcome == COMMITTED:
                 for other in one.participants:
                     if other in lost or (other, identity.number) not in waiting:
                         yield (
-                            f"transaction {name}: was committed, and what it wrote in group "
+                            f"transaction {name}: it was committed, but its writes in group "
                             f"{other} may be lost"
                         )
 
@@ -294,15 +305,15 @@ def _empty_replica(
 
 
 def _replacement_records(
-    founded: Mapping[GroupId, RecoveredReplica], check: LogCheck
+    recreated: Mapping[GroupId, RecoveredReplica], check: LogCheck
 ) -> list[Record]:
-    """Return the records that create the replacements for lost partitions.
+    """Return the log records that create empty replicas for the lost partitions.
 
     Without them, operations that span all partitions would fail forever. The new partitions know no
     transactions, so those that wait for their decision are aborted.
     """
     records: list[Record] = []
-    for group, new in founded.items():
+    for group, new in recreated.items():
         if group in check.replicas:
             records.append(ReplicaRetired(group, check.replicas[group].replica))
         records.append(ReplicaCreated(group, new.replica, new.space, new.configuration))
@@ -316,7 +327,9 @@ def recovery(
     cluster_id: bytes,
     revision: int,
 ) -> list[Record]:
-    """Return the recovery's records: a new bootstrap record and two entries for each group.
+    """Return the log records that make `survivor` the only member of a new cluster.
+
+    They are a new bootstrap record and two entries for each group.
 
     The first entry is a configuration with one voter, and the second is a command. The catalog's
     command removes the other members and raises the cluster to the newest feature level that this
@@ -428,11 +441,11 @@ def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
             f"old cluster: {old.cluster_id.hex()}",
             f"its other nodes: {other_names}",
             "",
-            "ACKNOWLEDGED WRITES MAY BE LOST: all that the other nodes had and this one lacks:",
+            "ACKNOWLEDGED WRITES MAY BE LOST if only the other nodes stored them:",
             *(f"  {line}" for replica in holding.held.values() for line in _loss_lines(replica)),
             *(
                 f"  group {group}: EVERYTHING; it has no replica here and is recreated empty"
-                for group in holding.founded
+                for group in holding.recreated
             ),
             *(f"  {line}" for line in torn),
             *(upgrade if holding.level < FEATURE_LEVEL else ()),
@@ -443,7 +456,8 @@ def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
             "They can rejoin only with empty directories, through 'kvorum member add'.",
             "",
             "Clients that know the old cluster id are rejected until they are restarted.",
-            "Do this only if a majority is lost PERMANENTLY. If its disks exist, start it instead.",
+            "Do this only if a majority is lost PERMANENTLY. If their disks exist, restart those "
+            "nodes.",
         ]
     )
 
@@ -454,7 +468,7 @@ def _loss_lines(replica: RecoveredReplica) -> Iterator[str]:
     stamp = replica.entries[-1].stamp if replica.entries else replica.log_start_stamp
     yield (
         f"group {replica.group}: every entry after {last} (term {term}, log time {stamp} ms), and "
-        f"any that another leader put in its place"
+        "any earlier entry that a later leader replaced"
     )
     commit = replica.hard_state.commit
     if commit < last:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_server.offline import ToolOptions, ToolRefused, path_of
+from kvorum_server.offline import ToolError, ToolOptions, path_of
 from kvorum_server.offline.new_cluster import force_new_cluster
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of
@@ -112,23 +112,23 @@ def skip_entry(data: Path, name: EntryName) -> None:
     checksum, shown by ``verify --entry``, ensures that all nodes skip the same entry. If the node
     has not received the entry yet, the record takes effect when it arrives.
 
-    Raise ToolRefused if the entry differs or is already applied, or StorageError if the write
+    Raise ToolError if the entry differs or is already applied, or StorageError if the write
     fails.
     """
     with stopped_node(data) as (disk, check):
         replica = check.replicas.get(name.group)
         if replica is None:
-            raise ToolRefused(
+            raise ToolError(
                 f"this node has no replica of group {name.group}: there is nothing to skip here"
             )
         with state_of(data) as engine:
             row = engine.get(MetaRow.key(replica.space))
         applied = 0 if row is None else MetaRow.decode(replica.space, row).index
         if name.index <= applied:
-            raise ToolRefused(
-                f"entry {name.index} of group {name.group} is applied on this node already, which "
-                f"is at {applied}: do not skip it on any node, or the replicas will diverge "
-                "permanently"
+            raise ToolError(
+                f"entry {name.index} of group {name.group} is applied on this node already (its "
+                f"applied index is {applied}); do not skip it on any node, or the replicas will "
+                "diverge permanently"
             )
         held = next((entry for entry in replica.entries if entry.index == name.index), None)
         if held is not None:
@@ -139,18 +139,19 @@ def skip_entry(data: Path, name: EntryName) -> None:
 def _check_named(name: EntryName, entry: Entry) -> None:
     found = entry_checksum(entry)
     if found != name.checksum:
-        raise ToolRefused(
+        raise ToolError(
             f"entry {name.index} of group {name.group} has checksum {found:08x} here, not "
             f"{name.checksum:08x}: it is another entry; inspect it with 'kvorum-server verify "
             f"--entry {name.group}:{name.index}' on every node"
         )
     if entry.kind is not EntryKind.COMMANDS:
-        raise ToolRefused(
-            f"entry {name.index} of group {name.group} is a {entry.kind.name.lower()}, which never "
-            "stops apply; only commands can be skipped"
+        raise ToolError(
+            f"entry {name.index} of group {name.group} is a {entry.kind.name.lower()} entry; only "
+            "commands can be skipped, because other entries cannot fail to apply"
         )
     if entry.level > FEATURE_LEVEL:
-        raise ToolRefused(
-            f"entry {name.index} of group {name.group} needs feature level {entry.level}, this "
-            f"program knows {FEATURE_LEVEL}: upgrade kvorum-server instead of skipping it"
+        raise ToolError(
+            f"entry {name.index} of group {name.group} needs feature level {entry.level}, but "
+            f"this release supports only {FEATURE_LEVEL}; upgrade kvorum-server instead of "
+            "skipping the entry"
         )

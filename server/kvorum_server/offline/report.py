@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 
 FINDINGS_MAX = 100
-"""The number of findings that are kept. The first ones best locate the problem."""
+"""The number of corruption findings that a report lists. Later ones are only counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Findings:
 
 @dataclass(slots=True)
 class GroupReport:
-    """One replica on this node.
+    """The part of the ``verify`` report that describes one replica.
 
     ``applied`` is None if the state could not be read. ``rows`` has the row count of each table.
     """

@@ -27,8 +27,8 @@ from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.kv.group_view import COUNTER_MAX, REVISION_BUMP_DEFAULT
-from kvorum_server.offline import ToolOptions, path_of, refuse
-from kvorum_server.offline.loading import Loading, Report, RestoredGroup, RestoreRefused
+from kvorum_server.offline import ToolOptions, path_of, report_error
+from kvorum_server.offline.loading import BackupLoader, Report, RestoredGroup, RestoreError
 from kvorum_server.placement.bootstrap import (
     initial_configurations,
     make_bootstrap,
@@ -80,7 +80,11 @@ class Restore:
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Return bytes for `purpose` that are unique to this restore and equal on all its nodes."""
+        """Derive `size_bytes` bytes from the options, the backup's checksum and `purpose`.
+
+        All nodes of one restore derive the same bytes, and any other restore derives different
+        ones.
+        """
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"
         if self.revision_min:  # omitted if 0, to match releases without this option
@@ -126,8 +130,8 @@ def main(arguments: Sequence[str]) -> int:
     """Run the subcommand, printing progress and then a summary as JSON lines."""
     try:
         restored = restore(_parse_arguments(arguments), _print_progress)
-    except (BackupError, RestoreRefused) as error:
-        return refuse(str(error), 1)
+    except (BackupError, RestoreError) as error:
+        return report_error(str(error), 1)
     print(json.dumps({"restored": restored}), flush=True)
     return 0
 
@@ -135,7 +139,7 @@ def main(arguments: Sequence[str]) -> int:
 def restore(wanted: Restore, report: Report) -> dict[str, object]:
     """Create the data directory and return a summary of its contents.
 
-    Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreRefused,
+    Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreError,
     StorageError or OSError for problems with the directory. A failure leaves nothing behind.
     """
     _check_target(wanted.data)
@@ -144,49 +148,49 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
         _check_header(reader.header, str(wanted.file))
         bootstrap = wanted.bootstrap(reader.header, reader.stated_checksum)
         identity = wanted.identity(wanted.name, reader.stated_checksum)
-        places = {
+        groups = {
             group: RestoredGroup(configuration, configuration.replica_of(identity), space)
             for space, (group, configuration) in enumerate(
                 initial_configurations(bootstrap).items(), 1
             )
         }
         with _staging(wanted.data) as staging:
-            loading = Loading(
+            loader = BackupLoader(
                 staging / "state",
                 reader,
                 wanted.revision_bump,
                 wanted.revision_min,
-                places,
+                groups,
                 report,
                 bootstrap.users.last_number,
             )
-            items = loading.run()
-            _write_log(staging / "log", identity, bootstrap, loading.places)
+            items = loader.run()
+            _write_log(staging / "log", identity, bootstrap, loader.groups)
     return {
         "cluster_id": bootstrap.cluster_id.hex(),
         "identity": f"{identity:016x}",
         "items": items,
         "file_items": sum(count.items for count in reader.counts),
         "revisions": {
-            str(group): place.meta.revision
-            for group, place in loading.places.items()
-            if place.meta is not None
+            str(group): restored.meta.revision
+            for group, restored in loader.groups.items()
+            if restored.meta is not None
         },
     }
 
 
 def _check_target(data: Path) -> None:
-    """Raise RestoreRefused unless `data` is missing or empty and can be replaced atomically."""
+    """Raise RestoreError unless `data` is missing or empty and can be replaced atomically."""
     if data.is_mount():
-        raise RestoreRefused(
+        raise RestoreError(
             f"{data} is a mount point, which cannot be replaced in one step; "
             f"restore into a directory below it, --data {data / 'data'}"
         )
     if data.exists() and (not data.is_dir() or any(data.iterdir())):
-        raise RestoreRefused(f"{data} is not empty; choose another --data directory")
+        raise RestoreError(f"{data} is not empty; choose another --data directory")
     staging = data.with_name(data.name + STAGING_SUFFIX)
     if staging.exists():
-        raise RestoreRefused(
+        raise RestoreError(
             f"{staging} exists: another restore is running or has crashed; remove it if none is "
             "running"
         )
@@ -194,17 +198,20 @@ def _check_target(data: Path) -> None:
 
 def _check_header(header: BackupHeader, name: str) -> None:
     if header.level > FEATURE_LEVEL:
-        raise RestoreRefused(
-            f"{name} comes from a cluster of feature level {header.level}, this program knows "
-            f"{FEATURE_LEVEL}; upgrade kvorum"
+        raise RestoreError(
+            f"{name} comes from a cluster at feature level {header.level}, but this release "
+            f"supports only {FEATURE_LEVEL}; upgrade kvorum"
         )
     if header.protocol not in PROTOCOLS:
-        raise RestoreRefused(
+        raise RestoreError(
             f"{name} comes from a cluster that uses the protocol {header.protocol!r}, which this "
-            "program does not know; upgrade kvorum"
+            "release does not support; upgrade kvorum"
         )
     if not 1 <= header.partitions <= PARTITIONS_MAX:
-        raise RestoreRefused(f"{name} comes from a cluster of {header.partitions} partitions")
+        raise RestoreError(
+            f"{name} is not a valid backup: its header lists {header.partitions} partitions, but "
+            f"the number must be from 1 to {PARTITIONS_MAX}"
+        )
 
 
 @contextlib.contextmanager
@@ -235,7 +242,7 @@ def _sync_directory(path: Path) -> None:
 
 
 def _write_log(
-    path: Path, identity: int, bootstrap: Bootstrap, places: dict[GroupId, RestoredGroup]
+    path: Path, identity: int, bootstrap: Bootstrap, groups: dict[GroupId, RestoredGroup]
 ) -> None:
     """Write the log of a node that has bootstrapped and installed a snapshot of each group.
 
@@ -243,18 +250,18 @@ def _write_log(
     catalog has no rows; as in any new cluster, it builds them from the bootstrap record.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
-    for group, place in places.items():
-        replica = place.replica
+    for group, restored in groups.items():
+        replica = restored.replica
         if replica is None:
             continue
-        records.append(ReplicaCreated(group, replica, place.space, place.configuration))
-        if place.meta is not None:
+        records.append(ReplicaCreated(group, replica, restored.space, restored.configuration))
+        if restored.meta is not None:
             meta = SnapshotMeta(
-                place.meta.index, place.meta.term, place.meta.stamp, place.configuration
+                restored.meta.index, restored.meta.term, restored.meta.stamp, restored.configuration
             )
             records += [
-                HardStateChanged(group, replica, HardState(term=place.meta.term)),
-                SnapshotInstalled(group, replica, place.space, meta),
+                HardStateChanged(group, replica, HardState(term=restored.meta.term)),
+                SnapshotInstalled(group, replica, restored.space, meta),
             ]
     disk = FileDisk(path)
     try:
@@ -265,7 +272,7 @@ def _write_log(
         log.sync()
         log.close()
     except NoSpaceLeft as error:
-        raise RestoreRefused(
+        raise RestoreError(
             f"cannot write {path}: its disk has {disk.free_bytes()} free bytes; free some space"
         ) from error
     finally:
@@ -316,7 +323,9 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
     given = options.parse_args(arguments)
     cluster = InitialCluster.parse(given.initial_cluster)
     if given.name not in cluster.addresses:
-        raise ConfigError(f"name is {given.name!r}, which initial_cluster does not name")
+        raise ConfigError(
+            f"--name {given.name!r} is not listed in --initial-cluster; use one of the listed names"
+        )
     return Restore(
         file=given.file,
         data=given.data.absolute(),

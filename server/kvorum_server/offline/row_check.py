@@ -91,7 +91,7 @@ class InvalidRow(Exception):
 
 
 class RowCheck:
-    """Verifies one space. Afterwards, ``counts`` has the number of rows in each table.
+    """Verifies the rows of one replica. Afterwards, ``counts`` has the row count of each table.
 
     - The meta row refers to an entry in the log that is not older than the durable checkpoint.
     - A current row and the event that wrote it have the same bytes. A key's revisions are in order
@@ -119,8 +119,7 @@ class RowCheck:
         self._lease_prefix = table_prefix(replica.space, Table.LEASE)
         self._lease_key_prefix = table_prefix(replica.space, Table.LEASE_KEY)
         self._unmatched = 0
-        """Current rows and pointers without a matching event so far. Negative for surplus events.
-        """
+        """The number of key versions seen so far, minus the number of events that match one."""
         self._findings = findings
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,
@@ -150,7 +149,7 @@ class RowCheck:
     def _check_row(self, key: bytes, row: bytes) -> None:
         table = _TABLES.get(key[PREFIX_BYTES - 1])
         if table is None:
-            self._report(key, f"table {key[PREFIX_BYTES - 1]} is unknown to this program")
+            self._report(key, f"the row belongs to the unknown table {key[PREFIX_BYTES - 1]}")
             return
         self.counts[table.name.lower()] += 1
         check = self._checks.get(table)
@@ -164,10 +163,10 @@ class RowCheck:
             self._report(key, str(error))
         except struct.error as error:
             table = _TABLES[key[PREFIX_BYTES - 1]].name.lower()
-            self._report(key, f"a {table} row of a wrong length: {error}")
+            self._report(key, f"the {table} row has an invalid length: {error}")
 
     def _search_events(self) -> None:
-        """Find the current rows and pointers that have no matching event.
+        """Report the current and history rows whose event is missing from the event table.
 
         Going from an event to its rows takes two point reads, but the reverse direction takes a
         search. It therefore runs only if the counts do not match.
@@ -193,7 +192,8 @@ class RowCheck:
         if row is None:
             if least:
                 self._report(
-                    MetaRow.key(self._space), f"it is missing, but a checkpoint at {least} was made"
+                    MetaRow.key(self._space),
+                    (f"the meta row is missing, but the log records a checkpoint at entry {least}"),
                 )
             return
         try:
@@ -205,7 +205,8 @@ class RowCheck:
         if not least <= meta.index <= last:
             self._report(
                 MetaRow.key(self._space),
-                f"the state ends at entry {meta.index}, the log says between {least} and {last}",
+                f"the state ends at entry {meta.index}, but the log requires an entry from "
+                f"{least} to {last}",
             )
         elif meta.index > replica.log_start[0]:
             entry = replica.entries[meta.index - replica.log_start[0] - 1]
@@ -213,23 +214,26 @@ class RowCheck:
                 self._report(
                     MetaRow.key(self._space),
                     f"entry {meta.index} was applied with term {meta.term} and log time "
-                    f"{meta.stamp}, the log has it with {entry.term} and {entry.stamp}",
+                    f"{meta.stamp}, but has term {entry.term} and log time {entry.stamp} in the "
+                    "log",
                 )
 
     # --- Checks by table ---
 
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):
-            raise InvalidRow("the key has no terminator")
+            raise InvalidRow("the row key lacks its terminator bytes")
         meta = self._meta_row()
         create, mod, number, lease, _, _ = VERSION.unpack_from(version)
         if not 0 < create <= mod <= meta.revision or number < 1:
             raise InvalidRow(
-                f"created at {create}, changed at {mod}, version {number}; "
-                f"the group is at revision {meta.revision}"
+                f"the key's revisions are inconsistent: create revision {create}, mod revision "
+                f"{mod}, version {number}, while the group is at revision {meta.revision}"
             )
         if lease and self._engine.get(self._lease_key_prefix + LEASE_ID.pack(lease) + rest) is None:
-            raise InvalidRow(f"it is missing from its lease {lease}")
+            raise InvalidRow(
+                f"the key is attached to lease {lease}, but the lease does not list it"
+            )
         if mod > meta.compacted_revision:
             self._unmatched += 1
 
@@ -238,13 +242,17 @@ class RowCheck:
         if mod <= self._meta_row().compacted_revision:
             return
         if self._event_at(mod, chunk, offset) != (rest, version):
-            raise InvalidRow(f"the event of revision {mod} is another or missing")
+            raise InvalidRow(
+                f"the event that wrote revision {mod} is missing or does not match this row"
+            )
 
     def _history(self, rest: bytes, row: bytes) -> None:
         meta = self._meta_row()
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
         if not escaped.endswith(KEY_END) or not row or revision > meta.revision:
-            raise InvalidRow("no history of a key")
+            raise InvalidRow(
+                "the history row is empty, has a malformed key or is from a future revision"
+            )
         match row[0]:
             case HistoryKind.POINTER:
                 _, superseding, _, _ = POINTER.unpack(row)
@@ -256,12 +264,15 @@ class RowCheck:
                         self._event_of_pointer(rest, row)
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
-                    raise InvalidRow(f"it holds revision {mod_revision(row[1:])}")
+                    raise InvalidRow(
+                        f"the history row for revision {revision} contains revision "
+                        f"{mod_revision(row[1:])}"
+                    )
             case HistoryKind.TOMBSTONE:
                 if len(row) != 1:
-                    raise InvalidRow("a deleted key with a value")
+                    raise InvalidRow("the history row records a deletion, but contains a value")
             case kind:
-                raise InvalidRow(f"kind {kind} is unknown")
+                raise InvalidRow(f"the history row has the unknown kind {kind}")
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
@@ -272,7 +283,9 @@ class RowCheck:
             return
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
-            raise InvalidRow(f"the event of revision {revision} is another or missing")
+            raise InvalidRow(
+                f"the event that wrote revision {revision} is missing or does not match this row"
+            )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
         """Check that the version that superseded this one exists."""
@@ -281,24 +294,33 @@ class RowCheck:
         if current is not None and mod_revision(current) == superseding:
             return
         if self._engine.get(history + REVISION.pack(superseding)) is None:
-            raise InvalidRow(f"revision {superseding}, which took its place, is missing")
+            raise InvalidRow(
+                f"revision {superseding}, which replaced this version of the key, is missing"
+            )
 
     def _event(self, rest: bytes, row: bytes) -> None:
         meta = self._meta_row()
         last_revision, chunk = EVENT_KEY.unpack(rest)
         if last_revision > meta.revision:
-            raise InvalidRow(f"revision {last_revision}, the group is at {meta.revision}")
+            raise InvalidRow(
+                f"the event row has revision {last_revision}, but the group is only at revision "
+                f"{meta.revision}"
+            )
         if last_revision <= meta.compacted_revision:
             return
         for offset, (previous, key, version) in _events(row):
             revision = mod_revision(version)
             if not previous < revision <= last_revision:
                 raise InvalidRow(
-                    f"revision {revision} after {previous} in an entry of {last_revision}"
+                    f"an event has revision {revision}, but it must be above the key's previous "
+                    f"revision {previous} and at most the row's last revision {last_revision}"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
-                raise InvalidRow(f"the event of revision {revision} stands in another place")
+                raise InvalidRow(
+                    f"the event of revision {revision} is not stored at the position that it "
+                    "records"
+                )
             if revision <= meta.compacted_revision:
                 continue
             self._match(escape(key), revision, version, number)
@@ -314,7 +336,8 @@ class RowCheck:
         past = self._engine.get(history_key)
         if past is None:
             raise InvalidRow(
-                f"revision {revision} of key {unescape(escaped)!r} can no longer be found"
+                f"revision {revision} of key {unescape(escaped)!r} has an event, but no current "
+                "or history row"
             )
         place = VERSION.unpack_from(version)[4:]
         if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
@@ -329,29 +352,37 @@ class RowCheck:
             _, size = SESSION_RESULT.unpack_from(row, offset)
             offset += SESSION_RESULT.size + size
         if len(row) not in (offset, offset + OWNER.size):
-            raise InvalidRow(f"{count} results in {len(row)} bytes")
+            raise InvalidRow(
+                f"the session row has an invalid length of {len(row)} bytes for {count} results"
+            )
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
             raise InvalidRow(
-                f"session {identity} at entry {index} and log time {stamp}; "
-                f"the state is at {meta.index} and {meta.stamp}"
+                f"session {identity} was last used at entry {index} and log time {stamp}, which "
+                f"does not fit a state at entry {meta.index} and log time {meta.stamp}"
             )
 
     def _lease(self, rest: bytes, row: bytes) -> None:
         (lease,) = LEASE_ID.unpack(rest)
         ttl_ms, deadline, is_ending, _ = LEASE_ROW.unpack_from(row)
         if len(row) not in (LEASE_ROW.size, LEASE_ROW.size + OWNER.size):
-            raise InvalidRow(f"lease {lease} has {len(row)} bytes")
+            raise InvalidRow(f"the row of lease {lease} has an invalid length of {len(row)} bytes")
         latest = self._meta_row().stamp + (0 if is_ending else ttl_ms)
         if not lease or ttl_ms <= 0 or deadline > latest:
-            raise InvalidRow(f"lease {lease} of {ttl_ms} ms until {deadline}, at most {latest}")
+            raise InvalidRow(
+                f"lease {lease} has an invalid id, TTL ({ttl_ms} ms) or deadline ({deadline}; the "
+                f"latest possible is {latest})"
+            )
 
     def _lease_key(self, rest: bytes, row: bytes) -> None:
         (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
         if row or self._engine.get(self._lease_prefix + LEASE_ID.pack(lease)) is None:
-            raise InvalidRow(f"there is no lease {lease}")
+            raise InvalidRow(
+                f"the row that attaches a key to lease {lease} is malformed, or the lease does "
+                "not exist"
+            )
         current = self._engine.get(self._current_prefix + escaped)
         if current is None or VERSION.unpack_from(current)[3] != lease:
-            raise InvalidRow(f"the key is not under lease {lease}")
+            raise InvalidRow(f"lease {lease} lists a key that is not attached to it")
 
     def _prepared(self, rest: bytes, row: bytes) -> None:
         (since,) = PREPARED_ROW.unpack_from(row)
@@ -362,20 +393,30 @@ class RowCheck:
         phase = _parsed(Phase, row)
         self._check_transaction(rest, phase.transaction.number, phase.since)
         if self._engine.get(table_prefix(self._space, Table.PREPARED) + rest) is None:
-            raise InvalidRow("a transaction in three phases that has not prepared")
+            raise InvalidRow(
+                "the three-phase commit record belongs to a transaction that is not prepared"
+            )
 
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:
         if number != rest or since > self._meta_row().stamp:
-            raise InvalidRow(f"transaction {number.hex()} at log time {since}")
+            raise InvalidRow(
+                f"transaction {number.hex()} is stored under the wrong id or has a future log "
+                f"time ({since})"
+            )
 
     def _decided(self, rest: bytes, row: bytes) -> None:
         DECIDED_KEY.unpack(rest)
         outcome, since, _ = DECIDED_ROW.unpack_from(row)
         participants = len(row) - DECIDED_ROW.size
         if outcome not in (COMMITTED, ABORTED) or participants % PARTICIPANT.size:
-            raise InvalidRow(f"outcome {outcome}, {participants} bytes of participants")
+            raise InvalidRow(
+                f"the transaction record has an invalid outcome ({outcome}) or participant list "
+                f"({participants} bytes)"
+            )
         if since > self._meta_row().stamp:
-            raise InvalidRow(f"decided at log time {since}")
+            raise InvalidRow(
+                f"the transaction was decided at log time {since}, which is in the future"
+            )
 
     def _request(self, rest: bytes, row: bytes) -> None:
         if not rest:
@@ -383,7 +424,10 @@ class RowCheck:
             return
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         if period > self._meta_row().stamp:
-            raise InvalidRow(f"a request of period {period}, log time is {self._meta_row().stamp}")
+            raise InvalidRow(
+                f"the request id was stored at log time {period}, but the state is only at log "
+                f"time {self._meta_row().stamp}"
+            )
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
@@ -416,7 +460,10 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
         start = offset + EVENT.size
         end = start + key_bytes + version_bytes
         if end > len(row):
-            raise InvalidRow(f"an event of {end - start} bytes at {offset} of {len(row)}")
+            raise InvalidRow(
+                f"the event at offset {offset} has {end - start} bytes and extends past the end "
+                f"of its row ({len(row)} bytes)"
+            )
         yield offset, (previous, row[start : start + key_bytes], row[start + key_bytes : end])
         offset = end
 
@@ -434,4 +481,4 @@ def _parsed(message: type[M], row: bytes) -> M:
     try:
         return message.FromString(row)
     except DecodeError:
-        raise InvalidRow(f"it does not parse as {message.__name__}") from None
+        raise InvalidRow(f"the row does not parse as a {message.__name__} message") from None

@@ -10,12 +10,12 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from kvorum_server.config import ConfigError
-from kvorum_server.offline import ToolRefused
+from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import Findings
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
 from kvorum_server.storage.disk import NoSpaceLeft
-from kvorum_server.storage.errors import NoRoom
+from kvorum_server.storage.errors import DiskTooFull
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import Record
 from kvorum_server.storage.segment import segment_number
@@ -26,7 +26,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
     """Lock and read the log of a stopped node, without changing it.
 
-    Raise ToolRefused if the log is corrupt, or ConfigError if there is none.
+    Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """
     if not (data / LOG_DIRECTORY).is_dir():
         raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
@@ -37,9 +37,12 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
         for file in check.files:
             file.file.close()
         if findings.kept:
-            raise ToolRefused(f"the log is damaged: {findings.kept[0].line()}; nothing was changed")
+            raise ToolError(f"the log is damaged: {findings.kept[0].line()}; nothing was changed")
         if not check.files:
-            raise ConfigError(f"{disk.path} holds no segment: no node was ever started on it")
+            raise ConfigError(
+                f"{disk.path} contains no log segments: no node was ever started with this "
+                "directory; check --data"
+            )
         yield disk, check
 
 
@@ -56,7 +59,7 @@ def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
             log.append(records)
             log.sync()
     except NoSpaceLeft:
-        raise NoRoom(str(disk.path), disk.free_bytes()) from None
+        raise DiskTooFull(str(disk.path), disk.free_bytes()) from None
 
 
 def _no_identity() -> int:

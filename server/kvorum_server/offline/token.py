@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.tokens import RESCUE, make_token
-from kvorum_server.offline import ToolOptions, ToolRefused, path_of
+from kvorum_server.offline import ToolError, ToolOptions, path_of
 from kvorum_server.offline.new_cluster import catalog_of
 from kvorum_server.offline.stopped_node import stopped_node
 from kvorum_server.offline.verify import state_of
@@ -31,14 +31,18 @@ def main(arguments: Sequence[str]) -> int:
         encoded = check.reading.state.bootstrap
         replica = check.replicas.get(CATALOG_GROUP)
         if encoded is None or replica is None or replica.state_lost:
-            raise ToolRefused("this node has no catalog: use another node")
+            raise ToolError(
+                "this node has no copy of the cluster's users and token signing key; run the "
+                "command on another node"
+            )
         catalog = catalog_of(engine, Bootstrap.FromString(encoded), replica)
     accounts = catalog.accounts
     if not accounts.enabled:
-        raise ToolRefused("auth is not enabled in this cluster: no token is needed")
+        raise ToolError("auth is not enabled in this cluster: no token is needed")
     if not accounts.state.token_key:
-        raise ToolRefused(
-            "the cluster has no token signing key yet: start it briefly, then try again"
+        raise ToolError(
+            "the cluster has no token signing key yet; run the cluster briefly so that it "
+            "creates one, then try again"
         )
     print(make_token(accounts, RESCUE, catalog.status().log_time + TOKEN_MS))
     return 0

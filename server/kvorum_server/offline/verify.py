@@ -28,7 +28,7 @@ from kvorum_server.storage.data_directory import (
     DAMAGE_FILE,
     LOG_DIRECTORY,
     STATE_DIRECTORY,
-    noted_damage,
+    recorded_corruption,
 )
 from kvorum_server.storage.engine import Engine, space_prefix
 from kvorum_server.storage.errors import EngineDamage
@@ -58,7 +58,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     options.add_argument(
         "--entry",
-        type=entry_place,
+        type=parse_entry_position,
         metavar="GROUP:INDEX",
         help="Show one entry of the log instead.",
     )
@@ -71,15 +71,15 @@ def main(arguments: Sequence[str]) -> int:
     return 0 if report.is_clean else 1
 
 
-def entry_place(word: str) -> tuple[GroupId, int]:
+def parse_entry_position(word: str) -> tuple[GroupId, int]:
     """Parse ``GROUP:INDEX``.
 
-    >>> entry_place("1:17")
+    >>> parse_entry_position("1:17")
     (1, 17)
     """
     match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,18})", word)
     if match is None:
-        raise argparse.ArgumentTypeError(f"{word!r} must be GROUP:INDEX, 1:17 for instance")
+        raise argparse.ArgumentTypeError(f"{word!r} must be GROUP:INDEX, for example 1:17")
     return int(match[1]), int(match[2])
 
 
@@ -128,8 +128,10 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
         entry = next((entry for entry in held if entry.index == index), None)
         if entry is None:
             there = f"{held[0].index} to {held[-1].index}" if held else "none"
-            raise ConfigError(f"the log holds no entry {index} of group {group}; it holds {there}")
-        file, offset = check.places[group, index]
+            raise ConfigError(
+                f"the log has no entry {index} of group {group}; available entries: {there}"
+            )
+        file, offset = check.locations[group, index]
         damage = [f"damage: {finding.line()}" for finding in findings.kept]
         return "\n".join([*_entry_lines(group, entry, f"{file}, write at byte {offset}"), *damage])
 
@@ -162,7 +164,10 @@ def _check_log(disk: ReadOnlyDisk, report: DirectoryReport, progress: Progress) 
     check = LogCheck(report.findings, report.notes)
     check.run(disk, lambda done, count: progress("log segments", done, count))
     if not check.files and report.is_clean:
-        raise ConfigError(f"{disk.path} holds no segment: no node was ever started on it")
+        raise ConfigError(
+            f"{disk.path} contains no log segments: no node was ever started with this directory; "
+            "check --data"
+        )
     state = check.reading.state
     report.identity = f"{state.identity:016x}"
     report.boot = state.boot
@@ -212,11 +217,11 @@ def _check_state(data: Path, check: LogCheck, report: DirectoryReport, progress:
                 report.findings.add(
                     STATE_DIRECTORY,
                     None,
-                    f"it is missing, but a checkpoint of group {replica.group} at "
-                    f"{replica.checkpoint_index} was made",
+                    "the state is missing, but the log records a checkpoint of group "
+                    f"{replica.group} at entry {replica.checkpoint_index}",
                 )
         return
-    noted = noted_damage(data)
+    noted = recorded_corruption(data)
     if noted:
         report.findings.add(f"{STATE_DIRECTORY}/{DAMAGE_FILE}", None, noted)
     try:
@@ -250,7 +255,7 @@ def _shadow(directory: Path) -> Iterator[Path]:
 def _check_spaces(
     engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
 ) -> None:
-    """Check each replica's space against its log. For other spaces, verify only checksums."""
+    """Check each replica's rows against its log. For other rows, verify only the checksums."""
     spaces = {replica.space: replica for replica in check.replicas.values()}
     groups = {group.group: group for group in report.groups}
     for space in sorted({*spaces, *engine.spaces()}):
@@ -266,8 +271,9 @@ def _check_spaces(
             rows_read = sum(1 for _ in engine.scan(space_prefix(space), space_prefix(space + 1)))
             if replica is None and check.replicas:
                 report.notes.append(
-                    f"space {space} with {rows_read} rows belongs to no replica (a snapshot that "
-                    "never arrived in full, or a state that was replaced); the next start drops it"
+                    f"{rows_read} rows with key prefix {space} belong to no replica (they are "
+                    "from an incomplete snapshot or a replaced state); the next start deletes "
+                    "them"
                 )
         except EngineDamage as damage:
             _report_engine_error(damage, report.findings)
@@ -317,4 +323,4 @@ def _contents(entry: Entry) -> Iterator[str]:
             case EntryKind.NO_OP:
                 yield "contents  none: a new leader's first entry"
     except DecodeError:
-        yield f"contents  do not parse; apply takes the entry for an empty one: {entry.payload!r}"
+        yield f"contents  do not parse; the entry is applied as a no-op: {entry.payload!r}"

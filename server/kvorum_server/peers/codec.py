@@ -88,7 +88,7 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:
-        raise MalformedFrame(f"not a peer frame: {error}") from None
+        raise MalformedFrame(f"the peer sent a frame that cannot be parsed: {error}") from None
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
@@ -119,7 +119,9 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
     """Convert a protobuf envelope to an ``Envelope``. Raise MalformedFrame."""
     arm = proto.WhichOneof("message")
     if arm is None:
-        raise MalformedFrame("an envelope without a message that this version knows")
+        raise MalformedFrame(
+            "the peer sent an empty message, or a message type that this release does not support"
+        )
     return Envelope(
         proto.group, proto.source_replica, proto.target_replica, _DECODERS[arm](getattr(proto, arm))
     )
@@ -141,7 +143,10 @@ def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
         entries = [_decode_entry(entry) for entry in proto.entries[:]]
         for offset, entry in enumerate(entries):
             if entry.index != (index := previous + 1 + offset):
-                raise MalformedFrame(f"entry {entry.index} where {index} belongs")
+                raise MalformedFrame(
+                    f"the peer sent log entries out of order: expected entry {index}, got "
+                    f"{entry.index}"
+                )
         return value_type(proto.term, previous, proto.previous_term, tuple(entries), proto.commit)
 
     return encode, decode
@@ -171,12 +176,15 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 
 def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
-    """Zip columns into rows. The `newer` column defaults to zeros, since older nodes omit it."""
+    """Transpose the field lists of a heartbeat batch into one tuple per heartbeat.
+
+    The field `newer` defaults to zeros, because older releases omit it.
+    """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
     columns.append(newer[:] or [0] * count)
     if any(len(column) != count for column in columns):
-        raise MalformedFrame("heartbeats in columns of different lengths")
+        raise MalformedFrame("the peer sent a heartbeat batch whose field lists differ in length")
     return zip(*columns, strict=True)
 
 
@@ -252,7 +260,8 @@ def _encode_snapshot_chunk(message: SnapshotChunk, proto: peer_pb2.SnapshotChunk
 def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
     if proto.meta.format != SNAPSHOT_FORMAT:
         raise MalformedFrame(
-            f"a snapshot of format {proto.meta.format}; this version reads {SNAPSHOT_FORMAT}"
+            f"the peer sent a snapshot in format {proto.meta.format}, but this release supports "
+            f"only format {SNAPSHOT_FORMAT}; upgrade this node"
         )
     configuration = Configuration.from_proto(proto.meta.configuration)
     return SnapshotChunk(

@@ -1,9 +1,9 @@
 """The handshake that starts every stream between two nodes.
 
 Each side sends a PeerHello and validates the other's. The rejecting side closes the stream with a
-one-line reason and remedy. A fresh node treats a rejection as fatal, because an operator is
-watching its first start. A cluster member logs it and continues, so that an outsider cannot stop a
-healthy member.
+one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, treats a rejection
+as fatal, because an operator is watching its first start. A cluster member logs it and continues,
+so that an outsider cannot stop a healthy member.
 
 A data directory counts its starts, and every process picks a random number. A peer that has seen
 two processes running on copies of one directory can therefore distinguish them. Nodes also report
@@ -39,8 +39,8 @@ class NotExpected(HandshakeRejected):
 
 
 @dataclass(frozen=True, slots=True)
-class Self:
-    """This node's side of the handshake."""
+class LocalNode:
+    """What this node reports about itself in a handshake, and needs to validate a peer."""
 
     name: str
     identity: int
@@ -51,7 +51,7 @@ class Self:
     choices: Mapping[str, str] = field(default_factory=dict)
     """The cluster-wide options by name; before bootstrap, those configured on this node."""
     process: int = 0
-    """A random number chosen at every start."""
+    """A random number that identifies this process, chosen at every start."""
     log_end: tuple[int, int] = (0, 0)
     """The segment and offset up to which the write-ahead log is durable."""
     recovered_end: tuple[int, int] = (0, 0)
@@ -64,7 +64,7 @@ class Self:
     discovers: bool = False
     """Whether the node finds its peers through DNS, whose records may change."""
     members: tuple[Contact, ...] = ()
-    """The members in the local catalog, or in the bootstrap record until there is a catalog."""
+    """The cluster's members, as far as this node knows them."""
     expected: frozenset[str] = frozenset()
     """Names of nodes that may join."""
     removed: frozenset[int] = frozenset()
@@ -78,7 +78,7 @@ class Self:
     accepts_plaintext: bool = False
 
     def hello(self) -> PeerHello:
-        """Return the hello that starts a stream."""
+        """Return the handshake message that this node sends first on a stream."""
         return PeerHello(
             wire_version_min=WIRE_VERSION_MIN,
             wire_version_max=WIRE_VERSION_MAX,
@@ -107,8 +107,8 @@ def position(message: LogPosition) -> tuple[int, int]:
     return message.segment, message.offset
 
 
-def judge(
-    own: Self,
+def validate_hello(
+    own: LocalNode,
     other: PeerHello,
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
@@ -118,23 +118,24 @@ def judge(
     `before` is the previous hello from the same identity. `reached` is the highest log position
     that the peer has reported to this process.
 
-    >>> own = Self("n1", 7, 1, 1, b"hash", None)
+    >>> own = LocalNode("n1", 7, 1, 1, b"hash", None)
+    >>> other = PeerHello(wire_version_min=1, wire_version_max=1, name="n2", identity=7)
     >>> try:
-    ...     judge(own, PeerHello(wire_version_min=1, wire_version_max=1, name="n2", identity=7))
-    ... except HandshakeRejected as refusal:
-    ...     print(str(refusal).split(":")[0])
+    ...     validate_hello(own, other)
+    ... except HandshakeRejected as error:
+    ...     print(str(error).split(":")[0])
     n1 and n2 have the same identity
     """
     if other.wire_version_min > WIRE_VERSION_MAX or other.wire_version_max < WIRE_VERSION_MIN:
         raise HandshakeRejected(
-            f"{other.name} speaks wire versions {other.wire_version_min} to "
-            f"{other.wire_version_max}, {own.name} {WIRE_VERSION_MIN} to {WIRE_VERSION_MAX}; "
-            "upgrade the older node"
+            f"{other.name} supports wire versions {other.wire_version_min} to "
+            f"{other.wire_version_max}, but {own.name} supports {WIRE_VERSION_MIN} to "
+            f"{WIRE_VERSION_MAX}; upgrade the older node"
         )
     if other.identity == own.identity and other.name == own.name:
         raise HandshakeRejected(
-            f"{own.name} has met itself or a copy of its data directory; check --listen and "
-            "--initial-cluster, and give every node a --data directory of its own"
+            f"{own.name} connected to itself or to a node with a copy of its data directory; "
+            "check --listen and --initial-cluster, and give every node its own --data directory"
         )
     if other.identity == own.identity:
         raise HandshakeRejected(
@@ -152,9 +153,9 @@ def judge(
     is_known = before is not None and (before.boot, before.process) == (other.boot, other.process)
     if position(other.recovered_end) < reached and not is_known:
         raise HandshakeRejected(
-            f"the data directory of {other.name} is an old copy: its log ends before what "
-            f"{other.name} had made durable, so it may have forgotten votes and entries; give it "
-            f"an empty --data directory and run `kvorum member replace {other.name}`"
+            f"the data directory of {other.name} is an old copy: its log is shorter than "
+            f"{other.name} reported earlier, so votes and entries may be missing; give it an "
+            f"empty --data directory and run `kvorum member replace {other.name}`"
         )
     if own.bootstrap is None:
         _validate_as_fresh(own, other)
@@ -166,12 +167,12 @@ def check_certificate(other: PeerHello, certified: str) -> None:
     """Raise NotExpected if the peer has a certificate and its hello gives a different name."""
     if certified and other.name != certified:
         raise NotExpected(
-            f"{other.name} has the certificate of {certified}: give it one of its own, with "
+            f"{other.name} has the certificate of {certified}; create its own certificate with "
             f"`kvorum cert node {other.name}`"
         )
 
 
-def check_removed_name(own: Self, other: PeerHello) -> None:
+def check_removed_name(own: LocalNode, other: PeerHello) -> None:
     """Raise NotExpected if a removed node returns under a new identity.
 
     The certificate proves the name, but the identity is only claimed. The rejection is temporary
@@ -186,41 +187,48 @@ def check_removed_name(own: Self, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """Detect a copied data directory: a boot count must increase with every process."""
+    """Return whether two handshakes show that the peer's data directory was copied.
+
+    The start count in a data directory must increase with every new process.
+    """
     return hello.boot < before.boot or (
         hello.boot == before.boot and hello.process != before.process
     )
 
 
-def _validate_as_fresh(own: Self, other: PeerHello) -> None:
+def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
     if own.joining:
         if other.fresh:
             raise NotExpected(
-                f"{other.name} belongs to no cluster yet; name members of the cluster in --join"
+                f"{other.name} belongs to no cluster yet; list members of a running cluster in "
+                "--join"
             )
         return
     if other.joining and other.fresh:
-        raise NotExpected(f"the cluster of {own.name} is not complete yet; wait for its nodes")
+        raise NotExpected(
+            f"the cluster of {own.name} is not complete yet; a node can join only after all "
+            "initial nodes have started"
+        )
     if other.joining:
         return  # A member that joined later has no --initial-cluster; it validates this node.
     if other.initial_cluster_hash != own.initial_cluster_hash and own.discovers:
         raise NotExpected(
-            f"{own.name} and {other.name} have found different SRV records; waiting until they "
-            "find the same"
+            f"{own.name} and {other.name} have found different SRV records; waiting until both "
+            "resolve the same records"
         )
     if other.initial_cluster_hash != own.initial_cluster_hash:
         raise HandshakeRejected(
-            f"{own.name} and {other.name} were started with different --initial-cluster texts; "
-            "give all initial nodes the same text"
+            f"{own.name} and {other.name} were started with different --initial-cluster values; "
+            "use the same value on all initial nodes"
         )
     if option := _conflicting_option(own, other):
         raise HandshakeRejected(
-            f"{own.name} and {other.name} were started with different values of {option}; give all "
-            "initial nodes the same"
+            f"{own.name} and {other.name} were started with different values of {option}; use the "
+            "same value on all initial nodes"
         )
 
 
-def _validate_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
+def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
     """Validate a hello on a node that belongs to a cluster.
 
     The bootstrap record proves membership. A peer that has it and was not removed is accepted, even
@@ -228,14 +236,15 @@ def _validate_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> No
     """
     if other.cluster_id and other.cluster_id == bootstrap.recovered_from:
         raise HandshakeRejected(
-            f"the data directory of {other.name} belongs to the cluster from which the cluster of "
-            f"{own.name} was recovered, and must not come back; remove it, give {other.name} an "
-            f"empty --data directory and run `kvorum member add {other.name} {other.address}`"
+            f"the data directory of {other.name} is from before the cluster of {own.name} was "
+            f"recovered with --force-new-cluster, and must not be used again; give {other.name} "
+            f"an empty --data directory and run `kvorum member add {other.name} {other.address}`"
         )
     if not other.fresh and other.cluster_id != bootstrap.cluster_id:
         raise HandshakeRejected(
-            f"the data directory of {other.name} belongs to cluster {other.cluster_id.hex()}, "
-            f"{own.name} to {bootstrap.cluster_id.hex()}; check --data and --initial-cluster"
+            f"the data directory of {other.name} belongs to cluster {other.cluster_id.hex()}, but "
+            f"{own.name} belongs to {bootstrap.cluster_id.hex()}; check --data and "
+            "--initial-cluster"
         )
     members = {member.identity: member.name for member in own.members or bootstrap.members}
     name = members.get(other.identity)
@@ -248,35 +257,36 @@ def _validate_as_member(own: Self, bootstrap: Bootstrap, other: PeerHello) -> No
         _reject_unexpected(own, other)
     if other.fresh and other.supported_level < own.level:
         raise HandshakeRejected(
-            f"the cluster of {own.name} is at feature level {own.level}, {other.name} supports "
-            f"{other.supported_level} only: upgrade kvorum-server on that node"
+            f"the cluster of {own.name} is at feature level {own.level}, but {other.name} "
+            f"supports only level {other.supported_level}; upgrade kvorum-server on {other.name}"
         )
     if name is not None and other.fresh and not other.joining:
         _check_initial_cluster(own, bootstrap, other)
     if other.fresh and (option := _conflicting_option(own, other)):
         raise HandshakeRejected(
-            f"{other.name} was started with {option} = {other.choices[option]}, but the cluster of "
-            f"{own.name} has {own.choices[option]}, which cannot be changed; leave the option out"
+            f"{other.name} was started with {option} = {other.choices[option]}, but the cluster "
+            f"of {own.name} has {own.choices[option]}, which cannot be changed; omit the option"
         )
 
 
-def _conflicting_option(own: Self, other: PeerHello) -> str:
-    """Return the first option that both nodes set to different values, or an empty string."""
+def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
+    """Return the first option that the two nodes set to different values, or None."""
     return next(
         (
             option
             for option, value in sorted(other.choices.items())
             if own.choices.get(option, value) != value
         ),
-        "",
+        None,
     )
 
 
-def _reject_removed(own: Self, other: PeerHello) -> None:
+def _reject_removed(own: LocalNode, other: PeerHello) -> None:
     if other.name in {member.name for member in own.members}:
         raise Removed(
-            f"this data directory of {other.name} was removed from the cluster of {own.name}, "
-            f"where another node is {other.name}: remove it"
+            f"this data directory of {other.name} was removed from the cluster of {own.name}, and "
+            f"another node now uses the name {other.name}; stop this node and delete its data "
+            "directory"
         )
     raise Removed(
         f"{other.name} was removed from the cluster of {own.name}; to bring it back, give it "
@@ -284,29 +294,29 @@ def _reject_removed(own: Self, other: PeerHello) -> None:
     )
 
 
-def _reject_unexpected(own: Self, other: PeerHello) -> None:
+def _reject_unexpected(own: LocalNode, other: PeerHello) -> None:
     if other.joining:
         raise NotExpected(
-            f"the cluster of {own.name} does not expect {other.name}; run "
-            f"`kvorum member add {other.name} {other.address}`, or `kvorum member replace` if it "
-            "takes the place of another node"
+            f"the cluster of {own.name} does not expect {other.name}; run `kvorum member add "
+            f"{other.name} {other.address}`, or `kvorum member replace` if it replaces another "
+            "node"
         )
     raise HandshakeRejected(
-        f"the cluster of {own.name} runs already and does not know the data directory of "
-        f"{other.name}: was it emptied or lost? Bring the node back with "
-        f"`kvorum member replace {other.name}`"
+        f"the cluster of {own.name} is already running and does not know the data directory of "
+        f"{other.name}; if the directory was emptied or lost, run `kvorum member replace "
+        f"{other.name}`"
     )
 
 
-def _check_initial_cluster(own: Self, bootstrap: Bootstrap, other: PeerHello) -> None:
+def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
     if other.initial_cluster_hash != bootstrap.initial_cluster_hash:
         raise HandshakeRejected(
-            f"{other.name} was started with another --initial-cluster text than the one that the "
-            f"cluster of {own.name} began with; give it the same text"
+            f"{other.name} was started with a different --initial-cluster than the cluster of "
+            f"{own.name} was created with; use the original value"
         )
 
 
-def is_member(own: Self, identity: int, name: str = "") -> bool:
+def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
     """Return whether `identity` is a known member, and has `name` if one is given."""
     if own.bootstrap is None:
         return False

@@ -9,7 +9,7 @@ from kvorum_proto.peer_pb2 import PeerHello
 from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.peer_frames import PEER_MESSAGE_BYTES_MAX
-from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RefusedByPeer, StreamDecision
+from kvorum_server.peers.peer_streams import Dialling, PeerStreams, RejectedByPeer, StreamDecision
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.node_tls import AnyStream, NodeDialler
@@ -20,9 +20,9 @@ from kvorum_server.types import Contact, NodeId
 EXCHANGE = "Peer/Exchange"
 HELLO_SECONDS_MAX = 2.0
 CLOSE_SECONDS = 0.2
-REFUSAL_SECONDS_MAX = 1.0
+LAST_FRAME_SECONDS_MAX = 1.0
 
-EXPECTED = (StreamBroken, MalformedFrame, RefusedByPeer)
+EXPECTED = (StreamBroken, MalformedFrame, RejectedByPeer)
 """Exceptions that end a stream normally. Any other is a bug."""
 
 
@@ -44,8 +44,8 @@ class PeerConnections:
         """The listener's tasks that serve streams from other nodes."""
         self._is_closing = False
         self._transports: dict[NodeId, AnyStream | ServicerContext] = {}
-        self._only_frames: set[str] = set()
-        """Addresses of release 0.1 nodes, which do not accept peers over gRPC."""
+        self._frames_only_addresses: set[str] = set()
+        """Addresses of nodes on release 0.1, which do not accept peer connections over gRPC."""
 
     def round_trips(self) -> dict[NodeId, float]:
         """Return the round-trip time in seconds for each peer for which it is known."""
@@ -99,9 +99,9 @@ class PeerConnections:
 
     def dial(self, address: str) -> None:
         """Start a task that maintains a stream to `address`."""
-        self._spawn(self._keep(Dialling(self.streams, address, random.random)))
+        self._spawn(self._keep_connected(Dialling(self.streams, address, random.random)))
 
-    async def _keep(self, dialling: Dialling) -> None:
+    async def _keep_connected(self, dialling: Dialling) -> None:
         while (pause := dialling.pause()) is not None:
             await asyncio.sleep(pause)
             contact = dialling.contact()
@@ -115,30 +115,32 @@ class PeerConnections:
         except StreamBroken as broken:
             self.streams.failed(contact, broken.status, str(broken))
             return 0
-        verdict = StreamDecision(PeerHello())
+        decision = StreamDecision(PeerHello())
         try:
             await stream.write(self.streams.hello(contact))
             first = await _read_hello(stream)
             if first is None:
                 return 0
-            verdict = self.streams.answered(contact, first, stream.names.node)
-            if verdict.last_frame:
-                await _send_and_close(stream, verdict.last_frame)
-            if not verdict.stands:
+            decision = self.streams.answered(contact, first, stream.names.node)
+            if decision.last_frame:
+                await _send_and_close(stream, decision.last_frame)
+            if not decision.is_established:
                 return 0
-            verdict = await self._exchange(verdict.peer, stream)
-            return verdict.peer.identity
+            decision = await self._exchange(decision.peer, stream)
+            return decision.peer.identity
         except StreamBroken as broken:
             if broken.status == "UNIMPLEMENTED":
-                self._only_frames.add(contact.address)
+                self._frames_only_addresses.add(contact.address)
             self.streams.failed(contact, broken.status, str(broken))
             return 0
         except asyncio.CancelledError:
-            verdict = StreamDecision(verdict.peer, status="ABORTED", reason="the node stops")
+            decision = StreamDecision(
+                decision.peer, status="ABORTED", reason="the node is stopping"
+            )
             raise
         finally:
-            if verdict.status:
-                await stream.leave(verdict.status, verdict.reason)
+            if decision.status:
+                await stream.leave(decision.status, decision.reason)
             else:
                 await stream.close()
 
@@ -146,7 +148,7 @@ class PeerConnections:
         return await self._dialler.open(
             address,
             EXCHANGE,
-            transport="frames" if address in self._only_frames else self._transport,
+            transport="frames" if address in self._frames_only_addresses else self._transport,
             frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
         )
 
@@ -161,18 +163,18 @@ class PeerConnections:
         first = await context.read()
         if not isinstance(first, bytes) or self._is_closing:
             return
-        verdict = self.streams.accept(first, context.caller.names.node)
-        if not verdict.status:
-            await context.write(self.streams.answer(verdict))
-            if not verdict.stands:
+        decision = self.streams.accept(first, context.caller.names.node)
+        if not decision.status:
+            await context.write(self.streams.answer(decision))
+            if not decision.is_established:
                 return
             try:
-                verdict = await self._exchange(verdict.peer, context)
+                decision = await self._exchange(decision.peer, context)
             finally:
                 if not self._is_closing:
-                    self._spawn(self._await_redial(verdict.peer.identity))
-        if verdict.status:
-            await context.abort(Status[verdict.status], verdict.reason)
+                    self._spawn(self._await_redial(decision.peer.identity))
+        if decision.status:
+            await context.abort(Status[decision.status], decision.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
         """Report a peer as lost unless it redials within the grace period."""
@@ -184,19 +186,19 @@ class PeerConnections:
     async def _exchange(
         self, peer: PeerHello, transport: AnyStream | ServicerContext
     ) -> StreamDecision:
-        """Run an established stream and return how this node ends it."""
+        """Exchange messages until the stream ends, and return the status to close it with."""
         stream = self.streams.begin(peer)
-        verdicts: list[StreamDecision] = []
+        decisions: list[StreamDecision] = []
         self._transports[peer.identity] = transport
         self.close_revoked()  # a revocation may have arrived during the hellos
         for error in await drive(
-            stream, transport, lambda error: verdicts.append(self.streams.end(stream, error))
+            stream, transport, lambda error: decisions.append(self.streams.end(stream, error))
         ):
             if not isinstance(error, EXPECTED):
                 raise error
         if self._transports.get(peer.identity) is transport:
             del self._transports[peer.identity]
-        return verdicts[0]
+        return decisions[0]
 
 
 async def _read_hello(stream: AnyStream) -> bytes | None:
@@ -205,12 +207,14 @@ async def _read_hello(stream: AnyStream) -> bytes | None:
         async with asyncio.timeout(HELLO_SECONDS_MAX):
             return await stream.read()
     except TimeoutError:
-        raise StreamBroken(f"it did not send a hello within {HELLO_SECONDS_MAX:g} s") from None
+        raise StreamBroken(
+            f"the peer did not send its handshake within {HELLO_SECONDS_MAX:g} s"
+        ) from None
 
 
 async def _send_and_close(stream: AnyStream, frame: bytes) -> None:
     """Send a final frame and close. Errors are ignored, since the peer may stop immediately."""
     with contextlib.suppress(TimeoutError, StreamBroken):
-        async with asyncio.timeout(REFUSAL_SECONDS_MAX):
+        async with asyncio.timeout(LAST_FRAME_SECONDS_MAX):
             await stream.write(frame)
             await stream.leave()

@@ -17,7 +17,7 @@ PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 ENVELOPE_BYTES = 64
 
 Packet = list[Envelope] | bytes
-"""The envelopes of one turn, or an already encoded frame."""
+"""The messages for one peer from one batch of events, or an already encoded frame."""
 
 
 def envelope_bytes(envelope: Envelope) -> int:

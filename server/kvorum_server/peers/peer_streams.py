@@ -32,14 +32,14 @@ from kvorum_server.initial_cluster import is_everywhere, split_address
 from kvorum_server.peers.codec import MalformedFrame, envelopes_of, parse_frame
 from kvorum_server.peers.handshake import (
     HandshakeRejected,
+    LocalNode,
     NotExpected,
     Removed,
-    Self,
     check_certificate,
     check_removed_name,
     is_member,
-    judge,
     position,
+    validate_hello,
 )
 from kvorum_server.peers.peer_frames import Packet, encode_packets, envelope_bytes
 from kvorum_server.placement.bootstrap import flaw_in
@@ -49,23 +49,23 @@ from kvorum_server.types import Contact, Envelope, NodeId, OperatorLog
 RETRY_SECONDS_MAX = 0.4
 ACCEPT_GRACE_SECONDS = 0.03
 FALLBACK_DIAL_SECONDS = 4.0
-NOTICES_MAX = 256
+WARNINGS_MAX = 256
 
 REFUSED = "FAILED_PRECONDITION"
 NOT_EXPECTED = "PERMISSION_DENIED"
 MALFORMED = "INVALID_ARGUMENT"
 REPLACED = "ABORTED"
-"""The gRPC status with which a stream ends, by reason."""
+"""The gRPC status codes with which a peer stream can end."""
 
 
-class RefusedByPeer(Exception):
+class RejectedByPeer(Exception):
     """A peer rejected this node. The message is the peer's reason and remedy."""
 
 
 class LocalPeer(Protocol):
     """The local node's state that peer streams need."""
 
-    def introduction(self) -> Self:
+    def introduction(self) -> LocalNode:
         """Return this node's side of the handshake."""
         ...
 
@@ -74,7 +74,11 @@ class LocalPeer(Protocol):
         ...
 
     def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return a bootstrap record, once, if this node must bootstrap the cluster with `fresh`."""
+        """Return a new bootstrap record if this node must create the cluster now, or None.
+
+        `fresh` has the handshakes of the connected nodes that belong to no cluster yet. The record
+        is returned only once.
+        """
         ...
 
 
@@ -83,14 +87,14 @@ class StreamDecision:
     """The outcome of a handshake, or of a stream that has ended."""
 
     peer: PeerHello
-    stands: bool = False
+    is_established: bool = False
     status: str = ""
     """The status with which this node ends the stream, or empty for a normal close."""
     reason: str = ""
     removal: str = ""
-    """The removal notice to send in the reply, if the peer is no longer a member."""
+    """The text that notifies the peer that it was removed from the cluster, if it was."""
     last_frame: bytes = b""
-    """A frame to send before closing. The dialling side can reject a peer only this way."""
+    """A frame to send before closing. It carries a rejection by the node that dialled."""
 
 
 class PeerStream(QueuedStream[Packet]):
@@ -108,7 +112,7 @@ class PeerStream(QueuedStream[Packet]):
         """Whether the peer ended the stream."""
 
     def receive(self, data: bytes) -> None:
-        """Handle a frame. Raise MalformedFrame or RefusedByPeer."""
+        """Handle a frame. Raise MalformedFrame or RejectedByPeer."""
         self._receive(self.peer.identity, data)
 
     def receive_end(self) -> None:
@@ -129,10 +133,10 @@ class Dialling:
     :meth:`contact`, and reports the result to :meth:`ended`.
     """
 
-    def __init__(self, streams: "PeerStreams", address: str, chance: Callable[[], float]) -> None:
+    def __init__(self, streams: "PeerStreams", address: str, random: Callable[[], float]) -> None:
         self._streams = streams
         self._address = address
-        self._chance = chance
+        self._random = random
         self._wanted: Contact | None = None
         self._lost: NodeId = 0
         self._backoff = 0.0
@@ -142,8 +146,8 @@ class Dialling:
     def pause(self) -> float | None:
         """Return the seconds to wait, or None if the address should no longer be dialled."""
         if self._backoff:
-            rest, self._backoff, self._wanted = self._backoff, 0.0, None
-            return rest * self._chance()
+            backoff, self._backoff, self._wanted = self._backoff, 0.0, None
+            return backoff * self._random()
         self._wanted = self._streams.known(self._address)
         if self._wanted is None:
             self._streams.stop_dialling(self._address, self._lost)
@@ -152,7 +156,7 @@ class Dialling:
         if has_kept or self._streams.has_to_dial(self._wanted):
             return 0.0
         wait, self._wait = self._wait, FALLBACK_DIAL_SECONDS
-        return wait * (1 + self._chance()) / 2
+        return wait * (1 + self._random()) / 2
 
     def contact(self) -> Contact | None:
         """Return the node to dial now, or None."""
@@ -161,15 +165,15 @@ class Dialling:
             return None
         return wanted
 
-    def ended(self, stood: NodeId) -> None:
-        """Record the end of an attempt. `stood` is the peer's identity, or 0 if it failed.
+    def ended(self, identity: NodeId) -> None:
+        """Record the end of an attempt. `identity` is that of the peer, or 0 if the attempt failed.
 
         After a stream breaks, the peer is reported as lost only if the next attempt fails too.
         """
-        if not stood:
+        if not identity:
             self._streams.report_lost(self._lost)
-        self._lost = stood
-        self._backoff = self._streams.retry_seconds_max if stood else RETRY_SECONDS_MAX
+        self._lost = identity
+        self._backoff = self._streams.retry_seconds_max if identity else RETRY_SECONDS_MAX
 
 
 class PeerStreams:
@@ -207,10 +211,10 @@ class PeerStreams:
         the bootstrap record may have been removed long ago.
         """
         self.hellos: dict[NodeId, PeerHello] = {}
-        """The latest hello of each node that this process has met."""
+        """The latest handshake message of each node that has connected to this process."""
         self.reached: dict[NodeId, tuple[int, int]] = {}
         """The highest durable log position that each node has reported to this process."""
-        self._refused_by: set[str] = set()
+        self._rejected_by: set[str] = set()
         self._warned: dict[tuple[str, str], str] = {}
         self._is_closing = False
 
@@ -267,7 +271,7 @@ class PeerStreams:
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
-    def tell_log_end(self) -> None:
+    def send_log_end(self) -> None:
         """Send the durable end of the log to all peers, so that they can detect an old copy."""
         segment, offset = self._member.introduction().log_end
         frame = PeerFrame(log_end=LogPosition(segment=segment, offset=offset)).SerializeToString()
@@ -281,9 +285,9 @@ class PeerStreams:
         """
         self.refresh()
         for stream in self._streams.values():
-            self._pass_on_bootstrap(stream)
+            self._send_bootstrap(stream)
 
-    def _pass_on_bootstrap(self, stream: PeerStream) -> None:
+    def _send_bootstrap(self, stream: PeerStream) -> None:
         own = self._member.introduction()
         if own.bootstrap is not None:
             members = [
@@ -309,10 +313,10 @@ class PeerStreams:
         hello.keeps_stream = own.bootstrap is not None and 0 < contact.identity < own.identity
         return PeerFrame(hello=hello).SerializeToString()
 
-    def answer(self, verdict: StreamDecision) -> bytes:
+    def answer(self, decision: StreamDecision) -> bytes:
         """Return the first frame to send to a node that dialled and was not rejected."""
         hello = self._member.introduction().hello()
-        hello.keeps_stream, hello.removal = verdict.stands, verdict.removal
+        hello.keeps_stream, hello.removal = decision.is_established, decision.removal
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
@@ -326,15 +330,15 @@ class PeerStreams:
             if hello.expected_peer not in ("", self._member.introduction().name):
                 return StreamDecision(hello)
             self._record_hello(hello, certified)
-        except NotExpected as refusal:
-            return self._reject(hello, "peer not expected", NOT_EXPECTED, refusal)
-        except Removed as refusal:
-            previous = self._reject(hello, "peer refused", REFUSED, refusal)
+        except NotExpected as rejection:
+            return self._reject(hello, "peer not expected", NOT_EXPECTED, rejection)
+        except Removed as rejection:
+            previous = self._reject(hello, "peer refused", REFUSED, rejection)
             return (
                 StreamDecision(hello, removal=previous.reason) if hello.expected_peer else previous
             )
-        except HandshakeRejected as refusal:
-            return self._reject(hello, "peer refused", REFUSED, refusal)
+        except HandshakeRejected as rejection:
+            return self._reject(hello, "peer refused", REFUSED, rejection)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
         own = self._member.introduction()
@@ -343,14 +347,19 @@ class PeerStreams:
             # admitted.
             reason = f"the cluster of {own.name} has not admitted {hello.name} yet"
             return StreamDecision(hello, status=NOT_EXPECTED, reason=reason)
-        stands = not self._is_closing
+        is_established = not self._is_closing
         if hello.identity > own.identity:
             self._learn_address(hello)
-            stands = stands and hello.keeps_stream and not self._has_stream_with(hello)
-        return StreamDecision(hello, stands=stands)
+            is_established = (
+                is_established and hello.keeps_stream and not self._has_stream_with(hello)
+            )
+        return StreamDecision(hello, is_established=is_established)
 
     def _has_stream_with(self, hello: PeerHello) -> bool:
-        """Return whether there is a stream to this process. One to an earlier process is dead."""
+        """Return whether there is a stream to the process that sent `hello`.
+
+        A stream to an earlier process of the same node does not count, because it is dead.
+        """
         stream = self._streams.get(hello.identity)
         return stream is not None and stream.peer.process == hello.process
 
@@ -368,19 +377,19 @@ class PeerStreams:
             hello = _hello_in(first)
             check_certificate(hello, certified)
             if hello.removal:
-                self._removed(peer, hello)
+                self._handle_removal_notice(peer, hello)
                 return StreamDecision(hello)
             is_elsewhere = bool(contact.name) and hello.name != contact.name
             own = self._member.introduction()
             if is_elsewhere and _is_misrouted(contact, hello):
                 reason = f"{contact.address} leads to {hello.name}, not to {contact.name}"
-                remedy = "if it should, check --initial-cluster and --advertise"
+                remedy = "unless a DNS update is pending, check --initial-cluster and --advertise"
                 self._warn_once("peer unreachable", peer, "", f"{reason}; {remedy}")
                 return StreamDecision(hello, status=REPLACED, reason=reason)
             if is_elsewhere and (
                 hello.identity == own.identity or not is_member(own, hello.identity)
             ):
-                self._refuse(
+                self._reject_dialled_peer(
                     peer,
                     HandshakeRejected(
                         f"the node at {contact.address} is {hello.name}, not {contact.name}; check "
@@ -389,28 +398,28 @@ class PeerStreams:
                 )
                 return StreamDecision(hello)
             self._record_hello(hello, certified)
-        except HandshakeRejected as refusal:
-            self._refuse(peer, refusal)
+        except HandshakeRejected as rejection:
+            self._reject_dialled_peer(peer, rejection)
             # The peer may be running on an old copy of its data, and must learn that it has to
             # stop.
-            should_notify = not isinstance(refusal, NotExpected)
-            last = PeerFrame(refusal=str(refusal)).SerializeToString() if should_notify else b""
+            should_notify = not isinstance(rejection, NotExpected)
+            last = PeerFrame(refusal=str(rejection)).SerializeToString() if should_notify else b""
             return StreamDecision(hello, last_frame=last)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
         if is_elsewhere:
             self._record_move(contact.address, hello)
-            reason = f"{contact.name} was expected at {contact.address}"
+            reason = f"expected {contact.name} at {contact.address}, but reached {hello.name}"
             return StreamDecision(hello, status=REPLACED, reason=reason)
         is_kept = hello.keeps_stream and hello.identity not in self._streams
-        stands = (hello.identity > own.identity or is_kept) and self._may_exchange(hello)
-        return StreamDecision(hello, stands=stands and not self._is_closing)
+        is_established = (hello.identity > own.identity or is_kept) and self._may_exchange(hello)
+        return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
         """Handle a dial that failed or was rejected before the peer's hello."""
         peer = contact.name or contact.address
         if status == REFUSED:
-            self._refused(peer, reason)
+            self._rejected_by_peer(peer, reason)
         elif status == NOT_EXPECTED:
             self._warn_once("waiting to be let in", peer, reason, reason)
         else:
@@ -421,12 +430,12 @@ class PeerStreams:
         reached = self.reached.get(hello.identity, (0, 0))
         own = self._member.introduction()
         check_certificate(hello, certified)
-        judge(own, hello, self.hellos.get(hello.identity), reached)
+        validate_hello(own, hello, self.hellos.get(hello.identity), reached)
         if certified:
             check_removed_name(own, hello)
         self.hellos[hello.identity] = hello
         self.reached[hello.identity] = max(reached, position(hello.log_end))
-        self._refused_by.discard(hello.name)
+        self._rejected_by.discard(hello.name)
         if hello.fresh and not self._may_exchange(hello):
             self._post(
                 JoinRequested(
@@ -440,7 +449,7 @@ class PeerStreams:
             )
 
     def _may_exchange(self, hello: PeerHello) -> bool:
-        """Return whether to keep the stream. A joining node must become a member first."""
+        """Return whether the peer may exchange messages. A joining node must be a member first."""
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
@@ -452,10 +461,10 @@ class PeerStreams:
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
-        if not is_everywhere(hello.address) and not self._is_taken(hello):
+        if not is_everywhere(hello.address) and not self._is_address_known(hello):
             self._record_move(hello.address, hello)
 
-    def _is_taken(self, hello: PeerHello) -> bool:
+    def _is_address_known(self, hello: PeerHello) -> bool:
         """Return whether the peer's address is already dialled for it or belongs to another node.
 
         It belongs to another node only if that node is connected and advertises the address.
@@ -483,7 +492,7 @@ class PeerStreams:
 
     # --- Rejections ---
 
-    def _removed(self, peer: str, hello: PeerHello) -> None:
+    def _handle_removal_notice(self, peer: str, hello: PeerHello) -> None:
         """Handle a notice that this node was removed from the cluster.
 
         One member's notice is enough, because the cluster decided the removal and the other members
@@ -495,34 +504,34 @@ class PeerStreams:
             self._warn_once("refused by peer", peer, hello.removal, hello.removal)
             self._expelled(hello.removal)
         else:
-            self._refused(peer, hello.removal)
+            self._rejected_by_peer(peer, hello.removal)
 
-    def _refused(self, name: str, reason: str) -> None:
+    def _rejected_by_peer(self, name: str, reason: str) -> None:
         """Handle a rejection by a peer.
 
-        A fresh node stops. A member stops only if most peers reject it and none is connected, so
-        that an outsider cannot stop a healthy member.
+        A node without a cluster stops. A member stops only if most peers reject it and none is
+        connected, so that an outsider cannot stop a healthy member.
         """
         self._warn_once("refused by peer", name, reason, reason)
-        self._refused_by.add(name)
+        self._rejected_by.add(name)
         others = len(self._contacts)
         if self._member.introduction().bootstrap is None or (
-            len(self._refused_by) * 2 > others and not self._reported
+            len(self._rejected_by) * 2 > others and not self._reported
         ):
             self._expelled(reason)
 
-    def _refuse(self, name: str, refusal: HandshakeRejected) -> None:
-        """Log the rejection of a peer. A fresh node also stops, because an operator is watching."""
-        self._warn_once("peer refused", name, str(refusal), str(refusal))
+    def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
+        """Log the rejection of a peer, and stop this node if it belongs to no cluster yet."""
+        self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
-        if is_fresh and not isinstance(refusal, NotExpected):
-            self._expelled(str(refusal))
+        if is_fresh and not isinstance(rejection, NotExpected):
+            self._expelled(str(rejection))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
         """Log a recurring warning only the first time and when its `kind` changes."""
         if self._warned.get((event, peer)) == kind:
             return
-        if len(self._warned) >= NOTICES_MAX:  # unauthenticated peers can choose any name
+        if len(self._warned) >= WARNINGS_MAX:  # unauthenticated peers can choose any name
             self._warned.clear()
         self._warned[event, peer] = kind
         self._log.warning(event, peer=peer, reason=reason)
@@ -542,13 +551,12 @@ class PeerStreams:
         self._reported.add(identity)
         plaintext = hello.accepts_plaintext if hello.HasField("accepts_plaintext") else None
         self._post(PeerConnected(identity, plaintext))
-        self._pass_on_bootstrap(stream)
+        self._send_bootstrap(stream)
         self._bootstrap_when_complete()
         return stream
 
     def _bootstrap_when_complete(self) -> None:
-        """Bootstrap the cluster if this is the first-named node and all initial nodes are
-        connected.
+        """Create the cluster once all initial nodes are connected, if this node is listed first.
 
         A hello without a live stream does not count, because that node may have stopped.
         """
@@ -561,7 +569,7 @@ class PeerStreams:
     def _receive(self, identity: NodeId, data: bytes) -> None:
         frame = parse_frame(data)
         if frame.refusal:
-            raise RefusedByPeer(frame.refusal)
+            raise RejectedByPeer(frame.refusal)
         if frame.HasField("bootstrap"):
             self._adopt_bootstrap(frame.bootstrap, frame.members)
         if frame.HasField("log_end"):
@@ -570,7 +578,7 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Adopt a bootstrap record if this node is fresh, expects that cluster and is listed."""
+        """Join the cluster that `bootstrap` describes, if this node has none yet and is listed."""
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash
         is_named = any(one.identity == own.identity for one in (*bootstrap.members, *members))
@@ -593,23 +601,27 @@ class PeerStreams:
         peer = stream.peer
         if self._streams.get(peer.identity) is stream:
             del self._streams[peer.identity]
-        if isinstance(error, RefusedByPeer):
+        if isinstance(error, RejectedByPeer):
             self.report_lost(peer.identity)
             if is_member(self._member.introduction(), peer.identity):
-                self._refused(peer.name, str(error))
+                self._rejected_by_peer(peer.name, str(error))
             return StreamDecision(peer)
         if isinstance(error, MalformedFrame):
             return self._reject(peer, "malformed peer frame", MALFORMED, error)
         ours = ""
         if error is None and not stream.has_ended:
-            ours = "the node stops" if self._is_closing else "a newer stream has taken its place"
-        reason = ours or str(error or "it has ended the stream")
+            ours = (
+                "the node is stopping"
+                if self._is_closing
+                else "a newer stream has replaced this one"
+            )
+        reason = ours or str(error or "the peer closed the stream")
         self._log.info("peer lost", peer=peer.name, reason=reason)
         return StreamDecision(peer, status=REPLACED if ours else "", reason=ours)
 
-    def grace_seconds(self, chance: float) -> float:
+    def grace_seconds(self, random: float) -> float:
         """Return the time that the dialling peer has to reconnect before it is reported as lost."""
-        return ACCEPT_GRACE_SECONDS + chance * self.retry_seconds_max
+        return ACCEPT_GRACE_SECONDS + random * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
         """Report a peer as disconnected, unless a new stream to it exists."""
@@ -631,5 +643,5 @@ def _is_at(contacts: Mapping[str, Contact], address: str, identity: NodeId) -> b
 def _hello_in(frame: bytes) -> PeerHello:
     parsed = parse_frame(frame)
     if not parsed.HasField("hello"):
-        raise MalformedFrame("the first frame of a stream is not a hello")
+        raise MalformedFrame("the first frame of the stream is not a handshake message")
     return parsed.hello

@@ -17,11 +17,11 @@ TOMBSTONES_MAX = 100
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""Returns the gaps that apply to a scan, or None if there was a write since it started."""
+"""Returns the key ranges that a scan may skip, or None if the engine was written to meanwhile."""
 
 
 class Cursor:
-    """The iterators of a scan, which the engine can release at any time.
+    """The RocksDB iterators of a scan, which the engine can release at any time.
 
     ``bound`` is their upper bound, which stops them from reading the tombstones after the range.
     RocksDB keeps only a pointer to its bytes and the binding does not keep them alive, so the
@@ -65,7 +65,7 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether ``limited`` stopped at the tombstone limit rather than at the end."""
+        """Return whether the ``limited`` iterator stopped after too many tombstones in a row."""
         try:
             self.limited.status()
         except Exception as error:
@@ -76,7 +76,10 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield rows from `start` to the cursor's bound, holding no iterator in a local variable."""
+    """Yield the rows from `start` to the cursor's upper bound.
+
+    The generator keeps no iterator in a local variable, so that the engine can release them.
+    """
     while True:
         gaps = present()
         if gaps is not None:
@@ -101,7 +104,7 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
 
 
 def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield rows from the cursor's bound backwards to `start`."""
+    """Yield the rows from the cursor's upper bound down to `start`."""
     end = cursor.bound
     while start < end:
         gaps = present()

@@ -21,9 +21,9 @@ from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
     DirectoryGone,
     DirectoryUnusable,
-    LogStays,
-    NoRoom,
-    PartMissing,
+    DiskTooFull,
+    IncompleteDirectory,
+    LogNotMovable,
     StorageError,
     WalDamage,
 )
@@ -50,7 +50,7 @@ _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
 class OpenLog:
     """The open log of a starting node.
 
-    If the previous log was just quarantined, ``damage`` is the error and ``place`` the new
+    If the previous log was just quarantined, ``damage`` is the error and ``moved_to`` the new
     location.
     """
 
@@ -58,7 +58,7 @@ class OpenLog:
     log: WriteAheadLog
     recovered: Recovered
     damage: WalDamage | None = None
-    place: Path | None = None
+    moved_to: Path | None = None
 
     def close(self) -> None:
         """Close the log and unlock the directory."""
@@ -73,7 +73,7 @@ def open_log(
 
     `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
     place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
-    failures raise NoRoom or another StorageError.
+    failures raise DiskTooFull or another StorageError.
     """
     with _usable(data):
         _check_log_exists(data)
@@ -119,14 +119,14 @@ def _quarantine_and_reopen(
 ) -> OpenLog:
     # Hold the lock until everything has moved, so that no other process can start meanwhile.
     try:
-        place = quarantine(data, found)
+        target = quarantine(data, found)
     except OSError as error:
         raise DirectoryUnusable(str(data), error.strerror or str(error)) from error
     finally:
         disk.close()
     disk = FileDisk(data / LOG_DIRECTORY)
     try:
-        return OpenLog(disk, *_open_wal(disk, segment_bytes, new_identity), found, place)
+        return OpenLog(disk, *_open_wal(disk, segment_bytes, new_identity), found, target)
     except BaseException:
         disk.close()
         raise
@@ -142,14 +142,16 @@ def _make_private(data: Path) -> None:
 
 
 def _check_log_exists(data: Path) -> None:
-    """Raise PartMissing if there is a state but no log.
+    """Raise IncompleteDirectory if the data directory has RocksDB files but no write-ahead log.
 
     The log is created before the state and quarantined after it. A state without a log therefore
     means that the log's disk is not mounted, not that the directory is new.
     """
     log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
-        raise PartMissing(f"{state} holds the state of a node, but {log} has no write-ahead log")
+        raise IncompleteDirectory(
+            f"{state} holds the state of a node, but {log} has no write-ahead log"
+        )
 
 
 @contextlib.contextmanager
@@ -166,43 +168,45 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise PartMissing if the state and the log belong to different nodes."""
+    """Raise IncompleteDirectory if the state and log directories belong to different nodes."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
-        raise PartMissing(
+        raise IncompleteDirectory(
             f"{state} is the state of node {owner}, but {data / LOG_DIRECTORY} is the log of "
             f"{identity:016x}"
         )
 
 
-def _owner(note: Path) -> str:
-    """Return the identity in `note`, or an empty string if it is unknown.
+def _owner(path: Path) -> str:
+    """Return the node identity stored in the file `path`, or an empty string if it is unknown.
 
     It is unknown if there is no state yet, if release 0.1.0 created the state, or if a power
     failure lost the file.
     """
     try:
-        text = note.read_text(encoding="utf-8", errors="replace").strip()
+        text = path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
         return ""
     return text if _OWNER.fullmatch(text) else ""
 
 
-def check_state_is_there(data: Path) -> None:
-    """Raise PartMissing if the state directory exists but is empty. Call if the log has a state.
+def check_state_not_empty(data: Path) -> None:
+    """Raise IncompleteDirectory if the state directory exists but is empty.
 
-    A node never leaves the directory empty, so it is probably the mount point of a missing disk. If
-    all nodes started new states there, each would wait for the others' old state, and would discard
-    its own when the disk returned. An operator who has really lost the state removes the directory.
+    Call this only if the log shows that the node has stored state before. A node never leaves the
+    directory empty, so it is probably the mount point of a missing disk. If all nodes started new
+    states there, each would wait for the others' old state, and would discard its own when the disk
+    returned. An operator who has really lost the state removes the directory.
     """
     state = data / STATE_DIRECTORY
     with _usable(state):
         is_empty = state.is_dir() and all(path.name == DISK_FILE for path in state.iterdir())
     if is_empty:
-        raise PartMissing(
+        raise IncompleteDirectory(
             f"{data / LOG_DIRECTORY} is the log of a node, but {state} is empty",
-            f"`echo lost > {state / DAMAGE_FILE}` lets the node get it from the others",
+            f"run `echo lost > {state / DAMAGE_FILE}` so that the node fetches the state from its "
+            "peers",
         )
 
 
@@ -219,20 +223,20 @@ def make_state_directory(data: Path, identity: NodeId) -> None:
         _sync(data)
 
 
-def _write_owner(note: Path, identity: NodeId) -> None:
+def _write_owner(path: Path, identity: NodeId) -> None:
     """Write the identity file. It is optional, so errors such as a full disk are ignored."""
     with contextlib.suppress(OSError):
-        note.write_text(f"{identity:016x}\n", encoding="utf-8")
+        path.write_text(f"{identity:016x}\n", encoding="utf-8")
 
 
-def note_owner(data: Path, identity: NodeId) -> None:
-    """Write the identity file of the state, unless a valid one exists."""
-    note = data / STATE_DIRECTORY / IDENTITY_FILE
-    if not _owner(note):
-        _write_owner(note, identity)
+def record_owner(data: Path, identity: NodeId) -> None:
+    """Write ``identity.txt`` to the state directory, unless a valid one exists."""
+    path = data / STATE_DIRECTORY / IDENTITY_FILE
+    if not _owner(path):
+        _write_owner(path, identity)
 
 
-class Anchors:
+class DirectoryMonitor:
     """Detects that the node's open directories have been deleted, moved or mounted over."""
 
     def __init__(self, data: Path) -> None:
@@ -261,7 +265,7 @@ def _open_wal(
     try:
         return WriteAheadLog.open(disk, segment_bytes=segment_bytes, new_identity=new_identity)
     except NoSpaceLeft:
-        raise NoRoom(str(disk.path), disk.free_bytes()) from None
+        raise DiskTooFull(str(disk.path), disk.free_bytes()) from None
 
 
 def must_join(data: Path, recovered: Recovered) -> bool:
@@ -275,7 +279,7 @@ def must_join(data: Path, recovered: Recovered) -> bool:
 
 
 def quarantines(data: Path) -> list[Path]:
-    """Return the log quarantine directories, oldest first."""
+    """Return the directories that hold quarantined (corrupt) logs, oldest first."""
     if not data.is_dir():
         return []
     numbered = [(_QUARANTINE.fullmatch(path.name), path) for path in data.iterdir()]
@@ -290,53 +294,53 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     start finds the same corruption and resumes with the newest quarantine, which has no log yet. A
     crash therefore never leaves a state without its log, or a new log with an old state.
     """
-    place = _place(data)
-    place.mkdir(exist_ok=True)
+    target = _place(data)
+    target.mkdir(exist_ok=True)
     _sync(data)
-    note = place / DAMAGE_FILE
-    note.write_text(f"{damage.found}\n", encoding="utf-8")
-    with note.open("rb") as file:
+    path = target / DAMAGE_FILE
+    path.write_text(f"{damage.found}\n", encoding="utf-8")
+    with path.open("rb") as file:
         os.fsync(file.fileno())
     for part in (STATE_DIRECTORY, LOG_DIRECTORY):
         if (data / part).exists():
-            _move(data, part, place)
-    assert (place / LOG_DIRECTORY).exists(), "the log was not moved into quarantine"
-    return place
+            _move(data, part, target)
+    assert (target / LOG_DIRECTORY).exists(), "the log was not moved into quarantine"
+    return target
 
 
-def _move(data: Path, part: str, place: Path) -> None:
-    """Move `part` of the data directory into the quarantine `place`."""
+def _move(data: Path, part: str, target: Path) -> None:
+    """Move the subdirectory `part` of the data directory into the directory `target`."""
     try:
-        os.rename(data / part, place / part)
+        os.rename(data / part, target / part)
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
         # A mount point cannot be renamed. State files can move one by one into a subdirectory. Log
         # files cannot, because a crash could leave a partial log that appears complete.
         if part == LOG_DIRECTORY:
-            raise LogStays(str(data / part), str(place / part)) from error
-        _move_files(data / part, data / part / place.name)
-    _sync(place)
+            raise LogNotMovable(str(data / part), str(target / part)) from error
+        _move_files(data / part, data / part / target.name)
+    _sync(target)
     _sync(data)
 
 
-def note_damage(data: Path, damage: StorageError) -> None:
+def mark_state_corrupt(data: Path, damage: StorageError) -> None:
     """Mark the state as corrupt for the next start. Raise OSError on failure.
 
     A running node calls this when it detects corrupt rows, and then stops.
     """
-    note = data / STATE_DIRECTORY / DAMAGE_FILE
-    note.write_text(f"{damage}\n", encoding="utf-8")
-    with note.open("rb") as file:
+    path = data / STATE_DIRECTORY / DAMAGE_FILE
+    path.write_text(f"{damage}\n", encoding="utf-8")
+    with path.open("rb") as file:
         os.fsync(file.fileno())
-    _sync(note.parent)
+    _sync(path.parent)
 
 
-def noted_damage(data: Path) -> str:
+def recorded_corruption(data: Path) -> str:
     """Return the corruption recorded by an earlier run, or an empty string."""
-    note = data / STATE_DIRECTORY / DAMAGE_FILE
-    with _usable(note.parent):
-        return note.read_text("utf-8", errors="replace").strip() if note.exists() else ""
+    path = data / STATE_DIRECTORY / DAMAGE_FILE
+    with _usable(path.parent):
+        return path.read_text("utf-8", errors="replace").strip() if path.exists() else ""
 
 
 def quarantine_state(data: Path, damage: StorageError) -> Path:
@@ -345,7 +349,7 @@ def quarantine_state(data: Path, damage: StorageError) -> Path:
     If the state is a mount point, its files move into a subdirectory instead. The node keeps its
     identity and gets a new state from its peers (``node/state_opening.py``).
     """
-    note_damage(data, damage)
+    mark_state_corrupt(data, damage)
     state = data / STATE_DIRECTORY
     number = 1
     while any((parent / _state_quarantine_name(number)).exists() for parent in (data, state)):
@@ -364,22 +368,25 @@ def _state_quarantine_name(number: int) -> str:
     return f"quarantine-{STATE_DIRECTORY}-{number}"
 
 
-def _move_files(state: Path, place: Path) -> Path:
-    """Move the state files into `place`. The note moves last, so a restart resumes the move."""
-    place.mkdir(exist_ok=True)
+def _move_files(state: Path, target: Path) -> Path:
+    """Move the files of the directory `state` into `target`.
+
+    ``damage.txt`` moves last, so that a restart resumes an interrupted move.
+    """
+    target.mkdir(exist_ok=True)
     files = [path for path in state.iterdir() if path.is_file()]
     for path in sorted(files, key=lambda path: path.name == DAMAGE_FILE):
         if path.name == DAMAGE_FILE:
-            _sync(place)
+            _sync(target)
             _sync(state)
-        os.rename(path, place / path.name)
-    _sync(place)
+        os.rename(path, target / path.name)
+    _sync(target)
     _sync(state)
-    return place
+    return target
 
 
 def _place(data: Path) -> Path:
-    """Return the path of the incomplete quarantine, or of a new one."""
+    """Return the quarantine directory to use: one that a crash left incomplete, or a new one."""
     held = quarantines(data)
     if not held:
         return data / "quarantine-1"

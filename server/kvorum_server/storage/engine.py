@@ -13,12 +13,15 @@ from typing import Protocol
 SPACE_BYTES = 4
 
 RESERVED_SPACE = 0xFFFFFFFF
-"""The last space is reserved for the engine's format number."""
+"""The highest row key prefix, which stores the engine's format number instead of a replica."""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineStats:
-    """Sizes for limits and status. ``pressure`` is in [0, 1]; writes are rejected at 1."""
+    """The engine's disk and memory use, and its backlog of flushes and compactions.
+
+    ``pressure`` is the backlog on a scale from 0 to 1. The node rejects writes at 1.
+    """
 
     disk_bytes: int
     memory_bytes: int
@@ -44,7 +47,7 @@ class EngineSnapshot(Protocol):
 
 
 class Engine(Protocol):
-    """The table of rows. All methods except ``flush`` run in the thread that runs the turns.
+    """An ordered table of byte rows. All methods except ``flush`` run in the node's main thread.
 
     A failed read or write raises :class:`~.errors.EngineDamage`, which stops the process. A reader
     that spans several turns holds a scan, or a snapshot if it needs several scans. Both are
@@ -74,19 +77,19 @@ class Engine(Protocol):
         ...
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space."""
+        """Delete all rows of a space, which is the key prefix of one replica."""
         ...
 
     def spaces(self) -> list[int]:
-        """Return the spaces that have at least one row, in ascending order."""
+        """Return the spaces (replica key prefixes) that have at least one row, ascending."""
         ...
 
     def stats(self) -> EngineStats:
-        """Return sizes and backlog. This is cheap enough to call on every tick."""
+        """Return disk use, memory use and write backlog. Cheap enough to call on every tick."""
         ...
 
-    def take_room(self, free_bytes: int) -> int:
-        """Return how much of `free_bytes` new rows may use."""
+    def usable_bytes(self, free_bytes: int) -> int:
+        """Return how many of the disk's `free_bytes` remain after reserving compaction space."""
         ...
 
     def can_flush(self, free_bytes: int) -> bool:
@@ -99,7 +102,7 @@ class Engine(Protocol):
 
 
 def space_prefix(space: int) -> bytes:
-    """Return the prefix of all row keys in `space`.
+    """Return the four bytes that start every row key of the replica numbered `space`.
 
     >>> space_prefix(1)
     b'\\x00\\x00\\x00\\x01'

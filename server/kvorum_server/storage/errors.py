@@ -10,7 +10,7 @@ REMEDY = (
 )
 
 
-ROT = ("Corruption", "No such file", "no format number", "was found damaged")
+CORRUPTION_SIGNS = ("Corruption", "No such file", "no format number", "was found damaged")
 """Fragments of the RocksDB and engine messages that indicate corrupt or missing files."""
 
 
@@ -41,7 +41,7 @@ class DirectoryUnusable(StorageError):
         self.reason = reason
 
 
-class NoRoom(StorageError):
+class DiskTooFull(StorageError):
     """The disk is too full for the node to start. A running node tolerates a full disk."""
 
     def __init__(self, directory: str, free_bytes: int) -> None:
@@ -50,7 +50,7 @@ class NoRoom(StorageError):
         )
 
 
-class PartMissing(StorageError):
+class IncompleteDirectory(StorageError):
     """The log or the state is missing, or they belong to different nodes."""
 
     def __init__(
@@ -59,12 +59,12 @@ class PartMissing(StorageError):
         remedy: str = "give this node an empty --data directory and run `kvorum member replace`",
     ) -> None:
         super().__init__(
-            f"{found}: is a disk not mounted, or the wrong one? Nothing was changed; if the data "
+            f"{found}; check that the correct disk is mounted. Nothing was changed; if the data "
             f"is lost permanently, {remedy}"
         )
 
 
-class LogStays(StorageError):
+class LogNotMovable(StorageError):
     """A corrupt log cannot be quarantined because its directory is a mount point."""
 
     def __init__(self, log: str, place: str) -> None:
@@ -85,7 +85,7 @@ class DirectoryGone(StorageError):
 
 
 class CorruptRecord(StorageError):
-    """A record body is invalid for its kind, and no checksum detected that."""
+    """A write-ahead log record cannot be decoded, or contradicts the records before it."""
 
 
 class NewerFormat(StorageError):
@@ -93,8 +93,8 @@ class NewerFormat(StorageError):
 
     def __init__(self, file: str, found: int, known: int) -> None:
         super().__init__(
-            f"{file} has format {found}, this program knows formats up to {known}: "
-            "it was written by a newer kvorum; upgrade"
+            f"{file} has format {found}, but this release supports formats up to {known}: it was "
+            "written by a newer kvorum; upgrade kvorum-server"
         )
         self.file = file
         self.found = found
@@ -131,16 +131,16 @@ class EngineDamage(StorageError):
         self.reason = reason
 
     @property
-    def is_rot(self) -> bool:
+    def is_corruption(self) -> bool:
         """Whether the rows are corrupt or missing, rather than inaccessible.
 
         If they are only inaccessible, for example on a full disk, quarantine would not help.
 
-        >>> EngineDamage("read", "state", "Corruption: block checksum mismatch").is_rot
+        >>> EngineDamage("read", "state", "Corruption: block checksum mismatch").is_corruption
         True
         """
         reason = self.reason.replace(f"{self.directory}/", "")  # the path could match any pattern
-        return any(sign in reason for sign in ROT)
+        return any(sign in reason for sign in CORRUPTION_SIGNS)
 
 
 class StateDamaged(StorageError):
@@ -148,16 +148,16 @@ class StateDamaged(StorageError):
 
     def __init__(self, group: int, found: int, expected: int) -> None:
         super().__init__(
-            f"the state of group {group} ends at entry {found}, but a checkpoint at {expected} was "
-            "durable: files of the engine are lost or old"
+            f"the state of group {group} ends at entry {found}, but the log records a checkpoint "
+            f"at entry {expected}: files in the state directory are missing or outdated"
         )
 
 
 class StateBeyondRepair(StorageError):
-    """The state is corrupt, the log is truncated, and no peer has a copy."""
+    """The state is corrupt and can be rebuilt neither from the truncated log nor from a peer."""
 
     def __init__(self, damage: StorageError, group: int) -> None:
         super().__init__(
-            f"{damage}; no other voter has the state of group {group}: nothing was moved; restore "
-            "a backup into an empty directory"
+            f"{damage}; no other voter has the state of group {group}, so it cannot be rebuilt; "
+            "nothing was moved; restore a backup into an empty directory"
         )

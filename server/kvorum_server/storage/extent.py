@@ -18,11 +18,11 @@ EXTENT_FILE = "extent"
 _NOTE = struct.Struct(">QQ")
 _USED_BYTES = _NOTE.size + 4
 EXTENT_BYTES = 4096
-"""Not smaller, because `recover` in release 0.1.0 sizes new segments like the smallest file."""
+"""The file size. Release 0.1.0's `recover` sizes new segments like the smallest log file."""
 
 
 class Extent:
-    """The extent file of an open log."""
+    """The file that records the number of the newest write-ahead log segment."""
 
     __slots__ = ("_disk", "_file")
 
@@ -50,7 +50,10 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Lower the extent before newer segments are removed. On a full disk, remove the file."""
+        """Record `segment` as the newest, before the segments after it are removed.
+
+        If the disk is too full for that, remove the extent file instead.
+        """
         if not self.write(boot, segment) and EXTENT_FILE in self._disk.names():
             self.close()
             self._disk.remove(EXTENT_FILE)
@@ -71,7 +74,9 @@ class Extent:
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """Return the first missing segment, or None if none is missing or the extent is unknown.
+    """Return the number of a segment that was allocated after `segments` but is missing.
+
+    Return None if there is none, or if the extent file is missing, corrupt or stale.
 
     `boot` is the last boot count in the log.
     """

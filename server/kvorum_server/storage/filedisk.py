@@ -20,7 +20,7 @@ _ZEROS = bytes(1 << 20)
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
-class FileOfDisk:
+class LocalFile:
     """An open file, accessed through its descriptor."""
 
     __slots__ = ("_descriptor",)
@@ -101,7 +101,7 @@ class FileDisk:
             self.close()
             raise
 
-    def create(self, name: str, size: int) -> FileOfDisk:
+    def create(self, name: str, size: int) -> LocalFile:
         """Create a file of `size` zero bytes. On a full disk, raise NoSpaceLeft and leave no file.
 
         fallocate reserves the blocks up front, so that a full disk is detected before a record is
@@ -122,11 +122,11 @@ class FileDisk:
             os.close(descriptor)
             os.unlink(self._path_of(name))
             raise _translated(error) from error
-        return FileOfDisk(descriptor)
+        return LocalFile(descriptor)
 
-    def open(self, name: str) -> FileOfDisk:
+    def open(self, name: str) -> LocalFile:
         """Open an existing file. Raise FileNotFoundError if it is missing."""
-        return FileOfDisk(os.open(self._path_of(name), os.O_RDWR | os.O_CLOEXEC))
+        return LocalFile(os.open(self._path_of(name), os.O_RDWR | os.O_CLOEXEC))
 
     def rename(self, old: str, new: str) -> None:
         """Rename `old` to `new`, replacing `new` if it exists. Open files stay open."""
@@ -180,7 +180,7 @@ class ReadOnlyDisk:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._descriptors: list[FileOfDisk] = []
+        self._descriptors: list[LocalFile] = []
         self._lock: int | None = None
         if not path.is_dir():
             raise DirectoryUnusable(str(path), "no such directory")
@@ -197,9 +197,9 @@ class ReadOnlyDisk:
             self.close()
             raise
 
-    def open(self, name: str) -> FileOfDisk:
+    def open(self, name: str) -> LocalFile:
         """Open an existing file read-only. Raise FileNotFoundError if it is missing."""
-        file = FileOfDisk(os.open(self.path / name, os.O_RDONLY | os.O_CLOEXEC))
+        file = LocalFile(os.open(self.path / name, os.O_RDONLY | os.O_CLOEXEC))
         self._descriptors.append(file)
         return file
 

@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from itertools import pairwise
 
 GAPS_MAX = 4096
-"""All gaps are discarded when their number exceeds this."""
+"""The maximum number of tracked tombstone ranges. Above it, all are discarded."""
 
 
 class Gaps:
@@ -38,12 +38,12 @@ class Gaps:
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return the exclusive upper bound for rows before `key`, skipping a gap."""
+        """Return the start of the tombstone range just below `key`, or `key` if there is none."""
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last gap before `key`, but at least `start`."""
+        """Return the end of the last tombstone range before `key`, but at least `start`."""
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
 
@@ -62,7 +62,7 @@ class Gaps:
             self._ends.clear()
 
     def put(self, key: bytes) -> None:
-        """Split the gap that contains `key`, if there is one."""
+        """Record that a row was written at `key`, splitting the empty range that contains it."""
         if not self._starts or key < self._starts[0]:  # the common case
             return
         index = bisect_right(self._starts, key) - 1
@@ -74,13 +74,13 @@ class Gaps:
         self._ends[index : index + 1] = [other for _, other in rest]
 
     def delete(self, key: bytes) -> None:
-        """Extend or merge the gaps next to the deleted `key`."""
+        """Record that the row at `key` was deleted, extending or merging adjacent empty ranges."""
         if self._starts:
             after = key + b"\x00"
             if bisect_left(self._ends, key) < bisect_right(self._starts, after):
                 self.found(key, after)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if gaps are empty, overlap or touch."""
+        """Raise AssertionError if tracked ranges have zero length, overlap or touch."""
         bounds = [bound for pair in zip(self._starts, self._ends, strict=True) for bound in pair]
         assert all(one < other for one, other in pairwise(bounds))

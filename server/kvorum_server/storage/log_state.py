@@ -39,7 +39,9 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 
 @dataclass(slots=True)
 class ReplicaState:
-    """The state of one replica, whose entries are ``start_index`` + 1 to ``last_index``.
+    """The metadata of one replica in the write-ahead log: term, vote, log bounds and checkpoint.
+
+    The replica's entries are ``start_index`` + 1 to ``last_index``.
 
     ``skipped`` maps the index of each entry to apply as a no-op to its checksum. If ``state_lost``
     is set, the rows in ``space`` are unusable regardless of ``checkpoint_index``.
@@ -71,7 +73,9 @@ class ReplicaState:
         try:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
-            raise CorruptRecord(f"state of replica {replica}: {error}") from error
+            raise CorruptRecord(
+                f"the state record of replica {replica} is malformed: {error}"
+            ) from error
         index, start_term, stamp, checkpoint, last = rest
         configuration = decode_configuration(body[_REPLICA_STATE.size :])
         hard_state = HardState(term, vote, commit)
@@ -81,7 +85,9 @@ class ReplicaState:
 
 @dataclass(slots=True)
 class LogState:
-    """The live state of a log. ``retired`` has the highest removed replica id of each group.
+    """The metadata that the write-ahead log defines: the node's identity and its replicas.
+
+    ``retired`` has the highest removed replica id of each group.
 
     An open log applies each record that it appends, so it knows how the next segment must start.
     Recovery applies the same records in the same order and reaches the same state. Both call
@@ -90,7 +96,7 @@ class LogState:
 
     >>> state = LogState(identity=7, boot=1)
     >>> state.contradiction(NodeIdentity(7, 3))
-    'boot 3 of identity 7 cannot follow boot 1 of identity 7'
+    'start 3 of node 7 cannot follow start 1 of node 7'
     """
 
     identity: NodeId
@@ -119,26 +125,34 @@ class LogState:
                 for group, index in applied:
                     state = self.replicas.get(group)
                     if state is not None and index > state.last_index:
-                        return f"checkpoint {index} of group {group} is above {state.last_index}"
+                        return (
+                            f"the checkpoint of group {group} at entry {index} is beyond the last "
+                            f"entry {state.last_index}"
+                        )
             case ReplicaCreated(group, replica, space):
                 if group in self.replicas:
-                    return f"group {group} has replica {self.replicas[group].replica} already"
+                    return (
+                        f"cannot create replica {replica}: group {group} already has replica "
+                        f"{self.replicas[group].replica} on this node"
+                    )
                 if replica <= self.retired.get(group, 0):
-                    return f"replica {replica} of group {group} was removed"
+                    return (
+                        f"cannot create replica {replica} of group {group}: it was removed earlier"
+                    )
                 if any(state.space == space for state in self.replicas.values()):
-                    return f"space {space} has a replica already"
+                    return f"row key prefix {space} is already used by another replica"
             case NodeIdentity(identity, boot):
                 if (identity, boot) != (self.identity, self.boot + 1):
                     return (
-                        f"boot {boot} of identity {identity} cannot follow "
-                        f"boot {self.boot} of identity {self.identity}"
+                        f"start {boot} of node {identity} cannot follow start {self.boot} of node "
+                        f"{self.identity}"
                     )
             case BootstrapRecord(bootstrap):
                 if self.bootstrap not in (None, bootstrap):
-                    return "the node belongs to another cluster already"
+                    return "the log already contains the bootstrap record of another cluster"
             case ClusterRecovered():
                 if self.bootstrap is None:
-                    return "the node belongs to no cluster yet"
+                    return "the log records a cluster recovery before any bootstrap record"
             case ReplicaRetired():
                 return None
             case _:
@@ -188,8 +202,8 @@ class LogState:
             case _:
                 assert_never(record)
 
-    def again(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
-        """Return records that rewrite a replica's whole log without changing its state.
+    def rewrite_records(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
+        """Return records that copy a replica's `entries` to the end of the write-ahead log.
 
         Entries covered by a checkpoint may not be overwritten. If the log starts before the
         checkpoint, the records mark the state as lost, rewrite the entries, and restore the
@@ -209,7 +223,7 @@ class LogState:
         return [*records, StateLost(*place)] if held.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """Return the whole state as frames, for the first write of a segment."""
+        """Return the metadata as encoded records, with which every new segment starts."""
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
             node.append(BootstrapRecord(self.bootstrap))
@@ -235,10 +249,12 @@ class LogState:
             begins = (NodeIdentity, BootstrapRecord, ReplicaRetired, EntrySkipped, StateLost)
             orphan = isinstance(record, EntrySkipped | StateLost) and group not in result.replicas
             if not isinstance(record, begins) or orphan:
-                raise CorruptRecord(f"a segment cannot begin with {type(record).__name__}")
+                raise CorruptRecord(
+                    f"the segment header contains an unexpected {type(record).__name__} record"
+                )
             result.apply(record)
         if not result.identity:
-            raise CorruptRecord("a segment begins without the identity of its node")
+            raise CorruptRecord("the segment header lacks the node identity")
         return result
 
     def check_invariants(self) -> None:
@@ -267,37 +283,46 @@ def _replica_contradiction(
         case EntriesAppended(entries=entries):
             first = entries[0].index
             if first > state.last_index + 1:
-                return f"entry {first} cannot follow entry {state.last_index}"
+                return f"the log has a gap: entry {first} follows entry {state.last_index}"
             if first <= state.checkpoint_index:
-                return f"entry {first} would replace what checkpoint {state.checkpoint_index} holds"
+                return (
+                    f"entry {first} would overwrite an entry covered by the checkpoint at entry "
+                    f"{state.checkpoint_index}"
+                )
         case HardStateChanged(hard_state=new):
             old = state.hard_state
             if new.term < old.term or new.commit < old.commit:
-                return f"{new} cannot follow {old}"
+                return f"the term or commit index decreases from {old} to {new}"
             if new.term == old.term and old.vote not in (0, new.vote):
-                return f"the vote of term {old.term} was {old.vote} and cannot become {new.vote}"
+                return f"the vote in term {old.term} changes from replica {old.vote} to {new.vote}"
         case SnapshotInstalled(meta=meta):
             if meta.index <= state.checkpoint_index:
-                return f"snapshot {meta.index} is not newer than state {state.checkpoint_index}"
+                return (
+                    f"the snapshot at entry {meta.index} is not newer than the checkpoint at "
+                    f"entry {state.checkpoint_index}"
+                )
         case LogCut(index=index):
             if not state.start_index <= index <= state.checkpoint_index:
                 return (
-                    f"cut {index} is not between log start {state.start_index} "
-                    f"and checkpoint {state.checkpoint_index}"
+                    f"the log is truncated up to entry {index}, which is not between its start "
+                    f"{state.start_index} and the checkpoint {state.checkpoint_index}"
                 )
         case StateRebuilt(index=index):
             if not state.state_lost:
-                return "a state that was not lost is not rebuilt"
+                return "the state is recorded as rebuilt, but was never recorded as lost"
             if not state.start_index <= index <= state.last_index:
                 return (
-                    f"state {index} is not between log start {state.start_index} "
-                    f"and entry {state.last_index}"
+                    f"the rebuilt state ends at entry {index}, outside the log's range "
+                    f"{state.start_index} to {state.last_index}"
                 )
         case StateLost():
             return None
         case EntrySkipped(index=index):
             if index <= state.checkpoint_index:
-                return f"entry {index} is applied: checkpoint {state.checkpoint_index} holds it"
+                return (
+                    f"entry {index} cannot be skipped: it was applied before the checkpoint at "
+                    f"entry {state.checkpoint_index}"
+                )
         case _:
             assert_never(record)
     return None
@@ -313,7 +338,7 @@ def _start_after(
 
 
 class LiveEntries:
-    """For each segment and group, the range of indexes whose newest copy is in that segment.
+    """Tracks which write-ahead log segment holds the newest copy of each group's entries.
 
     A segment is *needed* while one of its ranges extends past the start of that group's log.
 
@@ -377,7 +402,7 @@ class LiveEntries:
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
-        """Return the lowest and highest live index of each group in `segment`."""
+        """Return, by group, the range of entry indexes whose newest copy is in `segment`."""
         return dict(self._segments[segment])
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:

@@ -26,7 +26,7 @@ def without_states(recovered: Recovered) -> Recovered:
 
 
 def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | None:
-    """Return a group that has a truncated log and no other voter, or None."""
+    """Return a group whose rows can be rebuilt neither from the log nor from a peer, or None."""
     for group, replica in sorted(replicas.items()):
         if not has_whole_log(replica) and not _other_voters(replica):
             return group
@@ -39,7 +39,9 @@ def has_whole_log(replica: RecoveredReplica) -> bool:
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Return a replica with lost state, restarted in the empty `space`, and the records to log.
+    """Reset a replica whose rows are lost, so that it rebuilds them under the prefix `space`.
+
+    Return the reset replica and the records to append to the write-ahead log.
 
     The checkpoint no longer guarantees any rows, but the entries that it covered are committed.
     """

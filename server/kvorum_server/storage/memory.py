@@ -106,19 +106,19 @@ class MemoryEngine:
         """Do nothing, because the rows are never durable."""
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space."""
+        """Delete all rows of a space, which is the key prefix of one replica."""
         start, end = space_prefix(space), space_prefix(space + 1)
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
 
     def spaces(self) -> list[int]:
-        """Return the spaces that have at least one row, in ascending order."""
+        """Return the spaces (replica key prefixes) that have at least one row, ascending."""
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:
         """Return the size of all keys and values. Disk usage and pressure are always zero."""
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
 
-    def take_room(self, free_bytes: int) -> int:
+    def usable_bytes(self, free_bytes: int) -> int:
         """Return all of `free_bytes`, because this engine needs no space for compaction."""
         return free_bytes
 
@@ -146,7 +146,6 @@ class MemoryEngine:
 def _scan(
     rows: dict[bytes, bytes], keys: list[bytes], start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Compute the bounds now, and return a lazy iterator over the rows."""
     low = bisect_left(keys, start)
     high = bisect_left(keys, end)
     places = range(high - 1, low - 1, -1) if reverse else range(low, high)

@@ -1,4 +1,4 @@
-"""A write buffer over the engine for the rows changed in the current turn.
+"""A write buffer over the engine for the rows that one batch of events (a turn) changes.
 
 Commands in the same turn see each other's changes through it, and ``flush`` passes all changes to
 the engine in one write. A point access is one dictionary lookup. The sorted key list for scans is
@@ -12,7 +12,7 @@ from kvorum_server.storage.engine import Engine
 
 
 class Overlay:
-    """Each ReplicaManager has one overlay, shared by the state machines of all its groups.
+    """Buffers row changes until ``flush``. All state machines of a node share one overlay.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> engine = MemoryEngine()

@@ -52,18 +52,18 @@ from kvorum_server.types import (
 )
 
 
-def checksum_warning(implementation: str = implementation) -> str:
-    """Return a warning if google-crc32c lacks its C extension, or an empty string.
+def checksum_warning(implementation: str = implementation) -> str | None:
+    """Return a warning if google-crc32c lacks its C extension, or None.
 
-    >>> checksum_warning("c")
-    ''
+    >>> checksum_warning("c") is None
+    True
     """
     if implementation != "python":
-        return ""
+        return None
     return (
-        "google-crc32c has no compiled part here, so checksums limit the node to 2 MB/s; install "
-        "libcrc32c with its headers, then: pip install --no-binary google-crc32c "
-        "--force-reinstall google-crc32c"
+        "google-crc32c is installed without its C extension, so checksums limit the node to 2 "
+        "MB/s; install libcrc32c with its headers, then run: pip install --no-binary "
+        "google-crc32c --force-reinstall google-crc32c"
     )
 
 
@@ -90,7 +90,7 @@ class RecordKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The node's 64-bit random identity, created with its directory. ``boot`` counts from 1."""
+    """The node's random 64-bit identity. ``boot`` counts the node's starts, from 1."""
 
     identity: NodeId
     boot: int
@@ -136,7 +136,7 @@ class HardStateChanged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstalled:
-    """The replica's state is now in ``space``, and its log starts after the snapshot.
+    """A snapshot was installed under the row key prefix ``space``; the log continues after it.
 
     This record is the atomic switch: the new space is flushed before it is written, and the old
     space is deleted after it is durable. All entries in a snapshot are committed.
@@ -216,7 +216,7 @@ class StateLost:
 
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
-    """The lost state is restored: ``space`` durably holds the state as of ``index``.
+    """A replica's lost rows were rebuilt up to entry ``index``, under the key prefix ``space``.
 
     The log is unchanged and still contains all entries after ``index``, which are applied again.
     """
@@ -299,7 +299,7 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    """Return `record` in stored form."""
+    """Return `record` as stored in the log: (kind, group, replica, body)."""
     return (*address(record), encode(record))
 
 
@@ -373,7 +373,7 @@ def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record
     try:
         return _decode(kind, group, replica, body)
     except struct.error as error:
-        raise CorruptRecord(f"record of kind {kind}: {error}") from error
+        raise CorruptRecord(f"a record of kind {kind} is malformed: {error}") from error
 
 
 def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
@@ -411,7 +411,9 @@ def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Recor
         case RecordKind.CLUSTER_RECOVERED:
             return ClusterRecovered(body)
         case _:
-            raise CorruptRecord(f"no record has kind {kind} and a body of {len(body)} bytes")
+            raise CorruptRecord(
+                f"unknown record kind {kind}, or invalid body length {len(body)} for that kind"
+            )
 
 
 def decode_configuration(encoded: bytes) -> Configuration:
@@ -419,13 +421,17 @@ def decode_configuration(encoded: bytes) -> Configuration:
     try:
         return Configuration.decode(encoded)
     except DecodeError as error:
-        raise CorruptRecord(f"a configuration does not parse: {error}") from error
+        raise CorruptRecord(
+            f"a record contains a malformed group configuration: {error}"
+        ) from error
 
 
 def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
     (count,) = _COUNT.unpack_from(body)
     if len(body) != _COUNT.size + count * _APPLIED.size:
-        raise CorruptRecord(f"a checkpoint of {count} groups in {len(body)} bytes")
+        raise CorruptRecord(
+            f"a checkpoint record for {count} groups has the invalid length {len(body)}"
+        )
     return tuple(_APPLIED.iter_unpack(body[_COUNT.size :]))
 
 
@@ -446,5 +452,7 @@ def decode_entries(body: bytes) -> tuple[Entry, ...]:
         entries.append(Entry(index, term, kind, stamp, level, payload))
         index += 1
     if offset != len(body) or not entries:
-        raise CorruptRecord(f"{count} entries need {offset} bytes, there are {len(body)}")
+        raise CorruptRecord(
+            f"a record with {count} log entries must have {offset} bytes, but has {len(body)}"
+        )
     return tuple(entries)

@@ -1,6 +1,6 @@
 """Reads a write-ahead log, truncates a torn tail, and detects corruption.
 
-:class:`LogReading` is the read-only pass over the segments, which ``kvorum-server verify`` also
+:class:`LogReader` is the read-only pass over the segments, which ``kvorum-server verify`` also
 uses. :func:`read_log` runs that pass at startup and then repairs the tail. :func:`read_back` reads
 the entries of individual groups from an open log.
 """
@@ -25,9 +25,9 @@ from kvorum_server.storage.record import (
 )
 from kvorum_server.storage.segment import (
     PREFIX_BYTES,
+    IntactWrite,
     Position,
     SegmentFile,
-    WholeWrite,
     bodies_of,
     check_prefix,
     claims_from,
@@ -41,7 +41,7 @@ from kvorum_server.types import Configuration, Entry, GroupId, HardState, NodeId
 TEMPORARY_SUFFIX = ".new"
 
 _NOWHERE = Position(0, 0)
-_UNREADABLE = "a write that was durable cannot be read"
+_UNREADABLE = "data that was synced to disk is corrupt or missing"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,9 @@ class RecoveredReplica:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The node's durable state at startup. ``fresh`` means that the directory was empty.
+    """What a node reads from its write-ahead log at startup.
+
+    ``fresh`` means that the directory was empty.
 
     ``retired`` has the highest removed replica id of each group. ``torn_bytes`` is the size of the
     unacknowledged writes truncated from the tail. ``end`` is the end of the log when it was opened.
@@ -134,8 +136,8 @@ class FoundLog:
 
 
 @dataclass(slots=True)
-class LogReading:
-    """The state of a single pass over all segments.
+class LogReader:
+    """A read-only pass over all segments of the write-ahead log, which detects corruption.
 
     ``on_record`` is called before each record is applied, with its file and the offset of its
     write. ``end`` is the end of the chain of intact writes. ``suspect`` is the (file, offset,
@@ -143,7 +145,8 @@ class LogReading:
 
     The pass follows the writes from the oldest segment until the chain breaks: at zeros, at a bad
     checksum, or at a segment that has no start or does not continue its predecessor. After the
-    break it reads only claims. Let *claim* be the newest readable claim anywhere in the log.
+    break it reads only claims: each write starts with the position up to which the log had been
+    synced. Let *claim* be the newest readable claim anywhere in the log.
 
     - claim <= break: nothing at or after the break was acknowledged. This is a *torn tail*, which
       is truncated.
@@ -190,7 +193,6 @@ class LogReading:
         return files
 
     def _segment(self, number: int, data: bytes) -> None:
-        """Process the next segment file."""
         name = segment_name(number)
         try:
             check_prefix(data, number)
@@ -208,8 +210,11 @@ class LogReading:
         for claim in claims_from(data, number, offset):
             self.claim = max(self.claim, claim)
 
-    def _enter(self, number: int, first: WholeWrite | None) -> tuple[str, int, str] | None:
-        """Continue the chain into a segment, or return why it ends before that segment."""
+    def _enter(self, number: int, first: IntactWrite | None) -> tuple[str, int, str] | None:
+        """Check that segment `number` continues the intact part of the log.
+
+        Return None if it does, or the (file, offset, reason) at which the intact part ends.
+        """
         name = segment_name(number)
         if self.end == _NOWHERE:
             if first is None:
@@ -223,11 +228,11 @@ class LogReading:
             return segment_name(self.end.segment), self.end.offset, _UNREADABLE
         if state != self.state:
             raise CorruptRecord(
-                "the segment begins with a state that does not match its predecessors"
+                "the segment header does not match the records of the earlier segments"
             )
         return None
 
-    def _follow(self, data: bytes, number: int, first: WholeWrite) -> int:
+    def _follow(self, data: bytes, number: int, first: IntactWrite) -> int:
         """Apply the writes of a segment in order, and return the offset at which they end."""
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
@@ -268,7 +273,7 @@ class LogReading:
         self.state.apply(record)
 
     def _check_claims(self) -> None:
-        """Raise WalDamage if the chain ends before the position of the newest claim."""
+        """Raise WalDamage if the readable log ends before a position that is known to be synced."""
         if self.claim <= self.end:
             return
         if self.suspect is None or self.claim.segment == self.end.segment:
@@ -316,7 +321,7 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
     for name in disk.names():
         if name.endswith(TEMPORARY_SUFFIX):
             disk.remove(name)
-    reading = LogReading()
+    reading = LogReader()
     files = reading.read(disk, lambda done, count: None)
     if not files:
         return None
@@ -329,9 +334,9 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
 
 
 def _repaired(
-    disk: Disk, reading: LogReading, files: Sequence[SegmentFile], segment_bytes: int
+    disk: Disk, reading: LogReader, files: Sequence[SegmentFile], segment_bytes: int
 ) -> FoundLog:
-    """Truncate the log on disk to the end that was read, and close the old segments."""
+    """Erase everything after the last intact write, and close all but the active segment."""
     segments = [found for found in files if found.number <= reading.end.segment]
     torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)
     spares = list(files[len(segments) :])
@@ -372,15 +377,15 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Sync the intact writes after the claim, erase the torn tail, and return its size.
+    """Erase a partly written tail from a segment, sync the segment, and return the tail's size.
 
     The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
     an old intact write further on could later appear to follow a new write.
 
-    Intact writes after the claim were not known to be durable, but they are kept, as if the crash
-    had happened slightly later. They may exist only in the page cache, because the process died
-    before or during its sync. They are therefore rewritten and synced, so that the next start finds
-    the same log.
+    `claim` is the last position known to be synced. Intact writes after it are kept, as if the
+    crash had happened slightly later. They may exist only in the page cache, because the process
+    died before or during its sync. They are therefore rewritten and synced, so that the next start
+    finds the same log.
     """
     if found.number < claim.segment:
         return 0

@@ -37,18 +37,18 @@ from kvorum_server.storage.cursor import (
     walk_backwards,
     walk_shared,
 )
+from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import RESERVED_SPACE, SPACE_BYTES, EngineStats, space_prefix
 from kvorum_server.storage.errors import (
     DirectoryInUse,
     DirectoryUnusable,
+    DiskTooFull,
     EngineDamage,
     NewerFormat,
-    NoRoom,
     StorageError,
 )
 from kvorum_server.storage.filedisk import make_durably
 from kvorum_server.storage.gaps import Gaps
-from kvorum_server.storage.room import TableFile, largest_compaction
 
 FORMAT = 1
 """The format of the rows and files. A program rejects a higher format than its own."""
@@ -76,11 +76,11 @@ PLENTY_BYTES = 16 << 30
 FLUSH_SLACK_BYTES = MIB
 """The space that a flush needs in addition to its rows."""
 
-CRAMPED_MEMTABLES = 16
+FULL_DISK_MEMTABLE_FACTOR = 16
 """The factor by which a memtable may grow while there is no space to flush it."""
 
 NEVER = 1_000_000
-"""A file count that disables a trigger."""
+"""A file count so high that a RocksDB trigger set to it never fires."""
 
 
 class RocksEngine:
@@ -99,7 +99,7 @@ class RocksEngine:
     Raises:
         DirectoryInUse: Another process has the directory open.
         DirectoryUnusable: The directory cannot be created or written.
-        NoRoom: The disk is too full to open the database. Its rows are unchanged.
+        DiskTooFull: The disk is too full to open the database. Its rows are unchanged.
         NewerFormat: A newer kvorum wrote the database.
         EngineDamage: Files are missing or corrupt, or the database is not kvorum's.
     """
@@ -120,7 +120,7 @@ class RocksEngine:
             self._check_format(read_only)
             if not read_only:
                 self._is_out_of_space = True  # it was opened with compactions disabled
-                self.take_room(shutil.disk_usage(path).free)
+                self.usable_bytes(shutil.disk_usage(path).free)
         except StorageError:
             self.close()
             raise
@@ -142,8 +142,8 @@ class RocksEngine:
             return iter(())
         cursor = self._cursor(end)
         writes = self._writes
-        way = walk_backwards if reverse else walk
-        return way(cursor, start, lambda: self._gaps if self._writes == writes else None)
+        walker = walk_backwards if reverse else walk
+        return walker(cursor, start, lambda: self._gaps if self._writes == writes else None)
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` atomically; None deletes a row. Durable after the next flush."""
@@ -176,7 +176,7 @@ class RocksEngine:
                 raise _failure("flush", self._directory, error) from error
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space with a single range tombstone."""
+        """Delete all rows with the replica key prefix `space`, using one range tombstone."""
         assert space != RESERVED_SPACE, "the reserved space cannot be dropped"
         start, end = space_prefix(space), space_prefix(space + 1)
         if next(self.scan(start, end), None) is None:
@@ -189,7 +189,7 @@ class RocksEngine:
             raise _failure("write", self._directory, error) from error
 
     def spaces(self) -> list[int]:
-        """Return the spaces that have at least one row, ascending. Costs one seek per space."""
+        """Return the replica key prefixes that have rows, ascending. Costs one seek per prefix."""
         spaces: list[int] = []
         cursor = self._cursor()
         cursor.iterator.seek(space_prefix(0))
@@ -203,7 +203,7 @@ class RocksEngine:
         return spaces
 
     def stats(self) -> EngineStats:
-        """Return sizes and backlog. This is cheap."""
+        """Return disk use, memory use and the backlog of flushes and compactions."""
         number = self._database.property_int_value
         immutable = number("rocksdb.num-immutable-mem-table") or 0
         level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
@@ -219,7 +219,7 @@ class RocksEngine:
             ),
         )
 
-    def take_room(self, free_bytes: int) -> int:
+    def usable_bytes(self, free_bytes: int) -> int:
         """Return how much of `free_bytes` new rows may use, and adapt compaction to the space.
 
         RocksDB fails permanently if a flush or compaction runs out of space. Compactions therefore
@@ -233,7 +233,7 @@ class RocksEngine:
         is_low_on_space = left < 2 * self._reserve_bytes
         if (is_out_of_space, is_low_on_space) != (self._is_out_of_space, self._is_low_on_space):
             self._is_out_of_space, self._is_low_on_space = is_out_of_space, is_low_on_space
-            memtables = CRAMPED_MEMTABLES if is_out_of_space else 1
+            memtables = FULL_DISK_MEMTABLE_FACTOR if is_out_of_space else 1
             changes = {
                 "write_buffer_size": str(memtables * self._memtable_bytes),
                 "level0_file_num_compaction_trigger": "1" if is_low_on_space else "4",
@@ -290,7 +290,9 @@ class RocksEngine:
             cursor = self._cursor()
             cursor.iterator.seek(b"")
             if cursor.iterator.valid():
-                raise EngineDamage("open", self._directory, "it has rows but no format number")
+                raise EngineDamage(
+                    "open", self._directory, "the database has rows but no format number"
+                )
             cursor.check()
             if not read_only:
                 self.write({FORMAT_KEY: FORMAT.to_bytes(4, "big")})
@@ -321,7 +323,10 @@ class RocksEngine:
         return iterator
 
     def _pin_snapshots(self) -> None:
-        """Give each snapshot taken since the last write a cursor. Call before every write."""
+        """Freeze each snapshot taken since the last write by giving it an iterator.
+
+        Call this before every write.
+        """
         if self._unpinned:
             for snapshot in list(self._unpinned):
                 snapshot.pin(self._cursor())
@@ -383,7 +388,10 @@ class RocksSnapshot:
 
 
 def _failure(action: str, directory: str, error: Exception) -> Exception:
-    """Convert a bare Exception, which is a RocksDB error, to EngineDamage. A subclass is a bug."""
+    """Return EngineDamage for a RocksDB error, or `error` itself for any other exception.
+
+    The binding raises RocksDB errors as plain ``Exception``. A subclass indicates a bug.
+    """
     if type(error) is not Exception:
         return error
     return EngineDamage(action, directory, str(error))
@@ -395,8 +403,8 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
         str(path).encode()
     except UnicodeEncodeError:
         raise StorageError(
-            f"cannot use {path} as data directory: RocksDB opens only names that are UTF-8; "
-            "choose another one"
+            f"cannot use {path} as data directory: RocksDB requires a path that is valid UTF-8; "
+            "choose another --data directory"
         ) from None
     try:
         make_durably(path)
@@ -415,7 +423,7 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
         if IN_USE.search(reason):
             raise DirectoryInUse(str(path)) from error
         if NO_SPACE in reason:
-            raise NoRoom(str(path), shutil.disk_usage(path).free) from error
+            raise DiskTooFull(str(path), shutil.disk_usage(path).free) from error
         raise _failure("open", str(path), error) from error
     write_options = WriteOptions()
     write_options.disable_wal = True  # type: ignore[method-assign, assignment]  # stub is wrong
@@ -473,7 +481,7 @@ def _set_background_work(options: Options) -> None:
     options.set_max_background_jobs(2)
     # lz4 is cheaper than reading twice as many bytes, and nearly free for incompressible values.
     options.set_compression_type(DBCompressionType.lz4())
-    # `take_room` enables compactions once the free space is known.
+    # `usable_bytes` enables compactions once the free space is known.
     options.set_disable_auto_compactions(True)
     # Writes must never stall; see ``RocksEngine``. The memtable count is also a stall trigger.
     options.set_max_write_buffer_number(64)

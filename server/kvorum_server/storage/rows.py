@@ -16,14 +16,14 @@ ROWS_FORMAT = 1
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
 CLEARED = b"cleared"
-"""The suffix of the meta key that stores a replica's cleanup progress.
+"""The key suffix of the row that records how far a replica has deleted compacted history.
 
 This is the only row that is local to a replica. All others are determined by the log (see
 ``state_hash.py``).
 """
 
 PREFIX_BYTES = SPACE_BYTES + 1
-"""The length of the space and table prefix of a row key."""
+"""The length of a row key's prefix: four bytes for the replica and one for the table."""
 
 KEY_END = b"\x00\x01"
 
@@ -31,7 +31,7 @@ _META = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
-    """The byte after the space in a row key. The values are stored on disk; never renumber."""
+    """The byte of a row key that selects the table. The values are on disk; never renumber them."""
 
     META = 0
     CURRENT = 1
@@ -59,7 +59,7 @@ class DamagedRows(StorageError):
     """Rows are inconsistent, so the state does not match the log."""
 
     def __init__(self, space: int, reason: str) -> None:
-        super().__init__(f"the state in space {space} is damaged: {reason}")
+        super().__init__(f"the replica state with row key prefix {space} is damaged: {reason}")
         self.space = space
         self.reason = reason
 
@@ -133,7 +133,7 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the key of the meta row, the first key in `space`."""
+        """Return the key of the meta row, which is the first row with the prefix `space`."""
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
@@ -150,8 +150,11 @@ class MetaRow:
         """
         found = int.from_bytes(row[:2], "big")
         if found > ROWS_FORMAT:
-            raise NewerFormat(f"the state in space {space}", found, ROWS_FORMAT)
+            raise NewerFormat(f"the replica state with row key prefix {space}", found, ROWS_FORMAT)
         if found != ROWS_FORMAT or len(row) != _META.size:
-            raise DamagedRows(space, f"a meta row of format {found} and {len(row)} bytes")
+            raise DamagedRows(
+                space,
+                f"the meta row has an invalid format number ({found}) or length ({len(row)} bytes)",
+            )
         _, index, term, stamp, revision, compacted_revision = _META.unpack(row)
         return cls(index, term, stamp, revision, compacted_revision)

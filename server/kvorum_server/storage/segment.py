@@ -56,8 +56,8 @@ class Position(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class WholeWrite:
-    """A write in which every frame is intact. ``end`` is the offset after it."""
+class IntactWrite:
+    """One atomic append to the log, with valid checksums. ``end`` is the offset after it."""
 
     claim: Position
     frames: list[Frame]
@@ -96,7 +96,7 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """Return the prefix of a segment, which is written before the file gets its final name."""
+    """Return the header of a segment file, which is written before the file gets its name."""
     start = _PREFIX.pack(_MAGIC, version, number, size_bytes)
     return start + _CRC.pack(extend(0, start))
 
@@ -108,24 +108,27 @@ def check_prefix(data: bytes, number: int) -> None:
     """
     start, checksum = data[: _PREFIX.size], data[_PREFIX.size : PREFIX_BYTES]
     if checksum != _CRC.pack(extend(0, start)) or not start.startswith(_MAGIC):
-        raise CorruptRecord("the file does not begin as a segment")
+        raise CorruptRecord("the file does not start with a valid log segment header")
     _, version, found_number, size_bytes = _PREFIX.unpack(start)
     if version > FORMAT:
         raise NewerFormat(segment_name(number), version, FORMAT)
     if (found_number, size_bytes) != (number, len(data)):
         raise CorruptRecord(
-            f"the file is segment {found_number} of {size_bytes} bytes by its beginning, "
-            f"but has {len(data)} bytes"
+            f"the header describes segment {found_number} with {size_bytes} bytes, but the file "
+            f"is segment {number} with {len(data)} bytes"
         )
 
 
 def write_bytes(frames: Sequence[Frame]) -> int:
-    """Return the encoded length of a write with these frames."""
+    """Return the number of bytes that one atomic write of `frames` takes in a segment."""
     return _CLAIM_FRAME_BYTES + sum(_HEAD.size + len(body) for _, _, _, body in frames)
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
-    """Encode a write that starts at position `at`."""
+    """Encode `frames` as one atomic write at position `at`.
+
+    `claim` is the position up to which the log has been synced.
+    """
     number, offset = at
     parts: list[bytes] = []
     claim_body = _CLAIM.pack(*claim, write_bytes(frames))
@@ -154,7 +157,7 @@ def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
     return (kind, group, replica, body) if checksum == extend(extend(0, sealed), body) else None
 
 
-def write_at(data: bytes, number: int, offset: int) -> WholeWrite | None:
+def write_at(data: bytes, number: int, offset: int) -> IntactWrite | None:
     """Return the write at `offset` of segment `number`, or None if it is missing or corrupt."""
     claim = _claim_at(data, number, offset)
     if claim is None:
@@ -171,7 +174,7 @@ def write_at(data: bytes, number: int, offset: int) -> WholeWrite | None:
             return None
         frames.append(frame)
         offset += _HEAD.size + len(frame[3])
-    return WholeWrite(durable, frames, end) if offset == end else None
+    return IntactWrite(durable, frames, end) if offset == end else None
 
 
 def _claim_at(data: bytes, number: int, offset: int) -> tuple[Position, int] | None:
@@ -197,7 +200,7 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Yield every readable claim at or after `offset`, skipping other data."""
+    """Yield the synced position recorded by each readable write at or after `offset`."""
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:
         claim = _claim_at(data, number, found - _CRC.size)
@@ -207,13 +210,13 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
 
 
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
-    """Return the frames of a segment's first write."""
+    """Return the records that start a segment: where the previous one ended, and `state`."""
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
 
 
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
     """Decode the output of :func:`start_frames`. Raise CorruptRecord if it is invalid."""
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
-        raise CorruptRecord("the first write of the segment does not start one")
+        raise CorruptRecord("the segment lacks its start record")
     (previous_end,) = _START.unpack(frames[0][3])
     return previous_end, LogState.from_frames(frames[1:])

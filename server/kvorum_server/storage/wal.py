@@ -38,10 +38,10 @@ from kvorum_server.types import GroupId
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
 SPARE_SEGMENTS = 2
-"""Preallocated segments, so that operations that free space can be logged on a full disk."""
+"""The number of preallocated segments, which let a full node log operations that free space."""
 
 MOVED_PART = 4
-"""Entries are rewritten if their segments make up at most 1 / MOVED_PART of the log."""
+"""Old entries are copied to the end of the log if their segments are at most 1/N of its size."""
 
 
 class WriteAheadLog:
@@ -81,9 +81,9 @@ class WriteAheadLog:
         "_end",
         "_extent",
         "_failed",
-        "_is_cramped",
         "_live",
         "_records_end",
+        "_rewrite_did_not_fit",
         "_segment_bytes",
         "_segments",
         "_spares",
@@ -109,7 +109,7 @@ class WriteAheadLog:
         self._unsynced: list[SegmentFile] = []
         self._syncing = False
         self._failed = False
-        self._is_cramped = False
+        self._rewrite_did_not_fit = False
         self._disk_bytes = sum(held.size_bytes for held in (*self._segments, *self._spares))
 
     @classmethod
@@ -138,7 +138,7 @@ class WriteAheadLog:
             if not fresh:
                 log.append([NodeIdentity(log._state.identity, log._state.boot + 1)])
             log.sync()
-            log._note_extent()
+            log._write_extent()
             opened.pop_all()
         state = log._state
         recovered = Recovered(
@@ -201,7 +201,10 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Write a claim without records, so that the last write before an idle period is covered.
+        """Append an empty write that records how far the log has been synced.
+
+        Without it, recovery could not distinguish corruption of the last write before an idle
+        period from an interrupted write.
 
         Do nothing if the newest claim already covers all records, if they are not durable yet, or
         if the claim would need a segment that does not exist.
@@ -272,7 +275,7 @@ class WriteAheadLog:
             "the tracked segments differ"
         )
         assert self.has_unsynced == bool(self._unsynced), "unsynced writes in no segment"
-        if not (self.has_unsynced or self._is_cramped):
+        if not (self.has_unsynced or self._rewrite_did_not_fit):
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
@@ -357,7 +360,7 @@ class WriteAheadLog:
         self._disk_bytes += size_bytes
         return made
 
-    def give_up_spare(self) -> bool:
+    def release_spare(self) -> bool:
         """Remove the newest spare segment, so that the engine can start on a full disk.
 
         Return False if there is no spare. The next sync reallocates it if possible.
@@ -378,7 +381,7 @@ class WriteAheadLog:
         self._disk_bytes -= newest.size_bytes
         return True
 
-    def _note_extent(self) -> None:
+    def _write_extent(self) -> None:
         newest = (*self._segments, *self._spares)[-1]
         try:
             self._extent.write(self._durable_boot, newest.number)
@@ -413,27 +416,31 @@ class WriteAheadLog:
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:
-        """Rewrite the entries that pin the oldest segment, if worthwhile. Return whether it did.
+        """Copy the entries that keep the oldest segment alive to the end of the log.
+
+        Return whether entries were copied.
 
         A group that cannot truncate its log, for example without a quorum, would otherwise pin all
         later segments, including the other groups' data. If such groups need only a small part of
         the log, their entries are copied to its end. This keeps the log close to its live size, and
         an entry is copied only after several times its size has been written.
         """
-        self._is_cramped = False
+        self._rewrite_did_not_fit = False
         groups, holding = self._stragglers()
         if not groups:
             return False
         state = self._state
         logs = read_back(self._disk, holding, groups, self._live, state)
         try:
-            self._append([record for group in logs for record in state.again(group, logs[group])])
+            self._append(
+                [record for group in logs for record in state.rewrite_records(group, logs[group])]
+            )
         except NoSpaceLeft:
-            self._is_cramped = True
-        return not self._is_cramped
+            self._rewrite_did_not_fit = True
+        return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the groups that pin the oldest segment, and the segments with their entries.
+        """Return the groups that still need the oldest segment, and all segments that they need.
 
         Both are empty unless those segments are a small part of the log.
         """

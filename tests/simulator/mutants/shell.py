@@ -7,7 +7,7 @@ from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.peers import peer_streams
-from kvorum_server.peers.handshake import Self, judge
+from kvorum_server.peers.handshake import LocalNode, validate_hello
 
 
 def confirm_unsynced_write(patch: pytest.MonkeyPatch) -> None:
@@ -25,10 +25,10 @@ def confirm_unsynced_write(patch: pytest.MonkeyPatch) -> None:
 def forget_peer_hellos(patch: pytest.MonkeyPatch) -> None:
     """A node ignores a peer's earlier hellos, so it accepts an outdated copy of a disk."""
 
-    def validate_as_new(own: Self, other: PeerHello, before: object, reached: object) -> None:
-        judge(own, other)
+    def validate_as_new(own: LocalNode, other: PeerHello, before: object, reached: object) -> None:
+        validate_hello(own, other)
 
-    patch.setattr(peer_streams, "judge", validate_as_new)
+    patch.setattr(peer_streams, "validate_hello", validate_as_new)
 
 
 def leak_request_quota(patch: pytest.MonkeyPatch) -> None:

@@ -321,7 +321,7 @@ def test_lost_state_files_are_detected_at_startup() -> None:
     victim.state_is_lost = True
     victim.engine.lose()
     scripted.restart(victim)
-    assert scripted.has_logged("but a checkpoint at")
+    assert scripted.has_logged("but the log records a checkpoint")
     scripted.run_until(lambda: not victim.is_corrupt, "whole state")
     scripted.end()
 

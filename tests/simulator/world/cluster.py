@@ -20,7 +20,7 @@ from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.placement.roster import Roster
 from kvorum_server.replica.state_hash import shared_rows
-from kvorum_server.storage.errors import DiskFailure, EngineDamage, NoRoom, StorageError
+from kvorum_server.storage.errors import DiskFailure, DiskTooFull, EngineDamage, StorageError
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.types import FEATURE_LEVEL, Configuration, GroupId, NodeId
 from tests.simulator.checks.checkers import Checkers, require
@@ -479,7 +479,7 @@ class Cluster:
 
     def ended(self, node: Node, error: StorageError | None) -> None:
         """Handle a process exit. Only a corrupt log loses the node. See ``Observer``."""
-        if error is not None and not isinstance(error, DiskFailure | NoRoom | EngineDamage):
+        if error is not None and not isinstance(error, DiskFailure | DiskTooFull | EngineDamage):
             require(
                 node.is_corrupt, f"{node.name} reported corruption that was not injected: {error}"
             )

@@ -23,7 +23,7 @@ from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.state_opening import is_state_damage
 from kvorum_server.peers.peer_streams import PeerStream
 from kvorum_server.storage.disk import NoSpaceLeft
-from kvorum_server.storage.errors import NoRoom, StorageError
+from kvorum_server.storage.errors import DiskTooFull, StorageError
 from kvorum_server.storage.lost_state import without_states
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.wal import Position, WriteAheadLog
@@ -135,7 +135,7 @@ class Node:
                 new_identity=lambda: self.identity,
             )
         except NoSpaceLeft:
-            raise NoRoom(self.name, self.disk.free_bytes()) from None
+            raise DiskTooFull(self.name, self.disk.free_bytes()) from None
         require(not is_damaged, f"{self.name} started with a corrupt log and did not detect it")
         self.manager = self._make_host(recovered)
         config = replace(

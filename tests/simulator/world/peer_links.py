@@ -20,7 +20,7 @@ from kvorum_server.peers.peer_streams import (
     REFUSED,
     Dialling,
     PeerStream,
-    RefusedByPeer,
+    RejectedByPeer,
     StreamDecision,
 )
 from kvorum_server.types import Contact, Envelope
@@ -140,7 +140,7 @@ class PeerLinks:
         link = Link(next(self._numbers), End(node, node.life, dialling), End(peer, peer.life))
         self._links[link.number] = link
         response = peer.core.peers.answer(verdict)
-        if verdict.stands:
+        if verdict.is_established:
             self._begin(link, link.acceptor, verdict)
         node.later(self._delay(), lambda: self._handle_hello_response(link, contact, response))
 
@@ -156,7 +156,7 @@ class PeerLinks:
         self._check(end.node, other.node, verdict)
         if verdict.last_frame and other.stream is not None:
             self._handle_payload(link, other, verdict.last_frame)
-        if verdict.stands and other.stream is not None:
+        if verdict.is_established and other.stream is not None:
             self._begin(link, end, verdict)
             return
         end.is_over = True
@@ -257,7 +257,7 @@ class PeerLinks:
         assert end.stream is not None
         try:
             end.node.receive(end.stream, payload)
-        except (MalformedFrame, RefusedByPeer) as error:
+        except (MalformedFrame, RejectedByPeer) as error:
             self._end(link, end, error)
 
     # --- Closing ---

@@ -98,7 +98,7 @@ def test_reading_corrupt_rows_raises() -> None:
     for read in readers:
         with pytest.raises(EngineDamage, match="checksum mismatch") as damage:
             read()
-        assert damage.value.is_rot
+        assert damage.value.is_corruption
 
 
 def test_corruption_survives_restart_until_rows_are_dropped() -> None:

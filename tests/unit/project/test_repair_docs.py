@@ -17,9 +17,9 @@ TEXT = PAGE.read_text(encoding="utf-8")
 SAMPLES: tuple[errors.StorageError, ...] = (
     errors.DirectoryInUse("data"),
     errors.DirectoryUnusable("data", "permission denied"),
-    errors.NoRoom("data", 17),
-    errors.PartMissing("data/state holds the state of a node, but data/log has no log"),
-    errors.LogStays("data/log", "data/quarantine-1/log"),
+    errors.DiskTooFull("data", 17),
+    errors.IncompleteDirectory("data/state holds the state of a node, but data/log has no log"),
+    errors.LogNotMovable("data/log", "data/quarantine-1/log"),
     errors.DirectoryGone("data/log"),
     errors.NewerFormat("0000000000000001.wal", 3, 2),
     errors.WalDamage("0000000000000001.wal", 640, "the segment is missing"),

@@ -37,7 +37,7 @@ from kvorum_server.http.server import HttpServer
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
 from kvorum_server.peers.codec import decode_frame
-from kvorum_server.peers.handshake import Self
+from kvorum_server.peers.handshake import LocalNode
 from kvorum_server.peers.peer_connections import EXCHANGE, PeerConnections
 from kvorum_server.peers.peer_frames import (
     FRAME_BYTES_MAX,
@@ -99,7 +99,7 @@ class Node:
         self.expelled: list[str] = []
         self.is_durable = True
         self.failures: list[BaseException] = []
-        self.myself = Self(name, identity, 1, 1, HASH, None)
+        self.myself = LocalNode(name, identity, 1, 1, HASH, None)
         self.founds: Callable[[Mapping[str, PeerHello]], Bootstrap | None] = lambda fresh: None
         self._addresses = addresses
         self.config = Config(name=name, listen=addresses[name])
@@ -165,7 +165,7 @@ class Node:
             fail=self.failures.append,
         )
 
-    def introduction(self) -> Self:
+    def introduction(self) -> LocalNode:
         return self.myself
 
     def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
@@ -188,7 +188,9 @@ class Node:
 
     def certify(self, bootstrap: Bootstrap) -> None:
         """Mark the bootstrap record as durable and announce it."""
-        self.myself = Self(self.name, self.myself.identity, self.myself.boot, 1, HASH, bootstrap)
+        self.myself = LocalNode(
+            self.name, self.myself.identity, self.myself.boot, 1, HASH, bootstrap
+        )
         self.peers.announce()
 
     async def stop(self) -> None:
@@ -226,7 +228,9 @@ async def network(
     if bootstrapped:
         for node in nodes:
             myself = node.myself
-            node.myself = Self(myself.name, myself.identity, 1, 1, HASH, bootstrap_record(*nodes))
+            node.myself = LocalNode(
+                myself.name, myself.identity, 1, 1, HASH, bootstrap_record(*nodes)
+            )
     try:
         for node in nodes:
             prepare(node)
@@ -378,7 +382,7 @@ async def test_rejected_fresh_node_stops_with_reason() -> None:
     async with network(1, 2) as (member, lost):
         await connected(member, lost)
         await lost.stop()
-        lost.myself = Self("n2", 99, 1, 1, HASH, None)
+        lost.myself = LocalNode("n2", 99, 1, 1, HASH, None)
         await lost.start()
         await until(lambda: bool(lost.expelled), "the wiped node is rejected")
         assert "`kvorum member replace n2`" in lost.expelled[0]
@@ -418,7 +422,7 @@ async def test_old_directory_copy_is_rejected() -> None:
     async with network(2, 1) as (copied, witness):
         await connected(copied, witness)
         copied.myself = dataclasses.replace(copied.myself, log_end=(4, 400))
-        copied.peers.tell_log_end()
+        copied.peers.send_log_end()
         await until(lambda: witness.peers.reached[2] == (4, 400), "the log end arrives")
         await copied.stop()
         copied.myself = dataclasses.replace(copied.myself, boot=2, recovered_end=(3, 900))
@@ -484,11 +488,11 @@ async def test_the_older_of_two_processes_with_one_identity_stops() -> None:
     async with network(1, 2) as (original, witness):
         await connected(original, witness)
         await original.stop()
-        original.myself = Self("n1", 1, 9, 1, HASH, original.myself.bootstrap)
+        original.myself = LocalNode("n1", 1, 9, 1, HASH, original.myself.bootstrap)
         await original.start()
         await until(lambda: witness.peers.hellos[1].boot == 9, "the newer process was seen")
         await original.stop()
-        original.myself = Self("n1", 1, 8, 1, HASH, original.myself.bootstrap)
+        original.myself = LocalNode("n1", 1, 8, 1, HASH, original.myself.bootstrap)
         await original.start()
         await until(lambda: bool(original.expelled), "the older process is rejected")
         assert "another process runs with the identity of n1" in original.expelled[0]
@@ -517,7 +521,7 @@ async def test_stream_without_initial_hello_is_closed(data: bytes) -> None:
 @pytest.mark.parametrize(
     ("frame", "reason"),
     [
-        (b"\xff", "not a peer frame"),
+        (b"\xff", "a frame that cannot be parsed"),
         (
             bytes(PEER_MESSAGE_BYTES_MAX + 1),
             "a frame has 16,777,217 bytes; the limit is 16,777,216",

@@ -18,7 +18,7 @@ from kvorum_server.node.node import Node
 from kvorum_server.node.status import node_status, resident_bytes
 from kvorum_server.node.worker import Worker
 from kvorum_server.storage.errors import DirectoryInUse, DiskFailure
-from kvorum_server.storage.filedisk import FileOfDisk
+from kvorum_server.storage.filedisk import LocalFile
 from tests.kit.cluster import PATIENCE_SECONDS, eventually, free_ports
 from tests.unit.server.multigroup.manager_setup import GROUP, encoded, put
 
@@ -89,7 +89,7 @@ async def test_single_node_bootstraps_and_reports_status(tmp_path: Path) -> None
 def break_disk(node: Node) -> None:
     """Make all later log writes and syncs fail, including any in flight."""
     file = node.core.wal._segments[-1].file
-    assert isinstance(file, FileOfDisk)
+    assert isinstance(file, LocalFile)
     reader, writer = os.pipe()
     os.dup2(reader, file._descriptor)
     os.close(reader)

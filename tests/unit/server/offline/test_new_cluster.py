@@ -9,7 +9,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.lost_nodes import read_lost_nodes
 from kvorum_server.config import ConfigError
 from kvorum_server.events import Proposed
-from kvorum_server.offline import ToolRefused
+from kvorum_server.offline import ToolError
 from kvorum_server.offline.new_cluster import force_new_cluster
 from kvorum_server.offline.recover import EntryName, skip_entry
 from kvorum_server.offline.verify import verify
@@ -252,8 +252,8 @@ def test_transactions_with_lost_partition_are_listed_and_resolved(tmp_path: Path
         partitions=2,
     )
     warning = recovered(tmp_path)
-    assert f"transaction {waits.number.hex()}-2-9000: group 2 knew its outcome" in warning
-    committed = f"transaction {done.number.hex()}-1-5000: was committed, and what it wrote in group"
+    assert f"transaction {waits.number.hex()}-2-9000: its outcome was lost with group 2" in warning
+    committed = f"transaction {done.number.hex()}-1-5000: it was committed, but its writes in group"
     assert committed in warning
     node = DiskNode(tmp_path)
     node.lead()
@@ -276,7 +276,7 @@ def test_lost_node_names_are_recorded(tmp_path: Path) -> None:
 def test_a_wrong_cluster_id_changes_nothing(tmp_path: Path) -> None:
     survivor(tmp_path, LOG)
     before = fingerprint(tmp_path)
-    with pytest.raises(ToolRefused, match="'yes' is not the id of the cluster; nothing was"):
+    with pytest.raises(ToolError, match="'yes' is not the id of the cluster; nothing was"):
         force_new_cluster(tmp_path, lambda warning: "yes", NEW_ID, NOW)
     assert fingerprint(tmp_path) == before
 
@@ -284,11 +284,13 @@ def test_a_wrong_cluster_id_changes_nothing(tmp_path: Path) -> None:
 def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None:
     lost = tmp_path / "lost"
     survivor(lost, LOG, more=[StateLost(GROUP, 2)])
-    with pytest.raises(ToolRefused, match="the state of group 1 is lost on this node"):
+    with pytest.raises(ToolError, match="the state of group 1 is lost on this node"):
         recovered(lost)
     fresh = tmp_path / "fresh"
     DiskNode(fresh).stop()
-    with pytest.raises(ToolRefused, match="belongs to no cluster yet: start it instead"):
+    with pytest.raises(
+        ToolError, match="belongs to no cluster yet, so there is nothing to recover"
+    ):
         recovered(fresh)
     damaged = tmp_path / "damaged"
     survivor(damaged, LOG)
@@ -296,9 +298,9 @@ def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None
     content = bytearray(path.read_bytes())
     content[200] ^= 1
     path.write_bytes(content)
-    with pytest.raises(ToolRefused, match=r"is damaged \(log/0+1\.wal at byte \d+: .*choose anoth"):
+    with pytest.raises(ToolError, match=r"is damaged \(log/0+1\.wal at byte \d+: .*choose anoth"):
         recovered(damaged)
-    with pytest.raises(ToolRefused, match=r"the log is damaged: log/.*nothing was changed"):
+    with pytest.raises(ToolError, match=r"the log is damaged: log/.*nothing was changed"):
         skip_entry(damaged, EntryName(GROUP, 1, 1))
     assert path.read_bytes() == content
     with pytest.raises(ConfigError, match="it has no log/"):

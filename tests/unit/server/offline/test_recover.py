@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_server.config import KIB, Config
-from kvorum_server.offline import TOOLS, ToolRefused, run
+from kvorum_server.offline import TOOLS, ToolError, run
 from kvorum_server.offline.recover import EntryName, skip_entry
 from kvorum_server.offline.verify import show_entry, verify
 from kvorum_server.storage.record import (
@@ -100,7 +100,7 @@ def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
 def test_an_entry_with_another_checksum_is_not_skipped(stopped: Path) -> None:
     before = fingerprint(stopped)
     index = place_of(stopped, b"b")
-    with pytest.raises(ToolRefused, match=r"has checksum [0-9a-f]{8} here, not 00000001"):
+    with pytest.raises(ToolError, match=r"has checksum [0-9a-f]{8} here, not 00000001"):
         skip_entry(stopped, EntryName(GROUP, index, 1))
     assert fingerprint(stopped) == before
 
@@ -110,24 +110,24 @@ def test_an_entry_that_is_applied_is_not_skipped(stopped: Path) -> None:
     node = DiskNode(stopped)
     node.lead()
     node.stop()
-    with pytest.raises(ToolRefused, match="is applied on this node already"):
+    with pytest.raises(ToolError, match="is applied on this node already"):
         skip_entry(stopped, EntryName(GROUP, index, checksum_shown(stopped, index)))
 
 
 def test_only_commands_can_be_skipped(stopped: Path) -> None:
-    with pytest.raises(ToolRefused, match="is a no_op, which never stops apply"):
+    with pytest.raises(ToolError, match="is a no_op entry; only commands"):
         skip_entry(stopped, EntryName(GROUP, 1, checksum_shown(stopped, 1)))
 
 
 def test_a_group_without_a_replica_here_has_nothing_to_skip(stopped: Path) -> None:
-    with pytest.raises(ToolRefused, match="has no replica of group 8"):
+    with pytest.raises(ToolError, match="has no replica of group 8"):
         skip_entry(stopped, EntryName(8, 1, 1))
 
 
 def test_an_entry_of_a_later_level_needs_an_upgrade(tmp_path: Path) -> None:
     later = Entry(1, 3, EntryKind.COMMANDS, 0, FEATURE_LEVEL + 1, encoded(put(b"a")))
     survivor(tmp_path, [later])
-    with pytest.raises(ToolRefused, match="upgrade kvorum-server instead"):
+    with pytest.raises(ToolError, match="upgrade kvorum-server instead"):
         skip_entry(tmp_path, EntryName(GROUP, 1, entry_checksum(later)))
 
 
@@ -181,7 +181,7 @@ def test_recovery_without_confirmation_changes_nothing(
     [
         (["recover", "--data", "x"], "one of the arguments --skip-entry --force-new-cluster"),
         (["recover", "--data", "x", "--skip-entry", "1:2"], "must be GROUP:INDEX:CHECKSUM"),
-        (["verify", "--data", "x", "--entry", "1"], "must be GROUP:INDEX, 1:17 for instance"),
+        (["verify", "--data", "x", "--entry", "1"], "must be GROUP:INDEX, for example 1:17"),
         (["verify"], "the following arguments are required: --data"),
         (["verify", "--data", "/nowhere"], "is not the data directory of a node"),
     ],

@@ -29,7 +29,7 @@ from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.kv.group_view import REVISION_BUMP_DEFAULT, slices
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.multigroup.replica_manager import ReplicaManager
-from kvorum_server.offline.loading import RestoreRefused
+from kvorum_server.offline.loading import RestoreError
 from kvorum_server.offline.restore import (
     STAGING_SUFFIX,
     Restore,
@@ -297,9 +297,15 @@ def test_incomplete_restore_uses_staging_directory(
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"groups": ()}, "it lacks group 1"),
-        ({"groups": (BackupGroup(group=2, revision=11),)}, "a group 2, which is not in its header"),
-        ({"groups": (BackupGroup(group=0, revision=11),)}, "a group 0, which is not in its header"),
+        ({"groups": ()}, "has no data for group 1"),
+        (
+            {"groups": (BackupGroup(group=2, revision=11),)},
+            "group 2, which its header does not list",
+        ),
+        (
+            {"groups": (BackupGroup(group=0, revision=11),)},
+            "group 0, which its header does not list",
+        ),
         ({"groups": (BackupGroup(group=1, revision=5),)}, "its group is at 5"),
         ({"groups": (BackupGroup(group=1, revision=-5),)}, "cannot be at revision -5"),
         ({"groups": (BackupGroup(group=1, revision=9, index=1 << 63),)}, "cannot be at"),
@@ -321,15 +327,15 @@ def test_inconsistent_backup_leaves_nothing_behind(
     [
         ({"level": FEATURE_LEVEL + 1}, "upgrade"),
         ({"protocol": "telepathy"}, "protocol 'telepathy'"),
-        ({"partitions": 0, "groups": ()}, "a cluster of 0 partitions"),
-        ({"partitions": 1 << 30}, "a cluster of 1073741824 partitions"),
+        ({"partitions": 0, "groups": ()}, "lists 0 partitions"),
+        ({"partitions": 1 << 30}, "lists 1073741824 partitions"),
     ],
 )
 def test_unsupported_backup_is_rejected(
     tmp_path: Path, options: dict[str, object], reason: str
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
-    with pytest.raises(RestoreRefused, match=reason):
+    with pytest.raises(RestoreError, match=reason):
         restore(wanted(tmp_path), quiet)
     assert left_in(tmp_path) == []
 
@@ -338,14 +344,14 @@ def test_non_empty_target_is_rejected(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     (tmp_path / "n1").mkdir()
     restore(wanted(tmp_path), quiet)
-    with pytest.raises(RestoreRefused, match="is not empty; choose another --data"):
+    with pytest.raises(RestoreError, match="is not empty; choose another --data"):
         restore(wanted(tmp_path), quiet)
-    with pytest.raises(RestoreRefused, match="is not empty"):
+    with pytest.raises(RestoreError, match="is not empty"):
         restore(wanted(tmp_path, data=tmp_path / "a.kvb"), quiet)
     (tmp_path / f"n2{STAGING_SUFFIX}").mkdir()
-    with pytest.raises(RestoreRefused, match="another restore is running or has crashed"):
+    with pytest.raises(RestoreError, match="another restore is running or has crashed"):
         restore(wanted(tmp_path, "n2"), quiet)
-    with pytest.raises(RestoreRefused, match="mount point"):
+    with pytest.raises(RestoreError, match="mount point"):
         restore(wanted(tmp_path, data=Path("/")), quiet)
 
 
@@ -408,7 +414,7 @@ def test_subcommand_prints_progress_and_result_as_json(
     [
         ((), 1, "a.kvb is not a kvorum backup"),
         (("--revision-bump", "0"), 2, "must be a number from 1"),
-        (("--name", "n9"), 2, "name is 'n9', which initial_cluster does not name"),
+        (("--name", "n9"), 2, "--name 'n9' is not listed in --initial-cluster"),
         (("--initial-cluster", "n1"), 2, "must be name=host:port"),
         (("--replicas", "4"), 2, "initial_cluster names 3 nodes"),
         (("--tempo", "4"), 2, "unrecognized arguments: --tempo"),

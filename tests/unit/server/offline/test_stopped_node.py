@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_server.config import ConfigError
-from kvorum_server.offline import ToolRefused
+from kvorum_server.offline import ToolError
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.storage.errors import DirectoryInUse
 from kvorum_server.storage.record import EntriesAppended
@@ -36,6 +36,6 @@ def test_missing_or_corrupt_log_is_rejected(tmp_path: Path) -> None:
     content = bytearray(path.read_bytes())
     content[200] ^= 1
     path.write_bytes(content)
-    with pytest.raises(ToolRefused, match="is damaged"), stopped_node(tmp_path):
+    with pytest.raises(ToolError, match="is damaged"), stopped_node(tmp_path):
         pass
     assert path.read_bytes() == content

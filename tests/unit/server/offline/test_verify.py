@@ -14,7 +14,7 @@ from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import FINDINGS_MAX, DirectoryReport, Finding, Findings
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.offline.verify import main, show_entry, verify
-from kvorum_server.storage.data_directory import note_damage
+from kvorum_server.storage.data_directory import mark_state_corrupt
 from kvorum_server.storage.errors import DirectoryInUse, StateDamaged
 from kvorum_server.storage.filedisk import FileDisk, ReadOnlyDisk
 from kvorum_server.storage.memory import MemoryEngine
@@ -152,7 +152,7 @@ def test_orphaned_rows_are_a_note(data: Path) -> None:
     engine.close()
     report = checked(data)
     assert report.is_clean
-    assert "space 99 with 1 rows belongs to no replica" in report.notes[0]
+    assert "1 rows with key prefix 99 belong to no replica" in report.notes[0]
 
 
 # --- Rejected directories ---
@@ -176,7 +176,7 @@ def test_non_data_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="is not the data directory of a node: it has no log/"):
         verify(tmp_path, lambda what, done, count: None)
     (tmp_path / "log").mkdir()
-    with pytest.raises(ConfigError, match="no node was ever started on it"):
+    with pytest.raises(ConfigError, match="no node was ever started with this directory"):
         verify(tmp_path, lambda what, done, count: None)
 
 
@@ -200,7 +200,7 @@ def test_log_corruption_exits_with_code_1(data: Path, capsys: pytest.CaptureFixt
     path = segments(data)[0]
     flip(path, 5)
     assert main(["--data", str(data)]) == 1
-    assert f"damage: log/{path.name} at byte 0: the file does not begin" in capsys.readouterr().out
+    assert f"damage: log/{path.name} at byte 0: the file does not start" in capsys.readouterr().out
 
 
 def test_a_missing_segment_is_named(tmp_path: Path) -> None:
@@ -258,8 +258,12 @@ def test_bit_flip_in_engine_file_is_located(data: Path) -> None:
 def test_missing_state_is_detected(data: Path) -> None:
     shutil.rmtree(data / "state")
     catalog, partition = checked(data).findings.kept
-    assert catalog.line().startswith("state: it is missing, but a checkpoint of group 0 at")
-    assert partition.line().startswith("state: it is missing, but a checkpoint of group 1 at")
+    assert catalog.line().startswith(
+        "state: the state is missing, but the log records a checkpoint of group 0 at"
+    )
+    assert partition.line().startswith(
+        "state: the state is missing, but the log records a checkpoint of group 1 at"
+    )
 
 
 def put(name: str) -> wire.Submission:
@@ -273,11 +277,11 @@ def test_a_row_of_the_catalog_that_does_not_parse_is_found(data: Path) -> None:
     engine.close()
     finding = only_finding(checked(data))
     assert "group 0, row " in finding.message
-    assert finding.message.endswith("it does not parse as Placement")
+    assert finding.message.endswith("does not parse as a Placement message")
 
 
 def test_corruption_found_at_runtime_is_reported(data: Path) -> None:
-    note_damage(data, StateDamaged(1, 2, 3))
+    mark_state_corrupt(data, StateDamaged(1, 2, 3))
     finding = only_finding(checked(data))
     assert finding.file == "state/damage.txt"
     assert "the state of group 1 ends at entry 2" in finding.message
@@ -338,7 +342,9 @@ def test_an_entry_is_shown_with_its_commands(
 
 
 def test_entry_not_in_log_is_rejected(healthy: Path) -> None:
-    with pytest.raises(ConfigError, match=r"no entry 9999 of group 1; it holds \d+ to \d+"):
+    with pytest.raises(
+        ConfigError, match=r"no entry 9999 of group 1; available entries: \d+ to \d+"
+    ):
         show_entry(healthy, 1, 9999)
-    with pytest.raises(ConfigError, match="no entry 1 of group 7; it holds none"):
+    with pytest.raises(ConfigError, match="no entry 1 of group 7; available entries: none"):
         show_entry(healthy, 7, 1)

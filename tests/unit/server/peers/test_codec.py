@@ -139,7 +139,7 @@ def test_frame_keeps_envelope_order_with_heartbeats_first(sent: list[Envelope]) 
 def test_columns_of_different_lengths_are_malformed(column: str) -> None:
     frame = parse_frame(encode_frame([Envelope(1, 2, 3, HeartbeatRequest(4, 5))]))
     getattr(frame.heartbeat_requests, column).append(1)
-    with pytest.raises(MalformedFrame, match="different lengths"):
+    with pytest.raises(MalformedFrame, match="differ in length"):
         decode_frame(frame.SerializeToString())
 
 
@@ -171,10 +171,10 @@ def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:
 @pytest.mark.parametrize(
     ("proto", "reason"),
     [
-        (peer_pb2.Envelope(group=1), "without a message"),
+        (peer_pb2.Envelope(group=1), "an empty message"),
         (
             peer_pb2.Envelope(append_request=peer_pb2.AppendRequest(entries=[entry(2, 0)])),
-            "entry 2 where 1 belongs",
+            "expected entry 1, got 2",
         ),
         (
             peer_pb2.Envelope(append_request=peer_pb2.AppendRequest(entries=[entry(1, 9)])),
@@ -190,7 +190,7 @@ def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:
             peer_pb2.Envelope(
                 snapshot_chunk=peer_pb2.SnapshotChunk(meta=peer_pb2.SnapshotMeta(format=2))
             ),
-            "a snapshot of format 2; this version reads 1",
+            "in format 2, but this release supports only format 1",
         ),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

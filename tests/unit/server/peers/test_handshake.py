@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerHello
-from kvorum_server.peers.handshake import HandshakeRejected, NotExpected, Self, judge
+from kvorum_server.peers.handshake import HandshakeRejected, LocalNode, NotExpected, validate_hello
 from kvorum_server.types import Contact
 
 HASH = b"h" * 16
@@ -14,14 +14,14 @@ CERTIFICATE = Bootstrap(
     members=[InitialMember(identity=identity, name=f"n{identity}") for identity in (1, 2, 3)],
     initial_cluster_hash=HASH,
 )
-FRESH = Self("n1", 1, 1, 1, HASH, None)
+FRESH = LocalNode("n1", 1, 1, 1, HASH, None)
 MEMBER = dataclasses.replace(FRESH, bootstrap=CERTIFICATE)
 RECOVERED = dataclasses.replace(
     FRESH, bootstrap=Bootstrap(cluster_id=b"\xbb" * 16, recovered_from=CERTIFICATE.cluster_id)
 )
 
 
-def hello(own: Self = MEMBER, **changes: object) -> PeerHello:
+def hello(own: LocalNode = MEMBER, **changes: object) -> PeerHello:
     """Return a valid hello of n2 with `changes` applied."""
     node = dataclasses.replace(own, name="n2", identity=2)
     output = node.hello()
@@ -35,34 +35,38 @@ def hello(own: Self = MEMBER, **changes: object) -> PeerHello:
 
 @pytest.mark.parametrize("own", [FRESH, MEMBER])
 @pytest.mark.parametrize("other", [FRESH, MEMBER])
-def test_members_and_fresh_nodes_are_accepted(own: Self, other: Self) -> None:
-    judge(own, hello(other))
+def test_members_and_fresh_nodes_are_accepted(own: LocalNode, other: LocalNode) -> None:
+    validate_hello(own, hello(other))
     assert hello(other).fresh == (other.bootstrap is None)
 
 
 def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
-    judge(FRESH, hello(MEMBER, joining=True, initial_cluster_hash=b""))
+    validate_hello(FRESH, hello(MEMBER, joining=True, initial_cluster_hash=b""))
     with pytest.raises(NotExpected, match="not complete yet"):
-        judge(FRESH, hello(FRESH, joining=True, initial_cluster_hash=b""))
+        validate_hello(FRESH, hello(FRESH, joining=True, initial_cluster_hash=b""))
 
 
 @pytest.mark.parametrize(
     ("own", "output", "reason"),
     [
-        (MEMBER, hello(wire_version_min=2, wire_version_max=3), "n2 speaks wire versions 2 to 3"),
+        (MEMBER, hello(wire_version_min=2, wire_version_max=3), "n2 supports wire versions 2 to 3"),
         (MEMBER, hello(wire_version_min=0, wire_version_max=0), "upgrade the older node"),
         (FRESH, hello(FRESH, identity=1), "n1 and n2 have the same identity.*a copy of the other"),
-        (FRESH, hello(FRESH, identity=1, name="n1"), "n1 has met itself or a copy"),
-        (FRESH, hello(FRESH, initial_cluster_hash=b"x"), "different --initial-cluster texts"),
-        (FRESH, hello(MEMBER, initial_cluster_hash=b"x"), "different --initial-cluster texts"),
-        (MEMBER, hello(FRESH, initial_cluster_hash=b"x"), "another --initial-cluster text"),
+        (
+            FRESH,
+            hello(FRESH, identity=1, name="n1"),
+            "n1 connected to itself or to a node with a copy",
+        ),
+        (FRESH, hello(FRESH, initial_cluster_hash=b"x"), "different --initial-cluster values"),
+        (FRESH, hello(MEMBER, initial_cluster_hash=b"x"), "different --initial-cluster values"),
+        (MEMBER, hello(FRESH, initial_cluster_hash=b"x"), "a different --initial-cluster than"),
         (MEMBER, hello(cluster_id=b"\xbb"), "belongs to cluster bb, n1 to aaaa"),
         (
             RECOVERED,
             hello(),
-            "cluster from which the cluster of n1 was recovered, and must not come back",
+            "before the cluster of n1 was recovered .* must not be used again",
         ),
-        (MEMBER, hello(FRESH, identity=99), "was it emptied or lost.*`kvorum member replace n2`"),
+        (MEMBER, hello(FRESH, identity=99), "was emptied or lost.*`kvorum member replace n2`"),
         (MEMBER, hello(name="n3"), "n3 uses the data directory of n2"),
         (
             dataclasses.replace(MEMBER, removed=frozenset({2})),
@@ -74,18 +78,18 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
                 MEMBER, removed=frozenset({2}), members=(Contact("h2:7400", "n2", 8),)
             ),
             hello(),
-            "this data directory of n2 was removed .* another node is n2: remove it",
+            "this data directory of n2 was removed .* another node now uses the name n2",
         ),
         (
             dataclasses.replace(MEMBER, level=2, expected=frozenset({"n4"})),
             hello(FRESH, name="n4", identity=4, joining=True),
-            "at feature level 2, n4 supports 1 only: upgrade kvorum-server",
+            "at feature level 2, but n4 supports only level 1; upgrade kvorum-server",
         ),
     ],
 )
-def test_rejection_includes_remedy(own: Self, output: PeerHello, reason: str) -> None:
+def test_rejection_includes_remedy(own: LocalNode, output: PeerHello, reason: str) -> None:
     with pytest.raises(HandshakeRejected, match=reason) as refused:
-        judge(own, output)
+        validate_hello(own, output)
     assert "\n" not in str(refused.value)
 
 
@@ -93,7 +97,7 @@ def test_nodes_with_different_srv_records_wait() -> None:
     """HandshakeRejected would stop both nodes; NotExpected does not."""
     own = dataclasses.replace(FRESH, discovers=True)
     with pytest.raises(NotExpected, match="have found different SRV records; waiting"):
-        judge(own, hello(FRESH, initial_cluster_hash=b"x"))
+        validate_hello(own, hello(FRESH, initial_cluster_hash=b"x"))
 
 
 FIRST_NODE = dataclasses.replace(FRESH, choices={"consensus": "paxos", "write_quorum": "0"})
@@ -102,9 +106,9 @@ FIRST_NODE = dataclasses.replace(FRESH, choices={"consensus": "paxos", "write_qu
 def test_node_without_consensus_options_accepts_those_of_cluster() -> None:
     bootstrapped = dataclasses.replace(MEMBER, choices=FIRST_NODE.choices)
     for own in (FIRST_NODE, bootstrapped):
-        judge(own, hello(FRESH))
-        judge(own, hello(FIRST_NODE))
-    judge(FRESH, hello(FIRST_NODE))
+        validate_hello(own, hello(FRESH))
+        validate_hello(own, hello(FIRST_NODE))
+    validate_hello(FRESH, hello(FIRST_NODE))
     assert hello(FRESH).choices == {}
     assert hello(FIRST_NODE).choices == FIRST_NODE.choices
 
@@ -115,17 +119,17 @@ def test_conflicting_consensus_options_are_rejected() -> None:
         with pytest.raises(
             HandshakeRejected, match="started with different values of consensus; give"
         ):
-            judge(own, hello(other))
+            validate_hello(own, hello(other))
     bootstrapped = dataclasses.replace(MEMBER, choices={"consensus": "paxos", "write_quorum": "2"})
     with pytest.raises(
         HandshakeRejected, match="with consensus = raft, but the cluster of n1 has paxos"
     ):
-        judge(bootstrapped, hello(configured))
+        validate_hello(bootstrapped, hello(configured))
     newcomer = dataclasses.replace(configured, joining=True, choices={"write_quorum": "3"})
     with pytest.raises(
         HandshakeRejected, match="with write_quorum = 3, but the cluster of n1 has 2"
     ):
-        judge(bootstrapped, hello(newcomer))
+        validate_hello(bootstrapped, hello(newcomer))
 
 
 def test_old_directory_copy_is_detected_by_log_end() -> None:
@@ -133,30 +137,30 @@ def test_old_directory_copy_is_detected_by_log_end() -> None:
     known = hello(boot=5, process=77)
     end = LogPosition(segment=3, offset=900)
     restarted = hello(boot=6, process=78, recovered_end=end)
-    judge(MEMBER, restarted, known, reached=(3, 800))
+    validate_hello(MEMBER, restarted, known, reached=(3, 800))
     for reached in ((3, 901), (4, 16)):
         with pytest.raises(
             HandshakeRejected, match=r"n2 is an old copy.*`kvorum member replace n2`"
         ):
-            judge(MEMBER, restarted, known, reached)
+            validate_hello(MEMBER, restarted, known, reached)
     further = LogPosition(segment=9, offset=16)
     has_grown = hello(boot=6, process=78, recovered_end=end, log_end=further)
     with pytest.raises(HandshakeRejected, match="is an old copy"):
-        judge(MEMBER, has_grown, known, reached=(4, 16))
+        validate_hello(MEMBER, has_grown, known, reached=(4, 16))
 
 
 def test_late_hello_of_same_process_is_accepted() -> None:
     """The process reconnects after its log has grown beyond the end recovered at startup."""
     known = hello(boot=5, process=77, recovered_end=LogPosition(segment=1, offset=100))
-    judge(MEMBER, known, known, reached=(1, 900))
+    validate_hello(MEMBER, known, known, reached=(1, 900))
     with pytest.raises(HandshakeRejected, match="is an old copy"):
-        judge(MEMBER, hello(boot=6, process=78), known, reached=(1, 900))
+        validate_hello(MEMBER, hello(boot=6, process=78), known, reached=(1, 900))
 
 
 def test_second_process_with_same_identity_is_rejected() -> None:
     known = hello(boot=5, process=77)
-    judge(MEMBER, hello(boot=5, process=77), known)
-    judge(MEMBER, hello(boot=6, process=78), known)
+    validate_hello(MEMBER, hello(boot=5, process=77), known)
+    validate_hello(MEMBER, hello(boot=6, process=78), known)
     for copy in (hello(boot=4, process=76), hello(boot=5, process=78)):
         with pytest.raises(HandshakeRejected, match="another process runs with the identity of n2"):
-            judge(MEMBER, copy, known)
+            validate_hello(MEMBER, copy, known)

@@ -9,7 +9,7 @@ from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
 from kvorum_server.config import Config
 from kvorum_server.events import Bootstrapped, Event, PeerConnected, PeerDisconnected
 from kvorum_server.peers.codec import MalformedFrame
-from kvorum_server.peers.handshake import Self
+from kvorum_server.peers.handshake import LocalNode
 from kvorum_server.peers.peer_streams import (
     FALLBACK_DIAL_SECONDS,
     RETRY_SECONDS_MAX,
@@ -40,7 +40,7 @@ class Node:
     def __init__(
         self, bootstrap: Bootstrap | None = CLUSTER, name: str = "n1", identity: int = 5
     ) -> None:
-        self.myself = Self(name, identity, 1, 1, HASH, bootstrap, address=f"{name}:7400")
+        self.myself = LocalNode(name, identity, 1, 1, HASH, bootstrap, address=f"{name}:7400")
         self.events: list[Event] = []
         self.dialled: list[str] = []
         self.expelled: list[str] = []
@@ -54,7 +54,7 @@ class Node:
             log=Log(),
         )
 
-    def introduction(self) -> Self:
+    def introduction(self) -> LocalNode:
         return self.myself
 
     def contacts(self, connected: int) -> Sequence[Contact]:
@@ -66,7 +66,7 @@ class Node:
 
 def hello(name: str, identity: int, **changes: object) -> bytes:
     """Return the first frame of a member whose host is its name."""
-    other = Self(name, identity, 1, 1, HASH, CLUSTER, address=f"{name}:7400")
+    other = LocalNode(name, identity, 1, 1, HASH, CLUSTER, address=f"{name}:7400")
     other = dataclasses.replace(other, **changes)  # type: ignore[arg-type]
     return PeerFrame(hello=other.hello()).SerializeToString()
 
@@ -78,9 +78,9 @@ def meet(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bool]:
     answer = acceptor.streams.answer(accepted)
     answered = dialler.streams.answered(contact, answer)
     for node, verdict in ((acceptor, accepted), (dialler, answered)):
-        if verdict.stands:
+        if verdict.is_established:
             node.streams.begin(verdict.peer)
-    return accepted.stands, answered.stands
+    return accepted.is_established, answered.is_established
 
 
 def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
@@ -97,7 +97,7 @@ def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
 
 def test_fallback_stream_to_older_release_is_not_kept() -> None:
     node, contact = Node(), Contact("n2:7400", "n2", 2)
-    assert not node.streams.answered(contact, hello("n2", 2)).stands
+    assert not node.streams.answered(contact, hello("n2", 2)).is_established
 
 
 def test_fallback_dial_is_immediate_after_its_stream_ends() -> None:
@@ -159,7 +159,7 @@ def test_unknown_member_is_dialled_after_its_hello() -> None:
     """No other member may be left to announce it."""
     node = Node()
     verdict = node.streams.accept(hello("n9", 9))
-    assert (verdict.status, verdict.stands) == ("", False), "this node must dial"
+    assert (verdict.status, verdict.is_established) == ("", False), "this node must dial"
     assert "n9:7400" in node.dialled
     node.streams.refresh()
     assert node.streams.known("n9:7400") == Contact("n9:7400", "n9", 9)
@@ -200,13 +200,13 @@ def test_hello_name_must_match_certificate_on_both_sides() -> None:
         node.streams.accept(hello("n7", 7), "n8"),
         node.streams.answered(contact, hello("n7", 7), "n8"),
     ):
-        assert not verdict.stands
+        assert not verdict.is_established
     refused = node.streams.accept(hello("n7", 7), "n8")
     assert refused.status == "PERMISSION_DENIED"
     assert "n7 has the certificate of n8" in refused.reason
     assert not node.streams.hellos
     assert node.streams.accept(hello("n7", 7), "n7").status == ""
-    assert node.streams.answered(contact, hello("n7", 7), "n7").stands
+    assert node.streams.answered(contact, hello("n7", 7), "n7").is_established
 
 
 def test_removed_node_is_recognized_by_certificate_name() -> None:

@@ -13,7 +13,7 @@ from kvorum_server.storage.data_directory import (
     quarantine,
     quarantines,
 )
-from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable, LogStays, WalDamage
+from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable, LogNotMovable, WalDamage
 from kvorum_server.storage.record import BootstrapRecord
 
 DAMAGE = WalDamage("0000000000000002.wal", 640, "a write that was durable cannot be read")
@@ -189,7 +189,9 @@ def test_corrupt_log_on_separate_mount_is_moved_by_operator(
     (damaged / "state/1.sst").write_text("rows")
     monkeypatch.setattr(os, "rename", mounted)
     for _ in range(2):
-        with pytest.raises(LogStays, match=r"move its files to .*/quarantine-1/log, then start"):
+        with pytest.raises(
+            LogNotMovable, match=r"move its files to .*/quarantine-1/log, then start"
+        ):
             opened(damaged, may_join=True)
     assert (damaged / "state/quarantine-1/1.sst").read_text() == "rows"
     (damaged / "quarantine-1/log").mkdir()

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
-from kvorum_server.storage.filedisk import FileDisk, FileOfDisk, ReadOnlyDisk
+from kvorum_server.storage.filedisk import FileDisk, LocalFile, ReadOnlyDisk
 from tests.simulator.world.disk import SimulatedDisk
 
 # --- The real disk ---
@@ -90,7 +90,7 @@ def test_parents_are_created_and_subdirectories_are_not_listed(tmp_path: Path) -
 
 
 def test_write_to_full_disk_raises_no_space_left(full_disk: Path) -> None:
-    file = FileOfDisk(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT))
+    file = LocalFile(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT))
     with pytest.raises(NoSpaceLeft):
         file.write(0, b"x")
     file.close()

@@ -67,9 +67,9 @@ def test_later_snapshot_restores_lost_state() -> None:
 @pytest.mark.parametrize(
     ("before", "record", "reason"),
     [
-        ((), StateRebuilt(1, 1, 6, 5), "a state that was not lost is not rebuilt"),
-        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 3), "state 3 is not between log start 4"),
-        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 11), "state 11 is not between log start 4"),
+        ((), StateRebuilt(1, 1, 6, 5), "was never recorded as lost"),
+        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 3), "entry 3, outside the log's range 4"),
+        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 11), "entry 11, outside the log's range 4"),
         ((), StateLost(1, 2), "group 1 has no replica 2 on this node"),
     ],
 )

@@ -12,12 +12,12 @@ from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Ticked
 from kvorum_server.node import state_opening
 from kvorum_server.node.state_opening import is_state_damage, leave_note, open_state
-from kvorum_server.storage.data_directory import noted_damage, open_log
+from kvorum_server.storage.data_directory import open_log, recorded_corruption
 from kvorum_server.storage.errors import (
     DirectoryUnusable,
     DiskFailure,
     EngineDamage,
-    PartMissing,
+    IncompleteDirectory,
     StateBeyondRepair,
     StateDamaged,
     StorageError,
@@ -89,7 +89,7 @@ def test_healthy_state_is_not_quarantined(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     directory.open().close()
     assert directory.moved == []
-    assert noted_damage(tmp_path) == ""
+    assert recorded_corruption(tmp_path) == ""
 
 
 def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path) -> None:
@@ -114,7 +114,9 @@ def test_a_state_that_is_not_mounted_stops_the_start(tmp_path: Path, found: tupl
     state.mkdir()
     for name in found:
         (state / name).mkdir()
-    with pytest.raises(PartMissing, match=r"state is empty: is a disk not mounted") as error:
+    with pytest.raises(
+        IncompleteDirectory, match=r"state is empty; check that the correct disk"
+    ) as error:
         directory.open()
     assert [path.name for path in state.iterdir()] == list(found)
     assert directory.moved == []
@@ -159,7 +161,7 @@ def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
         assert directory.moved[-1] == state / f"quarantine-state-{number}"
         assert "Corruption" in (directory.moved[-1] / "damage.txt").read_text()
         assert (directory.moved[-1] / "CURRENT").exists(), "the old files are kept"
-    assert noted_damage(tmp_path) == ""
+    assert recorded_corruption(tmp_path) == ""
 
 
 def test_files_that_do_not_open_are_moved(tmp_path: Path) -> None:
@@ -200,7 +202,7 @@ def test_permission_error_is_reported_as_unusable_directory(
 def test_disk_failure_is_not_corruption(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     leave_note(directory.config, DiskFailure("sync", "Input/output error"))
-    assert noted_damage(tmp_path) == ""
+    assert recorded_corruption(tmp_path) == ""
     running = directory.open()
     with pytest.raises(StorageError, match="in use"):
         directory.open()

@@ -127,7 +127,7 @@ def test_file_in_place_of_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_non_utf8_path_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / os.fsdecode(b"gr\xfcn")
-    with pytest.raises(StorageError, match="only names that are UTF-8; choose another one"):
+    with pytest.raises(StorageError, match="valid UTF-8; choose another --data"):
         RocksEngine(path, CONFIG)
     assert not path.exists()
 
@@ -318,11 +318,13 @@ def test_directory_name_does_not_affect_error_classification(tmp_path: Path) -> 
     (blocked / "CURRENT").write_bytes(b"no manifest")
     with pytest.raises(EngineDamage, match="Corruption") as corruption:
         RocksEngine(blocked, CONFIG)
-    assert corruption.value.is_rot
+    assert corruption.value.is_corruption
 
     named = tmp_path / "Corruption, No such file"
     engine = RocksEngine(named, CONFIG)
     with pytest.raises(DirectoryInUse):
         RocksEngine(named, CONFIG)
     engine.close()
-    assert not EngineDamage("write", str(named), f"IO error: {named}/1.sst: No space left").is_rot
+    assert not EngineDamage(
+        "write", str(named), f"IO error: {named}/1.sst: No space left"
+    ).is_corruption

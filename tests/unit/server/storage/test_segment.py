@@ -115,11 +115,11 @@ def test_segment_start_state_round_trips() -> None:
 @pytest.mark.parametrize(
     ("frames", "reason"),
     [
-        ([], "does not start one"),
-        (FRAMES, "does not start one"),
-        ([start_frames(0, STATE)[0]], "without the identity"),
+        ([], "lacks its start record"),
+        (FRAMES, "lacks its start record"),
+        ([start_frames(0, STATE)[0]], "lacks the node identity"),
         ([start_frames(0, STATE)[0], FRAMES[1]], "cannot begin with HardStateChanged"),
-        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "state of replica 1"),
+        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "state record of replica 1"),
         ([start_frames(0, STATE)[0], SKIPPED], "cannot begin with EntrySkipped"),
     ],
 )
@@ -134,10 +134,10 @@ def test_prefix_must_match_segment_number_and_size() -> None:
     whole = encode_prefix(3, 100) + bytes(68)
     check_prefix(whole, 3)
     for data, number, reason in (
-        (whole, 4, "is segment 3 of 100 bytes"),
-        (whole[:-1], 3, "but has 99 bytes"),
-        (bytes(100), 3, "does not begin as a segment"),
-        (b"", 3, "does not begin as a segment"),
+        (whole, 4, "describes segment 3 with 100 bytes"),
+        (whole[:-1], 3, "with 99 bytes"),
+        (bytes(100), 3, "does not start with a valid log segment header"),
+        (b"", 3, "does not start with a valid log segment header"),
     ):
         with pytest.raises(CorruptRecord, match=reason):
             check_prefix(data, number)

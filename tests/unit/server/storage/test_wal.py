@@ -338,17 +338,20 @@ def test_no_space_for_first_segment_leaves_no_files() -> None:
     [
         (EntriesAppended(1, 2, entries(6, 6).entries), "group 1 has no replica 2"),
         (EntriesAppended(9, 1, entries(6, 6).entries), "group 9 has no replica 1"),
-        (entries(7, 7), "entry 7 cannot follow entry 5"),
-        (entries(3, 3), "entry 3 would replace what checkpoint 3 holds"),
+        (entries(7, 7), "entry 7 follows entry 5"),
+        (entries(3, 3), "entry 3 would overwrite an entry covered by the checkpoint at entry 3"),
         (HardStateChanged(1, 1, HardState(1, 1, 3)), "cannot follow"),
-        (HardStateChanged(1, 1, HardState(2, 3, 3)), "the vote of term 2 was 1"),
+        (HardStateChanged(1, 1, HardState(2, 3, 3)), "the vote in term 2 changes from replica 1"),
         (HardStateChanged(1, 1, HardState(3, 3, 1)), "cannot follow"),
-        (CheckpointTaken(((1, 6),)), "checkpoint 6 of group 1 is above 5"),
-        (LogCut(1, 1, 4, 1, 1, MEMBERS), "cut 4 is not between"),
-        (SnapshotInstalled(1, 1, 9, SnapshotMeta(3, 1, 1, MEMBERS)), "snapshot 3 is not newer"),
-        (ReplicaCreated(1, 2, 9, MEMBERS), "group 1 has replica 1 already"),
-        (ReplicaCreated(4, 2, 9, MEMBERS), "replica 2 of group 4 was removed"),
-        (ReplicaCreated(5, 1, 5, MEMBERS), "space 5 has a replica already"),
+        (CheckpointTaken(((1, 6),)), "group 1 at entry 6 is beyond the last entry 5"),
+        (LogCut(1, 1, 4, 1, 1, MEMBERS), "up to entry 4, which is not between"),
+        (
+            SnapshotInstalled(1, 1, 9, SnapshotMeta(3, 1, 1, MEMBERS)),
+            "snapshot at entry 3 is not newer",
+        ),
+        (ReplicaCreated(1, 2, 9, MEMBERS), "group 1 already has replica 1"),
+        (ReplicaCreated(4, 2, 9, MEMBERS), "replica 2 of group 4: it was removed"),
+        (ReplicaCreated(5, 1, 5, MEMBERS), "prefix 5 is already used"),
         (BootstrapRecord(b"other"), "another cluster"),
         (NodeIdentity(IDENTITY, 1), "boot 1"),
     ],
@@ -400,14 +403,14 @@ def test_an_entry_that_a_checkpoint_holds_cannot_be_skipped_any_more() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     persisted(log, entries(1, 3), CheckpointTaken(((1, 2),)))
-    with pytest.raises(AssertionError, match="entry 2 is applied: checkpoint 2 holds it"):
+    with pytest.raises(AssertionError, match="entry 2 cannot be skipped"):
         log.append([EntrySkipped(1, 1, 2, 7)])
 
 
 def test_only_recovery_replaces_bootstrap_record() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
-    with pytest.raises(AssertionError, match="the node belongs to no cluster yet"):
+    with pytest.raises(AssertionError, match="before any bootstrap record"):
         log.append([ClusterRecovered(b"new")])
     disk = simulated()
     log = log_of_one_group(disk)

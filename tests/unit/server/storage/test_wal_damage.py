@@ -139,7 +139,7 @@ def test_a_missing_oldest_segment_is_noticed_by_its_entries() -> None:
 def test_zeroed_segment_is_corruption() -> None:
     disk = simulated()
     disk.create(segment_name(1), SEGMENT_BYTES)
-    with pytest.raises(WalDamage, match="does not begin as a segment"):
+    with pytest.raises(WalDamage, match="does not start with a valid log segment header"):
         opened(disk)
 
 
@@ -150,7 +150,7 @@ def test_contradicting_records_with_valid_checksums_are_corruption() -> None:
     log.close()
     wrong = encode_write(end, end, [frame_of(entries(5, 5))])
     disk.open(segment_name(end.segment)).write(end.offset, wrong)
-    with pytest.raises(WalDamage, match=r"entry 5 cannot follow entry 0") as damage:
+    with pytest.raises(WalDamage, match=r"entry 5 follows entry 0") as damage:
         opened(disk)
     assert damage.value.offset == end.offset
 
@@ -165,7 +165,7 @@ def test_segment_with_mismatched_start_state_is_corruption() -> None:
     state.replicas[1].hard_state = HardState(9, 9, 0)
     forged = encode_write(Position(2, PREFIX_BYTES), first.claim, start_frames(previous_end, state))
     disk.open(name).write(PREFIX_BYTES, forged)
-    with pytest.raises(WalDamage, match="a state that does not match its predecessors"):
+    with pytest.raises(WalDamage, match="does not match the records of the earlier segments"):
         opened(disk)
 
 

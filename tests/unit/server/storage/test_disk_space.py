@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import FLUSH_SLACK_BYTES, PLENTY_BYTES, RocksEngine
-from kvorum_server.storage.room import TableFile, largest_compaction
 from tests.kit.cluster import eventually
 
 CONFIG = Config(memtable_bytes=64 * KIB, disk_reserve_bytes=MIB)
@@ -38,7 +38,7 @@ def test_compaction_size_includes_overlapping_lower_files() -> None:
 def filled(tmp_path: Path) -> RocksEngine:
     """Return an engine with 1 MB of rows in many small, uncompacted files."""
     engine = RocksEngine(tmp_path, CONFIG)
-    engine.take_room(0)
+    engine.usable_bytes(0)
     for start in range(0, 1000, 50):
         engine.write(dict(list(ROWS.items())[start : start + 50]))
         engine.flush()
@@ -69,12 +69,12 @@ def test_compaction_runs_only_with_enough_free_space(filled: RocksEngine) -> Non
     before = files(filled)
     needed = sum(file["size"] for file in filled._database.live_files())
     assert needed > MIB
-    assert filled.take_room(needed) == 0
+    assert filled.usable_bytes(needed) == 0
     assert files(filled) == before, "no compaction starts"
     assert all(file["level"] == 0 for file in filled._database.live_files())
-    assert filled.take_room(needed + 5 * MIB) >= 5 * MIB - 64 * KIB
+    assert filled.usable_bytes(needed + 5 * MIB) >= 5 * MIB - 64 * KIB
     becomes_tidy(filled)
-    assert filled.take_room(PLENTY_BYTES) == PLENTY_BYTES, (
+    assert filled.usable_bytes(PLENTY_BYTES) == PLENTY_BYTES, (
         "nothing is reserved when space is plentiful"
     )
     filled.close()
@@ -84,20 +84,20 @@ def test_compactions_resume_with_less_than_one_memtable_free(filled: RocksEngine
     """A small disk full of deleted rows never has that much free space."""
     filled._memtable_bytes = 100 * MIB
     needed = sum(file["size"] for file in filled._database.live_files())
-    filled.take_room(0)
-    filled.take_room(needed + 2 * MIB)
+    filled.usable_bytes(0)
+    filled.usable_bytes(needed + 2 * MIB)
     becomes_tidy(filled)
-    assert filled.take_room(needed + 2 * MIB) > 0
+    assert filled.usable_bytes(needed + 2 * MIB) > 0
     filled.close()
 
 
 def test_deleted_rows_free_space_near_reserve(filled: RocksEngine) -> None:
-    filled.take_room(4 * MIB)
+    filled.usable_bytes(4 * MIB)
     filled.write(dict.fromkeys(ROWS))
     filled.flush()
 
     def is_free() -> bool:
-        filled.take_room(4 * MIB)
+        filled.usable_bytes(4 * MIB)
         return filled.stats().disk_bytes < 10 * KIB
 
     becomes(is_free, "the space is free again")
@@ -116,14 +116,14 @@ def test_files_deleted_during_size_check_are_ignored(
         return stat(path, follow_symlinks=follow_symlinks)
 
     monkeypatch.setattr(Path, "stat", after_its_compaction)
-    assert filled.take_room(4 * MIB) > 0
+    assert filled.usable_bytes(4 * MIB) > 0
     monkeypatch.undo()
     filled.close()
 
 
 def test_rows_stay_in_memory_without_space_for_flush(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
-    engine.take_room(0)
+    engine.usable_bytes(0)
     present = files(engine)
     engine.write(dict(list(ROWS.items())[:300]))
     assert files(engine) == present, "no flush, although the memtable size is exceeded"
